@@ -5,6 +5,8 @@ mod http2;
 mod pages;
 mod path;
 mod request;
+#[cfg(test)]
+mod upload_tests;
 
 use std::borrow::Cow;
 use std::future::poll_fn;
@@ -16,13 +18,14 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use tokio::sync::SetOnce;
 use wharfie_core::ingress::{Protocol, RequestView};
 
 use crate::access_log::Line;
 use crate::body::{Body, Limited, Patience, RelayError, Sink};
 use crate::compress::Compressing;
 use crate::fields::{Fields, Kind};
-use crate::head::{Length, RequestHead, ResponseHead};
+use crate::head::{Length, Refusal, RequestHead, ResponseHead};
 use crate::route::{ActiveRoute, Answer, Asked, Changes, host_of};
 use crate::service::Open;
 use crate::state::State;
@@ -30,7 +33,7 @@ use crate::upstream::Connection;
 use path::{merge_slashes, normalize};
 use request::Origin;
 
-/// Time that a task has for the head of its response.
+/// Time that a task has for the head of its response, from the end of the upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 /// Pauses in requests, and in responses: streams of events may be silent for long. Clients have less time to take what is
 /// sent than tasks, which may be busy.
@@ -119,8 +122,18 @@ enum Attempt {
     Ended(Ended, u16, u64),
     /// The task gave no response. `true` if the request may be sent again.
     Failed(io::Error, bool),
-    /// The request cannot be written in the task's version of HTTP.
+    /// The body of the request is malformed, or the request cannot be written in the task's version of HTTP.
     Invalid,
+}
+
+impl Attempt {
+    /// The result if the client's body cannot be read. Malformed chunks are refused, unless the response has begun.
+    fn of_broken_upload(error: &io::Error, can_answer: bool) -> Self {
+        match error.get_ref() {
+            Some(cause) if can_answer && cause.is::<Refusal>() => Self::Invalid,
+            _ => Self::Ended(Ended::Broken, 499, 0),
+        }
+    }
 }
 
 /// Returns when the client no longer waits for the response.
@@ -131,23 +144,41 @@ async fn gone<R: Responder>(responder: &mut Option<R>) {
     }
 }
 
-/// Sends a request and receives its response at the same time, since a task may answer before it has everything. Returns
-/// what was received, and whether the request was sent completely. `None` if the client is gone.
+/// The end of a request's upload: unset while it lasts, then whether the task got all of it.
+struct UploadEnd(SetOnce<bool>);
+
+impl UploadEnd {
+    fn new(length: Length) -> Self {
+        Self(SetOnce::new_with((length == Length::None).then_some(true)))
+    }
+
+    fn is_complete(&self) -> bool {
+        self.0.get() == Some(&true)
+    }
+
+    /// Returns when the head of the response is overdue. An upload takes any time; [`UPLOAD`] limits its pauses.
+    async fn response_overdue(&self) {
+        self.0.wait().await;
+        tokio::time::sleep(RESPONSE_TIMEOUT).await;
+    }
+}
+
+/// Sends a request and receives its response at the same time, since a task may answer before it has everything. Fails
+/// if the client's body cannot be read.
 async fn both<T>(
     send: impl Future<Output = Result<u64, RelayError>>,
     receive: impl Future<Output = T>,
-    is_sent: bool,
-) -> Option<(T, bool)> {
+    upload: &UploadEnd,
+) -> io::Result<T> {
     tokio::pin!(send, receive);
-    let (mut ended, mut complete) = (is_sent, is_sent);
     loop {
         tokio::select! {
-            done = &mut send, if !ended => match done {
-                Err(RelayError::Source(_)) => return None,
+            done = &mut send, if !upload.0.initialized() => match done {
+                Err(RelayError::Source(error)) => return Err(error),
                 // A task that does not want the rest may still answer.
-                done => (ended, complete) = (true, done.is_ok()),
+                done => _ = upload.0.set(done.is_ok()),
             },
-            received = &mut receive => return Some((received, complete)),
+            received = &mut receive => return Ok(received),
         }
     }
 }

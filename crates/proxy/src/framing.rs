@@ -3,7 +3,7 @@
 use bytes::{Buf, Bytes, BytesMut};
 
 use crate::fields::{Fields, Kind};
-use crate::head::{Length, Refusal, invalid};
+use crate::head::{Length, Refusal, find_end, invalid};
 
 /// Longest line with the size of a chunk, and largest trailer, in bytes.
 const MAX_LINE_BYTES: usize = 4 << 10;
@@ -86,7 +86,8 @@ impl Decoder {
                     *self = Self::Size;
                 }
                 Self::Size => {
-                    let Some(end) = memchr::memchr(b'\n', buffer) else {
+                    let line = &buffer[..buffer.len().min(MAX_LINE_BYTES)];
+                    let Some(end) = memchr::memchr(b'\n', line) else {
                         return match buffer.len() > MAX_LINE_BYTES {
                             true => Err(invalid("the size of a chunk is too long")),
                             false => Ok(Decoded::More),
@@ -106,14 +107,17 @@ impl Decoder {
                         *self = Self::Length(0);
                         continue;
                     }
-                    let Some(end) = memchr::memmem::find(buffer, b"\r\n\r\n") else {
+                    // A bare LF is refused: `httparse` would end the trailer there, and the bytes up to the next empty
+                    // line, which are the next request, would be lost.
+                    let trailer = &buffer[..buffer.len().min(MAX_TRAILER_BYTES)];
+                    let Some(end) = find_end(trailer, 0, true)? else {
                         return match buffer.len() > MAX_TRAILER_BYTES {
                             true => Err(invalid("the trailer is too large")),
                             false => Ok(Decoded::More),
                         };
                     };
-                    let fields = read_trailers(&buffer[..end + 4])?;
-                    buffer.advance(end + 4);
+                    let fields = read_trailers(&buffer[..end])?;
+                    buffer.advance(end);
                     *self = Self::Length(0);
                     return Ok(Decoded::Frame(Frame::Trailers(fields)));
                 }
@@ -205,9 +209,15 @@ mod tests {
             "\r\n",
             "fffffffffffffffff\r\n",
             "0\r\nno field\r\n\r\n",
+            "0\r\n\n",
+            "0\r\n\nGET /next HTTP/1.1\r\nHost: a\r\n\r\n",
+            "0\r\nX: y\n\nGET /next HTTP/1.1\r\nHost: a\r\n\r\n",
+            "0\r\nX: y\r\n\nGET /next HTTP/1.1\r\nHost: a\r\n\r\n",
         ] {
-            let refusal = decode(text.as_bytes(), 7).unwrap_err();
-            assert_ne!(refusal.why, "incomplete", "{text:?}");
+            for piece in 1..=text.len() {
+                let refusal = decode(text.as_bytes(), piece).unwrap_err();
+                assert_ne!(refusal.why, "incomplete", "{text:?}");
+            }
         }
     }
 

@@ -81,17 +81,17 @@ pub(crate) struct ResponseHead {
     pub(crate) keep_alive: bool,
 }
 
-/// Finds the end of a head: the position behind the first empty line. `from` is the position up to which an earlier call
-/// has looked. Servers may end lines with LF alone, clients may not.
+/// Finds the end of a head or trailer: the position behind the first empty line. `from` is the position up to which an
+/// earlier call has looked. Only heads of responses may end lines with LF alone.
 pub(crate) fn find_end(
     bytes: &[u8],
     from: usize,
-    is_request: bool,
+    needs_cr: bool,
 ) -> Result<Option<usize>, Refusal> {
     for at in memchr::memchr_iter(b'\n', &bytes[from..]) {
         let at = from + at;
         let line = bytes[..at].strip_suffix(b"\r");
-        if line.is_none() && is_request {
+        if line.is_none() && needs_cr {
             return Err(invalid("a line does not end with CR and LF"));
         }
         if line.unwrap_or(&bytes[..at]).ends_with(b"\n") && at < MAX_HEAD_BYTES {

@@ -90,13 +90,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         poll_fn(|context| self.poll_fill(context)).await
     }
 
-    /// Receives a head. `first` limits the time until its first byte, `whole` the time after that.
-    async fn head(
-        &mut self,
-        first: Duration,
-        whole: Duration,
-        is_request: bool,
-    ) -> Result<usize, HeadError> {
+    /// Receives the head of a request. `first` limits the time until its first byte, `whole` the time after that.
+    async fn head(&mut self, first: Duration, whole: Duration) -> Result<usize, HeadError> {
         if self.buffer.is_empty() {
             // Nothing is kept for an idle connection.
             self.buffer = BytesMut::new();
@@ -107,23 +102,23 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 Err(_) => return Err(HeadError::Late),
             }
         }
-        let rest = async {
-            let mut seen = 0;
-            loop {
-                let end = head::find_end(&self.buffer, seen, is_request);
-                if let Some(end) = end.map_err(HeadError::Refused)? {
-                    return Ok(end);
-                }
-                seen = self.buffer.len();
-                match self.fill().await {
-                    Ok(0) => return Err(HeadError::Closed),
-                    Ok(_) => {}
-                    Err(error) => return Err(HeadError::Io(error)),
-                }
-            }
-        };
-        let rest = tokio::time::timeout(whole, rest).await;
+        let rest = tokio::time::timeout(whole, self.fill_head(true)).await;
         rest.unwrap_or(Err(HeadError::Late))
+    }
+
+    /// Receives until the buffer holds a whole head. Returns its length.
+    async fn fill_head(&mut self, is_request: bool) -> Result<usize, HeadError> {
+        let mut seen = 0;
+        loop {
+            let end = head::find_end(&self.buffer, seen, is_request);
+            if let Some(end) = end.map_err(HeadError::Refused)? {
+                return Ok(end);
+            }
+            seen = self.buffer.len();
+            if self.fill().await.map_err(HeadError::Io)? == 0 {
+                return Err(HeadError::Closed);
+            }
+        }
     }
 
     /// Receives the head of the next request.
@@ -138,7 +133,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 self.buffer.advance(2);
                 continue;
             }
-            let end = self.head(idle, whole, true).await?;
+            let end = self.head(idle, whole).await?;
             if self.buffer.starts_with(b"\r\n") {
                 continue;
             }
@@ -148,13 +143,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         }
     }
 
-    /// Receives the head of a response to a request with this method.
-    pub(crate) async fn response(
-        &mut self,
-        method: &str,
-        timeout: Duration,
-    ) -> Result<ResponseHead, HeadError> {
-        let end = self.head(timeout, timeout, false).await?;
+    /// Receives the head of a response to a request with this method. The caller limits the time.
+    pub(crate) async fn response(&mut self, method: &str) -> Result<ResponseHead, HeadError> {
+        if self.buffer.is_empty() {
+            // Frees the buffer of the previous response.
+            self.buffer = BytesMut::new();
+        }
+        let end = self.fill_head(false).await?;
         let head = head::read_response(&self.buffer[..end], method).map_err(HeadError::Refused);
         self.buffer.advance(end);
         head

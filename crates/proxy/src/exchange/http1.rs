@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::io;
 
 use super::{
-    Attempt, DOWNLOAD, Ended, RESPONSE_TIMEOUT, Request, Responder, Switched, UPLOAD, both, gone,
+    Attempt, DOWNLOAD, Ended, Request, Responder, Switched, UPLOAD, UploadEnd, both, gone,
     is_idempotent,
 };
 use crate::body::{Body, Http1Sink, relay, skip};
@@ -57,12 +57,13 @@ impl Request<'_> {
             };
             let chunked = matches!(self.head.length, Length::Chunked | Length::UntilClose);
             let mut sink = Http1Sink::new(&mut connection.writer, self.http1_head(), chunked);
+            let upload = UploadEnd::new(self.head.length);
             let received = if self.head.length == Length::None {
                 use crate::body::Sink as _;
                 match sink.flush().await {
                     Ok(()) => tokio::select! {
                         biased;
-                        received = self.receive(&mut connection.reader, responder, changes) => received,
+                        received = self.receive(&mut connection.reader, &upload, responder, changes) => received,
                         () = poll_fn(|context| body.poll_gone(context)) => {
                             return Attempt::Ended(Ended::Broken, 499, 0);
                         }
@@ -71,12 +72,13 @@ impl Request<'_> {
                 }
             } else {
                 let send = relay(body, &mut sink, UPLOAD);
-                let receive = self.receive(&mut connection.reader, responder, changes);
-                let Some((received, complete)) = both(send, receive, false).await else {
-                    return Attempt::Ended(Ended::Broken, 499, 0);
+                let receive = self.receive(&mut connection.reader, &upload, responder, changes);
+                let received = match both(send, receive, &upload).await {
+                    Ok(received) => received,
+                    Err(error) => return Attempt::of_broken_upload(&error, responder.is_some()),
                 };
                 match received {
-                    Ok(Received::Response(status, bytes, _)) if !complete => {
+                    Ok(Received::Response(status, bytes, _)) if !upload.is_complete() => {
                         return Attempt::Ended(Ended::Answered(false), status, bytes);
                     }
                     received => received,
@@ -115,6 +117,7 @@ impl Request<'_> {
     async fn receive<R: Responder>(
         &self,
         reader: &mut Reader<tokio::net::tcp::OwnedReadHalf>,
+        upload: &UploadEnd,
         responder: &mut Option<R>,
         changes: &[(&str, &str)],
     ) -> Result<Received, ReceiveError> {
@@ -128,7 +131,8 @@ impl Request<'_> {
         let head = loop {
             let head = tokio::select! {
                 biased;
-                head = reader.response(method, RESPONSE_TIMEOUT) => head,
+                head = reader.response(method) => head,
+                () = upload.response_overdue() => Err(HeadError::Late),
                 () = gone(responder) => return Err(ReceiveError::Begun(499)),
             };
             let head = head.map_err(|e| ReceiveError::Task(failed(e)))?;

@@ -3,8 +3,7 @@
 use std::io;
 
 use super::{
-    Attempt, DOWNLOAD, Ended, RESPONSE_TIMEOUT, Request, Responder, UPLOAD, both, gone,
-    is_idempotent,
+    Attempt, DOWNLOAD, Ended, Request, Responder, UPLOAD, UploadEnd, both, gone, is_idempotent,
 };
 use crate::body::{Body, RelayError, relay};
 use crate::head::{Length, ResponseHead};
@@ -58,10 +57,13 @@ impl Request<'_> {
         };
         let mut sink = Http2Sink(Some(stream).filter(|_| !no_body));
         let send = relay(body, &mut sink, UPLOAD);
-        let receive = self.receive_http2(response, responder, changes);
-        let Some((received, complete)) = both(send, receive, no_body).await else {
-            return Attempt::Ended(Ended::Broken, 499, 0);
+        let upload = UploadEnd::new(self.head.length);
+        let receive = self.receive_http2(response, &upload, responder, changes);
+        let received = match both(send, receive, &upload).await {
+            Ok(received) => received,
+            Err(error) => return Attempt::of_broken_upload(&error, responder.is_some()),
         };
+        let complete = upload.is_complete();
         match received {
             Ok((status, bytes)) => Attempt::Ended(Ended::Answered(complete), status, bytes),
             Err((Some(status), _)) => Attempt::Ended(Ended::Broken, status, 0),
@@ -77,15 +79,16 @@ impl Request<'_> {
     async fn receive_http2<R: Responder>(
         &self,
         response: h2::client::ResponseFuture,
+        upload: &UploadEnd,
         responder: &mut Option<R>,
         changes: &[(&str, &str)],
     ) -> Result<(u16, u64), (Option<u16>, io::Error)> {
         let response = tokio::select! {
             biased;
-            response = tokio::time::timeout(RESPONSE_TIMEOUT, response) => response,
+            response = response => response,
+            () = upload.response_overdue() => return Err((None, io::ErrorKind::TimedOut.into())),
             () = gone(responder) => return Err((Some(499), io::ErrorKind::ConnectionAborted.into())),
         };
-        let response = response.map_err(|_| (None, io::ErrorKind::TimedOut.into()))?;
         let method = &self.head.method;
         let (head, stream) = response.map_err(|e| (None, failed(e)))?.into_parts();
         let length = head.headers.get(http::header::CONTENT_LENGTH);

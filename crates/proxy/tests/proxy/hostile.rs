@@ -1,10 +1,11 @@
 //! Clients that want to exhaust the proxy. Their connections end, and others are served meanwhile.
 
-use std::time::Duration;
+use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
-use crate::support::{Proxy, Task, config, get, say};
+use crate::support::{DEADLINE, Proxy, Task, config, get, say};
 
 /// The beginning of an HTTP/2 connection, with empty settings.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -14,6 +15,8 @@ const HEAD: &[u8] = b"\x82\x86\x84\x41\x01a";
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
 const SETTINGS: u8 = 4;
+const PING: u8 = 6;
+const GOAWAY: u8 = 7;
 const CONTINUATION: u8 = 9;
 const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
@@ -27,58 +30,68 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Sends frames until the proxy ends the connection.
-async fn flood(mut frames: impl FnMut() -> Vec<u8>) {
+/// Floods of HTTP/2 frames, with their names.
+pub(crate) fn floods() -> [(&'static str, Vec<u8>); 3] {
+    let mut resets = Vec::new();
+    for stream in (1..).step_by(2).take(5_000) {
+        resets.extend(frame(HEADERS, END_STREAM | END_HEADERS, stream, HEAD));
+        resets.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
+    }
+    // Fields without indexing: `x: y`.
+    let fields = b"\x00\x01x\x01y".repeat(100);
+    let head = [
+        frame(HEADERS, END_STREAM, 1, HEAD),
+        frame(CONTINUATION, 0, 1, &fields).repeat(4_999),
+        frame(CONTINUATION, END_HEADERS, 1, &fields),
+    ];
+    [
+        ("5,000 requests, each reset at once", resets),
+        ("5,000 CONTINUATION frames", head.concat()),
+        (
+            "5,000 SETTINGS frames",
+            frame(SETTINGS, 0, 0, &[]).repeat(5_000),
+        ),
+    ]
+}
+
+/// Sends frames and a PING. Returns whether the server ends the connection instead of answering the PING.
+pub(crate) async fn ends_connection(server: SocketAddr, frames: &[u8]) -> bool {
+    let (mut reader, mut writer) = TcpStream::connect(server).await.unwrap().into_split();
+    let bytes = [PREFACE, frames, &frame(PING, 0, 0, &[0; 8])].concat();
+    let send = async {
+        // The server may close the connection before it has everything.
+        let _ = writer.write_all(&bytes).await;
+        std::future::pending().await
+    };
+    let receive = async {
+        let mut head = [0; 9];
+        while reader.read_exact(&mut head).await.is_ok() && head[3] != GOAWAY {
+            if head[3] == PING {
+                return false;
+            }
+            let length = u32::from_be_bytes([0, head[0], head[1], head[2]]);
+            let _ = reader.read_exact(&mut vec![0; length as usize]).await;
+        }
+        true
+    };
+    tokio::select! {
+        never = send => never,
+        ended = tokio::time::timeout(DEADLINE, receive) => ended.expect("the server reacts"),
+    }
+}
+
+#[tokio::test]
+async fn floods_of_frames_end_the_connection() {
     let task = Task::start(say("a")).await;
     let proxy = Proxy::start(&config(&[("/", &[&task])]));
-    let mut stream = proxy.connect().await;
-    stream.write_all(PREFACE).await.unwrap();
-    let (mut reader, mut writer) = stream.split();
-    let send = async {
-        while writer.write_all(&frames()).await.is_ok() {}
-        // Others are served while the connection exists, and after it.
-        assert!(get(&proxy, "/").await.ends_with("a GET /"));
-    };
-    let mut answer = Vec::new();
-    let receive = reader.read_to_end(&mut answer);
-    let others = get(&proxy, "/");
-    let all = async { tokio::join!(send, receive, others) };
-    let (_, _, others) = tokio::time::timeout(Duration::from_secs(60), all)
-        .await
-        .expect("the connection ends");
-    assert!(others.ends_with("a GET /"));
-}
-
-#[tokio::test]
-async fn requests_that_are_cancelled_at_once_end_the_connection() {
-    let mut stream = 1;
-    flood(|| {
-        let mut frames = Vec::new();
-        for _ in 0..1_000 {
-            frames.extend(frame(HEADERS, END_STREAM | END_HEADERS, stream, HEAD));
-            frames.extend(frame(RST_STREAM, 0, stream, &[0, 0, 0, 8]));
-            stream += 2;
-        }
-        frames
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn endless_header_fields_end_the_connection() {
-    let mut first = Some(frame(HEADERS, END_STREAM, 1, HEAD));
-    // A field without indexing: `x: y`.
-    let field = b"\x00\x01x\x01y".repeat(100);
-    flood(|| {
-        let first = first.take();
-        first.unwrap_or_else(|| frame(CONTINUATION, 0, 1, &field))
-    })
-    .await;
-}
-
-#[tokio::test]
-async fn endless_settings_end_the_connection() {
-    flood(|| frame(SETTINGS, 0, 0, &[]).repeat(1_000)).await;
+    let address = proxy.http_address();
+    assert!(!ends_connection(address, &[]).await);
+    for (name, frames) in floods() {
+        let (ended, other) = tokio::join!(ends_connection(address, &frames), get(&proxy, "/"));
+        assert!(ended, "{name}");
+        assert!(other.ends_with("a GET /"), "{name}: {other}");
+        assert!(get(&proxy, "/").await.ends_with("a GET /"), "{name}");
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,9 @@
 
 mod hostile;
 mod http3;
+mod idle;
+mod malformed;
+mod peers;
 mod responses;
 mod support;
 
@@ -444,36 +447,9 @@ async fn sticky_clients_return_to_their_task() {
 }
 
 #[tokio::test]
-async fn malformed_requests_get_a_quick_refusal_and_reach_no_task() {
+async fn a_stalled_client_does_not_delay_others() {
     let task = Task::start(say("a")).await;
     let proxy = Proxy::start(&config(&[("/", &[&task])]));
-    let large = format!(
-        "GET / HTTP/1.1\r\nHost: a\r\nX: {}\r\n\r\n",
-        "y".repeat(100_000)
-    );
-    for (request, status) in [
-        ("GET / HTTP/1.1\nHost: a\n\n", 400),
-        (
-            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nContent-Length: 2\r\n\r\n",
-            400,
-        ),
-        (
-            "POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\nTransfer-Encoding: chunked\r\n\r\n",
-            400,
-        ),
-        ("GET / HTTP/1.1\r\nHost: a\r\nX: b\r\n c\r\n\r\n", 400),
-        ("GET / HTTP/3.1\r\nHost: a\r\n\r\n", 505),
-        ("nonsense\r\n\r\n", 400),
-        (large.as_str(), 431),
-    ] {
-        let answer = talk(&proxy, request).await;
-        assert!(
-            answer.starts_with(&format!("HTTP/1.1 {status} ")),
-            "{request:.60}: {answer}"
-        );
-    }
-    assert_eq!(task.connections(), 0);
-    // A client that sends nothing more holds up nobody.
     let mut slow = proxy.connect().await;
     slow.write_all(b"GET / HTTP/1.1\r\nHos").await.unwrap();
     assert!(get(&proxy, "/").await.ends_with("a GET /"));

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::{DigitallySignedStruct, SignatureScheme};
@@ -16,6 +17,9 @@ use wharfie_proxy::{Config, Listen, Server};
 
 /// The kernel chooses the port of other tests, which is not known to a process that takes over.
 pub(crate) const PORT_OF_TAKE_OVER: u16 = 17_380;
+
+/// Timeout for conditions that normally hold within a moment. It leaves room for a busy machine.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(120);
 
 /// A server behind the proxy.
 pub(crate) struct Task {
@@ -311,6 +315,16 @@ impl Proxy {
         self.0.lock().unwrap().address(listen).unwrap()
     }
 
+    /// The address for HTTP.
+    pub(crate) fn http_address(&self) -> SocketAddr {
+        self.address(&ANY)
+    }
+
+    /// Number of open connections of clients.
+    pub(crate) fn connections(&self) -> usize {
+        self.0.lock().unwrap().connections()
+    }
+
     /// The address for HTTPS.
     pub(crate) fn tls_address(&self) -> SocketAddr {
         self.address(&ANY_TLS)
@@ -357,7 +371,7 @@ pub(crate) async fn take_log(path: &std::path::Path) -> String {
                 std::fs::remove_file(path).unwrap();
                 return text;
             }
-            _ => tokio::time::sleep(std::time::Duration::from_millis(1)).await,
+            _ => tokio::time::sleep(Duration::from_millis(1)).await,
         }
     }
 }

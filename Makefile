@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines sim bench image soak lint docs clean prerequisites
+.PHONY: help demo test test-engines test-ingress sim bench image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -27,6 +27,10 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
 	$(CARGO) test --locked --workspace --test e2e -- --ignored
+
+test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy, and hold 20,000 idle connections
+	@scripts/prerequisites ingress
+	$(CARGO) test --locked --workspace --test proxy -- --ignored --nocapture --test-threads 1
 
 SEEDS ?= 150
 sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more)
@@ -51,7 +55,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-dns
 
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
-	$(CARGO) build --release --locked --bin wharfie
+	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static
 	@scripts/image wharfie.tar
 
 soak: prerequisites ## hours of random faults on a host and in a cluster, and of hostile DNS packets (SOAK="--seconds 600" for less)

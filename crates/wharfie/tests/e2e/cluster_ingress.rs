@@ -6,11 +6,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use wharfie_lab::Client;
 
 use crate::cluster::{Cluster, Node};
 use crate::echo::http_echo_service;
+use crate::grpc::GrpcEcho;
 use crate::stack::wait_until;
 
 const FRONT: &str = concat!(
@@ -29,6 +30,7 @@ services:
   orders: {<<: *serve, hostname: orders, x-wharfie: {ingress: {path: /orders, strip-prefix: true}}}
   stable: {<<: *serve, hostname: stable, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 3}}}
   canary: {<<: *serve, hostname: canary, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 1}}}
+  grpc: {<<: *serve, x-wharfie: {ingress: {path: /test.Echo, port: 50051, protocol: h2c}}}
   chat:
     <<: *serve
     x-wharfie: {ingress: /chat}
@@ -101,6 +103,8 @@ fn every_node_leads_to_all_services() {
     let replies = (0..40).map(|_| ask(h3, "/mix").unwrap().1);
     let canary = replies.filter(|name| name == "canary").count();
     assert!((5..=15).contains(&canary), "{canary} of 40");
+
+    check_grpc(&cluster);
 
     // Neither an update nor the death of an agent costs a request, or an open connection of another service.
     let mut chat = open_chat(h2);
@@ -200,6 +204,20 @@ fn every_node_leads_to_all_services() {
             ensure!(ask(node, "/sales").is_err(), "the proxy still answers");
             Ok(())
         });
+    }
+}
+
+/// gRPC streams and their trailers pass the proxy of the task's node, and those of the other nodes.
+fn check_grpc(cluster: &Cluster) {
+    let start = |node| GrpcEcho::start(node, "front-grpc-1", 50051).ok();
+    let echo = wait_until(|| cluster.nodes().iter().find_map(start).context("no task"));
+    // The second message is larger than the window of a stream.
+    let messages = [b"hello".to_vec(), vec![7; 200_000], Vec::new()];
+    for node in cluster.nodes() {
+        wait_until(|| echo.call(node, &[]));
+        let trailers = echo.call(node, &messages).unwrap();
+        assert_eq!(trailers["grpc-status"], "0");
+        assert_eq!(trailers["echo-bytes"], "200020");
     }
 }
 

@@ -1,4 +1,4 @@
-# One service defines the volumes. Two others mount them with `volumes_from`.
+# One service defines the volumes. Two others mount them with `volumes_from`, and so run on its node.
 services:
   home-volume:
     build: {context: "${BASE:?run examples/prepare first}", target: os}

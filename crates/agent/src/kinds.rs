@@ -1,6 +1,7 @@
 //! Kinds of the objects in the replicated store.
 
 use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT};
+use wharfie_core::boot::files::STACK_FILE;
 use wharfie_core::director::ADDRESS;
 use wharfie_core::network::{NETWORK, SLICE, VIP};
 
@@ -11,4 +12,6 @@ pub(crate) const NODE: &str = "node";
 /// Kind of the objects that say which node has a local volume.
 pub(crate) const VOLUME: &str = "volume";
 /// Kinds of objects that agents write by themselves, and again whenever that is needed.
-pub(crate) const DECIDED: [&str; 6] = [ASSIGNMENT, ROLLOUT, NETWORK, SLICE, VIP, ADDRESS];
+pub(crate) const DECIDED: [&str; 7] = [
+    ASSIGNMENT, ROLLOUT, NETWORK, SLICE, VIP, ADDRESS, STACK_FILE,
+];

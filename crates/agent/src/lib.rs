@@ -7,12 +7,13 @@
 //! observe    the Engine's events and the node's report      volumes    moves of local volumes
 //! stacks     requests, reconcile loops, placement, rollouts
 //! ingress ─▶ secrets, zone, network      the HTTP proxy and its certificates
-//! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images
+//! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images      boot    stack files, dom0
 //! context    store, settings, nodes, Engine, cached state, notifications
 //! nodes      the other nodes, and streams to them      handler, json    parts of HTTP handlers      detached    other processes
 //! ```
 
 mod accept;
+mod boot;
 mod context;
 mod detached;
 mod dockermod;
@@ -156,6 +157,7 @@ impl Agent {
         tokio::spawn(ingress::reconcile(ingress));
         tokio::spawn(ingress::maintain_certificates(certificates));
         let observer = Observer {
+            boot: boot::BootManager::start(Arc::clone(&context)),
             context,
             networks,
             zone,
@@ -191,6 +193,8 @@ impl Agent {
             }
         };
         note("engine", new.engine != old.engine);
+        note("stacks-dir", new.boot.stacks_dir != old.boot.stacks_dir);
+        note("dom0", new.boot.dom0 != old.boot.dom0);
         note("log-level", new.log_level != old.log_level);
         note("log-format", new.log_format != old.log_format);
         note("resync", new.resync != old.resync);
@@ -266,6 +270,15 @@ pub fn run(start: Start) -> BoxFuture<'static, Result<(), Failure>> {
 async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let settings = start.settings()?;
     let log = log::init(settings.log_level, settings.log_format);
+    let problems = boot::prepare_host(&settings, start.prepare_only).await;
+    if start.prepare_only {
+        return match problems.is_empty() {
+            true => Ok(()),
+            false => Err(Failure::failed(problems.join("\n"))),
+        };
+    }
+    // The node's name defaults to the host's, which may have changed.
+    let settings = start.settings()?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -275,6 +288,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let store = open(&settings.state_dir).await?;
     let socket = settings.socket.clone();
     let listener = http::bind(&socket, settings.socket_group.as_deref()).await?;
+    boot::start_dom0(&settings).await;
     let time = u64::try_from(context::now()).unwrap_or(0);
     let replica = Arc::new(Replica::open(Arc::new(store), NodeId::NONE, time)?);
     replica.set_options(Options {

@@ -5,6 +5,7 @@
 //! stack. Callers execute what it returns, and decide nothing.
 
 pub mod assignment;
+pub mod boot;
 pub mod builds;
 pub mod controller;
 pub mod desired;

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
+use crate::boot::BootReport;
 use crate::director;
 use crate::heal::Trouble;
 use crate::labels;
@@ -107,6 +108,9 @@ pub struct Report {
     /// Problems with networks on this node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub network_faults: Vec<NetworkFault>,
+    /// Stack files, dom0 and the boot hook.
+    #[serde(skip_serializing_if = "BootReport::is_empty")]
+    pub boot: BootReport,
 }
 
 /// [`Report::level`] of agents that identify images by id: rebuilding an image under the same name

@@ -6,6 +6,7 @@
 mod address_conflicts;
 mod archive;
 mod attachments;
+mod boot;
 pub mod build;
 pub mod client_config;
 mod connect;

@@ -34,6 +34,12 @@ impl Root {
         text.lines().map(str::to_owned).collect()
     }
 
+    fn write(&self, path: &str, content: &str) {
+        let path = self.path(path);
+        fs::create_dir_all(path.parent().expect("a directory")).expect("created");
+        fs::write(path, content).expect("written");
+    }
+
     fn path(&self, path: &str) -> PathBuf {
         self.0.join(path.trim_start_matches('/'))
     }
@@ -155,4 +161,65 @@ fn an_unusable_root_fails_and_names_the_path() {
     let err = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{err}");
     assert!(err.contains("/usr/local/bin/wharfie"), "{err}");
+}
+
+const SETTINGS: &str = "/etc/wharfie/wharfie.toml";
+
+#[test]
+fn dom0_is_one_line_of_the_settings_and_outlives_an_upgrade() {
+    let root = Root::new("dom0");
+    let own = "# dom0 = 'old'\r\nhistory = 3";
+    root.write(SETTINGS, own);
+    let file = root.path(SETTINGS);
+    fs::set_permissions(&file, fs::Permissions::from_mode(0o600)).unwrap();
+    for (args, added) in [
+        (&["--dom0", "--dry-run"][..], ""),
+        (&["--dom0"], "\ndom0 = \"dom0:latest\"\n"),
+        (&["--dom0", "my/boot:2"], "\ndom0 = \"my/boot:2\"\n"),
+        (&[], "\ndom0 = \"my/boot:2\"\n"),
+        (&["--no-dom0"], "\n"),
+    ] {
+        root.ok(args);
+        assert_eq!(fs::read_to_string(&file).unwrap(), format!("{own}{added}"));
+    }
+    assert_eq!(file.metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    assert_eq!(root.install(&["--dom0", "a\"b"]).status.code(), Some(2));
+}
+
+#[test]
+fn printed_scripts_are_valid_and_install_nothing() {
+    let root = Root::new("print");
+    root.write(SETTINGS, "state-dir = \"/Ann's data\"");
+    for init in ["openrc", "init"] {
+        let script = root.ok(&["--print", init]).join("\n");
+        assert!(
+            script.contains("s data") && !script.contains('@'),
+            "{script}"
+        );
+        let checked = Command::new("sh").args(["-nc", &script]).status();
+        assert!(checked.unwrap().success());
+    }
+    assert_eq!(root.files().len(), 1);
+}
+
+#[test]
+fn uninstall_with_data_keeps_the_files_of_users() {
+    let root = Root::new("data");
+    let kept = [
+        "/data/boot/hook",
+        "/data/docker/volume",
+        "/data/images/cat.png",
+        "/etc/wharfie/stacks/shop.yaml",
+        SETTINGS,
+    ];
+    let layer = format!("/data/images/{}/layer", "a".repeat(64));
+    let own = ["/data/state.redb", "/data/node.key", "/data/jobs/1", &layer];
+    for path in kept.iter().chain(&own) {
+        root.write(path, "state-dir = '/data'");
+    }
+    let mut command = Command::new(env!("CARGO_BIN_EXE_wharfie"));
+    command.args(["uninstall", "--data", "--root"]).arg(&root.0);
+    assert!(command.output().unwrap().status.success());
+    let left: Vec<PathBuf> = root.files().into_keys().collect();
+    assert_eq!(left, kept.map(|path| root.path(path)));
 }

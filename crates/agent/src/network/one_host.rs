@@ -28,10 +28,10 @@ impl NetworkManager {
         let is_bound = (home.me || home.may_answer()) && self.is_of_one_host(stack);
         is_bound.then(|| {
             format!(
-                "stack {} stays on {}, because it was started while that node was alone: `wharfie up` in {} spreads it",
+                "stack {} stays on {}, because it was started while that node was alone: {} spreads it",
                 stack.project.name,
                 home.name,
-                stack.project.working_dir.display()
+                wharfie_core::boot::up_command(&stack.project)
             )
         })
     }

@@ -18,6 +18,7 @@ pub(crate) use report::{leave, publish};
 
 /// The parts of the agent that have something to report.
 pub(crate) struct Observer {
+    pub(crate) boot: Arc<crate::boot::BootManager>,
     pub(crate) context: Arc<Context>,
     pub(crate) networks: Arc<NetworkManager>,
     pub(crate) zone: Arc<ZoneManager>,

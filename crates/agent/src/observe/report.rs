@@ -193,6 +193,7 @@ async fn observe_loop(
         new.mtu = observer.networks.link_mtu();
         new.encryption = Some(observer.networks.own_encryption());
         new.network_faults = observer.networks.network_faults();
+        new.boot = observer.boot.report();
         new.zones = observer.zone.served_zones();
         new.taken = observer.lan.taken_addresses();
         new.vacant = observer.lan.vacant_addresses();

@@ -169,6 +169,7 @@ impl Cluster {
                 file: None,
                 socket: socket.clone(),
                 background: false,
+                prepare_only: false,
             };
             let settings = start.settings().unwrap();
             let id = format!("{name}-id");

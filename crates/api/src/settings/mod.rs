@@ -1,6 +1,7 @@
 //! The agent's settings, from `wharfie.toml` and from flags, which take precedence. [`Given`]
 //! defines both.
 
+pub mod boot;
 mod cluster;
 pub mod listen;
 mod network;
@@ -13,12 +14,19 @@ use serde::{Deserialize, Serialize};
 use wharfie_core::heal::Backoff;
 
 use crate::failure::Failure;
+use boot::BootSettings;
 use cluster::ClusterSettings;
 use listen::Token;
 use network::NetworkSettings;
 
 /// Default path of the settings file.
 pub const FILE: &str = "/etc/wharfie/wharfie.toml";
+/// Default state directory of the system's agent.
+pub const STATE_DIR: &str = "/var/lib/wharfie";
+/// Default runtime directory of the system's agent.
+pub const RUNTIME_DIR: &str = "/run/wharfie";
+/// Name of the agent's socket in the runtime directory.
+const SOCKET: &str = "wharfie.sock";
 
 /// Settings as the user gives them: as flags, or in the file under the same names.
 #[derive(Debug, Clone, Default, PartialEq, Args, Deserialize)]
@@ -32,6 +40,20 @@ pub struct Given {
         value_name = "DIR"
     )]
     pub state_dir: Option<PathBuf>,
+
+    /// Directory of the agent's socket and of secrets in memory [default: /run/wharfie]
+    #[arg(long, value_name = "DIR")]
+    pub runtime_dir: Option<PathBuf>,
+
+    /// Directory of compose files that run from boot on [default: "stacks" beside the
+    /// settings file]
+    #[arg(long, value_name = "DIR")]
+    pub stacks_dir: Option<PathBuf>,
+
+    /// Image that is started first at boot, privileged and with the sockets of the Engine and
+    /// the agent [default: none]
+    #[arg(long, value_name = "IMAGE")]
+    pub dom0: Option<String>,
 
     /// Docker Engine to manage, as unix:///path [default: the local one]
     #[arg(long, value_name = "URL")]
@@ -200,6 +222,8 @@ pub struct Settings {
     pub idle_exit: Option<u64>,
     /// Address that accepts DockerMod requests.
     pub dockermod_listen: Option<SocketAddr>,
+    /// Settings of stack files and dom0.
+    pub boot: BootSettings,
     /// Cluster settings.
     pub cluster: ClusterSettings,
     /// Settings of cluster networks.
@@ -219,6 +243,8 @@ pub struct Start {
     pub socket: PathBuf,
     /// Whether a command starts the agent in the background.
     pub background: bool,
+    /// Whether to end after the host name is set and the boot hook has run.
+    pub prepare_only: bool,
 }
 
 impl Start {
@@ -228,10 +254,11 @@ impl Start {
     /// The file cannot be read, or a setting is invalid.
     pub fn settings(&self) -> Result<Settings, Failure> {
         let file = Given::read(self.file.as_deref())?;
-        self.flags
-            .clone()
-            .with_fallback(file)
-            .resolve(self.socket.clone())
+        let given = self.flags.clone().with_fallback(file);
+        Ok(Settings {
+            boot: BootSettings::resolve(self, &given)?,
+            ..given.resolve(self.socket.clone())?
+        })
     }
 
     /// Returns the path of the settings file if the file contains a token.
@@ -266,10 +293,18 @@ impl Given {
         })
     }
 
+    /// The agent's socket, if the runtime directory is set.
+    pub fn socket(&self) -> Option<PathBuf> {
+        self.runtime_dir.as_ref().map(|dir| dir.join(SOCKET))
+    }
+
     /// Takes settings that are unset here from `other`.
     pub fn with_fallback(self, other: Self) -> Self {
         Self {
             state_dir: self.state_dir.or(other.state_dir),
+            runtime_dir: self.runtime_dir.or(other.runtime_dir),
+            stacks_dir: self.stacks_dir.or(other.stacks_dir),
+            dom0: self.dom0.or(other.dom0),
             engine: self.engine.or(other.engine),
             socket_group: self.socket_group.or(other.socket_group),
             log_level: self.log_level.or(other.log_level),
@@ -317,6 +352,7 @@ impl Given {
         Ok(Settings {
             network: NetworkSettings::resolve(&self)?,
             cluster,
+            boot: BootSettings::default(),
             dockermod_listen,
             dockermod_token: self.dockermod_token.clone(),
             state_dir: self.state_dir.clone().unwrap_or_else(default_state_dir),
@@ -384,17 +420,18 @@ fn home_dir() -> PathBuf {
 /// Returns `/var/lib/wharfie` for root, and a directory in the user's home for other users.
 pub fn default_state_dir() -> PathBuf {
     if is_root() {
-        return PathBuf::from("/var/lib/wharfie");
+        return PathBuf::from(STATE_DIR);
     }
     std::env::var_os("XDG_STATE_HOME")
         .map_or_else(|| home_dir().join(".local/state"), PathBuf::from)
         .join("wharfie")
 }
 
-/// Returns the socket of the system's agent, `/run/wharfie/wharfie.sock`. If it does not exist,
+/// Returns the socket of the system's agent, in its runtime directory. If it does not exist,
 /// other users than root get a path in their runtime directory.
 pub fn default_socket() -> PathBuf {
-    let system = PathBuf::from("/run/wharfie/wharfie.sock");
+    let set = Given::read(None).ok().and_then(|given| given.socket());
+    let system = set.unwrap_or_else(|| Path::new(RUNTIME_DIR).join(SOCKET));
     let runtime = std::env::var_os("XDG_RUNTIME_DIR");
     match runtime {
         Some(dir) if !is_root() && !system.exists() => {

@@ -25,6 +25,9 @@ pub(crate) struct Agent {
         value_name = "FILE"
     )]
     config: Option<PathBuf>,
+    /// Only set the host name and run the hook from "boot" in the state directory
+    #[arg(long)]
+    prepare_host: bool,
     /// Detach from the terminal
     #[arg(long, hide = true)]
     background: bool,
@@ -43,10 +46,15 @@ impl Agent {
             let _ = rustix::process::setsid();
             flags.idle_exit.get_or_insert_with(|| "1m".to_owned());
         }
+        // The agent reports a settings file that cannot be read.
+        let of_file = || Given::read(self.config.as_deref()).ok()?.socket();
+        let socket = context.global.socket.clone();
+        let socket = socket.or_else(|| flags.socket()).or_else(of_file);
         Start {
             flags,
             file: self.config.clone(),
-            socket: context.socket(),
+            socket: socket.unwrap_or_else(|| context.socket()),
+            prepare_only: self.prepare_host,
             background: self.background,
         }
     }

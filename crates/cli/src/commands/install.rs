@@ -5,22 +5,23 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::settings::boot::parse_image;
+use wharfie_api::settings::{FILE, Given};
 
-use super::network;
+use super::uninstall::Uninstall;
 use crate::context::Context;
-use crate::install::{self, Content, Item, Outcome};
+use crate::install::{self, Content, Directories, Init, Item, Outcome, path_below};
 use crate::output;
 
-/// Installs the program, its systemd unit, manual pages and completions.
+/// Installs the program, its systemd units, manual pages and completions.
 ///
-/// systemd then starts the agent at every boot. Run the command again to upgrade: it replaces only
-/// files that differ. --uninstall removes the installed files and Wharfie's network configuration
-/// from the kernel. Stop the agent first; its state and the containers stay.
+/// systemd then starts the agent at every boot, and the agent runs the compose files in
+/// /etc/wharfie/stacks. Run the command again to upgrade, or after a change of state-dir or
+/// runtime-dir in the settings: it replaces only files that differ.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie install && systemctl daemon-reload && systemctl start wharfie\n  wharfie install --dry-run               show what would be written\n  wharfie install --root /tmp/package     into a directory, to build a package\n  wharfie install --uninstall"
+    after_help = "Examples:\n  wharfie install && systemctl daemon-reload && systemctl start wharfie\n  wharfie install --dry-run               show what would be written\n  wharfie install --root /tmp/package     into a directory, to build a package\n  wharfie install --dom0                  start the image dom0:latest first at boot\n  wharfie install --print openrc >/etc/init.d/wharfie"
 )]
 pub(crate) struct Install {
     /// Install below this directory
@@ -29,35 +30,43 @@ pub(crate) struct Install {
     /// Do not start the agent at boot
     #[arg(long)]
     no_enable: bool,
-    /// Remove what was installed
-    #[arg(long, conflicts_with = "no_enable")]
+    /// Start this image first at boot, privileged and with the sockets of the Engine and the
+    /// agent; dom0:latest if none is named
+    #[arg(long, value_name = "IMAGE", num_args = 0..=1, default_missing_value = "dom0:latest", value_parser = parse_image)]
+    dom0: Option<String>,
+    /// Switch dom0 off
+    #[arg(long, conflicts_with = "dom0")]
+    no_dom0: bool,
+    /// Print the start script for a host without systemd, and install nothing
+    #[arg(long, value_enum, value_name = "INIT", conflicts_with_all = ["no_enable", "dom0", "no_dom0"])]
+    print: Option<Init>,
+    /// The same as `wharfie uninstall`
+    #[arg(long, conflicts_with_all = ["no_enable", "dom0", "no_dom0", "print"])]
     uninstall: bool,
 }
 
 impl Install {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        if self.uninstall {
+            let root = self.root.clone();
+            return Uninstall { root, data: false }.run(context).await;
+        }
+        let settings = install::settings::read(&self.root)?;
+        let directories = Directories::from(&settings);
+        if let Some(init) = self.print {
+            return Ok(output::print(&init.script(&directories))?);
+        }
         let program = std::env::current_exe()
             .map_err(|e| Failure::failed(format!("cannot find this program: {e}")))?;
-        let items = install::items(&program, !self.no_enable || self.uninstall)?;
-        let before = self.installed();
+        let items = install::items(&program, &directories, !self.no_enable)?;
+        let before = install::installed(&self.root);
         // Print only after everything is done: a broken pipe must not stop the work halfway.
         let mut lines = Vec::new();
-        let done = if self.uninstall {
-            if self.root == Path::new("/") {
-                remove_networks(context, &mut lines).await?;
-            }
-            self.uninstall(context, &items, before, &mut lines)
-        } else {
-            self.install(context, &items, &before, &mut lines)
-        };
-        let nothing = lines.is_empty();
+        let done = self.install(context, &items, &before, &mut lines);
+        let done = done.and_then(|()| self.configure(&settings, context.dry_run(), &mut lines));
         output::lines(lines)?;
         done?;
-        if nothing {
-            output::say("Wharfie is not installed here");
-        } else {
-            self.print_next_steps(context.dry_run());
-        }
+        self.print_next_steps(context.dry_run());
         Ok(())
     }
 
@@ -87,74 +96,50 @@ impl Install {
         Ok(())
     }
 
-    fn uninstall(
+    /// Creates the directory of stack files, and switches dom0 on or off.
+    fn configure(
         &self,
-        context: &Context,
-        items: &[Item],
-        before: Vec<PathBuf>,
+        settings: &Given,
+        dry: bool,
         lines: &mut Vec<String>,
     ) -> Result<(), Failure> {
-        let mut done = BTreeSet::new();
-        for path in before
-            .into_iter()
-            .chain(items.iter().map(|i| i.path.clone()))
-        {
-            if done.insert(path.clone()) && install::remove(&self.root, &path, context.dry_run())? {
-                lines.push(format!("remove {}", self.shown(&path)));
+        let stacks = path_below(&self.root, Path::new(install::STACKS_DIR));
+        if settings.stacks_dir.is_none() && fs::symlink_metadata(&stacks).is_err() {
+            if !dry {
+                fs::create_dir_all(&stacks).map_err(|e| {
+                    Failure::failed(format!("cannot create {}: {e}", stacks.display()))
+                })?;
             }
+            lines.push(format!("create {}", stacks.display()));
+        }
+        if (self.dom0.is_some() || self.no_dom0) && self.dom0 != settings.dom0 {
+            if !dry {
+                install::settings::set_dom0(&self.root, self.dom0.as_deref())?;
+            }
+            let file = self.shown(Path::new(FILE));
+            lines.push(match &self.dom0 {
+                Some(image) => format!("set dom0 to {image} in {file}"),
+                None => format!("remove dom0 from {file}"),
+            });
         }
         Ok(())
     }
 
-    /// The files that the previous `install` wrote.
-    fn installed(&self) -> Vec<PathBuf> {
-        let list = self
-            .root
-            .join(install::INSTALLED_LIST.trim_start_matches('/'));
-        let text = fs::read_to_string(list).unwrap_or_default();
-        text.lines().map(PathBuf::from).collect()
-    }
-
     fn shown(&self, path: &Path) -> String {
-        let inside = path.strip_prefix("/").unwrap_or(path);
-        self.root.join(inside).display().to_string()
+        path_below(&self.root, path).display().to_string()
     }
 
-    /// Prints the remaining steps, if systemd is running.
     fn print_next_steps(&self, dry: bool) {
         if dry || self.root != Path::new("/") {
             return;
         }
-        let systemd = Path::new("/run/systemd/system").is_dir();
-        match (systemd, self.uninstall) {
-            (true, true) => output::say("Now run: systemctl daemon-reload"),
-            (true, false) => {
-                output::say("Now run: systemctl daemon-reload && systemctl start wharfie")
+        output::say(match install::has_systemd() {
+            true => "Now run: systemctl daemon-reload && systemctl restart wharfie",
+            false => {
+                "systemd is not running: start the agent with `wharfie agent`, or at boot with the script of `wharfie install --print openrc` or `--print init`"
             }
-            (false, true) => {}
-            (false, false) => {
-                output::say("systemd is not running: start the agent with `wharfie agent`");
-            }
-        }
+        });
     }
-}
-
-/// Removes Wharfie's network configuration from the kernel. Nothing else could remove it once the
-/// program is gone.
-async fn remove_networks(context: &Context, lines: &mut Vec<String>) -> Result<(), Failure> {
-    let socket = context.socket();
-    if Client::new(socket.clone()).info().await?.is_some() {
-        return Err(Failure::failed(format!(
-            "the agent is still running, with its socket at {}",
-            socket.display()
-        ))
-        .help("stop it first: `systemctl stop wharfie`, or end its process"));
-    }
-    let swept =
-        network::remove_everything(context.global.host.as_deref(), context.dry_run()).await?;
-    lines.extend(swept.removed.iter().map(|r| format!("remove {r}")));
-    lines.extend(swept.kept.iter().map(|k| format!("keep {k}")));
-    Ok(())
 }
 
 fn verb(item: &Item, outcome: Outcome) -> &'static str {

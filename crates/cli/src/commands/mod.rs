@@ -67,6 +67,7 @@ pub(crate) mod token;
 pub(crate) mod top;
 pub(crate) mod tunnel;
 pub(crate) mod undo;
+pub(crate) mod uninstall;
 pub(crate) mod up;
 pub(crate) mod version;
 pub(crate) mod volume;
@@ -145,6 +146,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Dockermod(c) => c.run(&context).await,
         Command::Doctor(c) => c.run(&context).await,
         Command::Install(c) => c.run(&context).await,
+        Command::Uninstall(c) => c.run(&context).await,
         Command::Tunnel(c) => c.run().await,
         Command::Proxy(c) => c.run().await,
         Command::Version(c) => c.run(),

@@ -50,6 +50,11 @@ impl Status {
             let said = stack.tied.iter().chain(&stack.pods);
             notes.extend(said.map(|t| format!("stack {}: {t}", stack.name)));
         }
+        let there = nodes.iter().filter(|n| n.may_answer());
+        let boot = there.filter_map(|n| Some((n.name.as_str(), &n.report.as_ref()?.boot)));
+        let boot = wharfie_core::boot::status(boot);
+        problems.extend(boot.problems);
+        notes.extend(boot.notes);
         let info = agent.info().await?;
         notes.extend(info.into_iter().flat_map(|i| i.notes));
         if self.quiet {

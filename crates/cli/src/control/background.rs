@@ -16,6 +16,10 @@ const START_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Starts an agent that manages an Engine, and waits until the agent answers.
 pub(super) async fn start(client: &Client, engine: Option<&str>) -> Result<Info, Failure> {
+    // dom0 and the commands for stack files must not replace an agent that is restarting.
+    if std::env::var_os("WHARFIE_START_AGENT").is_some_and(|value| value == "0") {
+        return Err(Failure::NoAgent);
+    }
     let program = std::env::current_exe()
         .map_err(|e| Failure::failed(format!("cannot find the wharfie program: {e}")))?;
     let state_dir = std::env::var_os("WHARFIE_STATE_DIR")

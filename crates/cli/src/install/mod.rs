@@ -1,5 +1,9 @@
 //! The files that `wharfie install` installs, and their paths.
 
+mod release;
+mod scripts;
+pub(crate) mod settings;
+pub(crate) mod state;
 mod unit;
 mod write;
 
@@ -11,16 +15,23 @@ use wharfie_api::failure::Failure;
 
 use crate::cli::Cli;
 
-pub(crate) use write::{Outcome, put, remove};
+pub(crate) use release::Host;
+pub(crate) use scripts::Init;
+pub(crate) use settings::Directories;
+pub(crate) use write::{Outcome, path_below, put, remove};
 
 /// Path of the program.
 const PROGRAM: &str = "/usr/local/bin/wharfie";
 /// Path of the systemd unit.
 const UNIT: &str = "/etc/systemd/system/wharfie.service";
+/// Path of the unit that sets the host name and runs the boot hook.
+const BOOT_UNIT: &str = "/etc/systemd/system/wharfie-boot.service";
+/// Default directory of stack files.
+pub(crate) const STACKS_DIR: &str = "/etc/wharfie/stacks";
 /// Symbolic link that makes systemd start the agent at boot.
 const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/wharfie.service";
 /// List of the installed files, one path per line.
-pub(crate) const INSTALLED_LIST: &str = "/usr/local/share/wharfie/installed";
+const INSTALLED_LIST: &str = "/usr/local/share/wharfie/installed";
 
 /// A file to install.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -51,14 +62,33 @@ impl Item {
     }
 }
 
+/// Whether systemd manages this host.
+pub(crate) fn has_systemd() -> bool {
+    Path::new("/run/systemd/system").is_dir()
+}
+
+/// The files that the previous `install` wrote.
+pub(crate) fn installed(root: &Path) -> Vec<PathBuf> {
+    let text = std::fs::read_to_string(path_below(root, Path::new(INSTALLED_LIST)));
+    text.unwrap_or_default()
+        .lines()
+        .map(PathBuf::from)
+        .collect()
+}
+
 /// All files of an installation. `program` is the path of the running binary.
-pub(crate) fn items(program: &Path, enable: bool) -> Result<Vec<Item>, Failure> {
+pub(crate) fn items(
+    program: &Path,
+    directories: &Directories,
+    enable: bool,
+) -> Result<Vec<Item>, Failure> {
     let mut items = vec![
         Item {
             path: PROGRAM.into(),
             content: Content::Program(program.to_owned()),
         },
-        Item::file(UNIT, unit::text(Path::new(PROGRAM))),
+        Item::file(UNIT, unit::text(unit::AGENT, directories)),
+        Item::file(BOOT_UNIT, unit::text(unit::BOOT, directories)),
     ];
     if enable {
         items.push(Item {
@@ -117,9 +147,13 @@ fn man_pages() -> Result<Vec<Item>, Failure> {
 mod tests {
     use super::*;
 
+    fn directories() -> Directories {
+        Directories::from(&wharfie_api::settings::Given::default())
+    }
+
     #[test]
     fn every_command_has_a_manual_page() {
-        let items = items(Path::new("/here/wharfie"), true).expect("items");
+        let items = items(Path::new("/here/wharfie"), &directories(), true).expect("items");
         let has = |path: &str| items.iter().any(|i| i.path == Path::new(path));
         assert!(has("/usr/local/share/man/man1/wharfie.1"));
         for command in Cli::command().get_subcommands() {
@@ -131,7 +165,7 @@ mod tests {
 
     #[test]
     fn starting_at_boot_is_optional() {
-        let items = items(Path::new("/here/wharfie"), false).expect("items");
+        let items = items(Path::new("/here/wharfie"), &directories(), false).expect("items");
         assert!(!items.iter().any(|i| i.path == Path::new(ENABLED_LINK)));
     }
 }

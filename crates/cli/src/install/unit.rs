@@ -1,18 +1,30 @@
-//! The agent's systemd unit.
+//! The systemd units.
 
 use std::path::Path;
 
-/// The unit's text; `program` is the path of the installed binary.
-pub(super) fn text(program: &Path) -> String {
-    UNIT.replace("@PROGRAM@", &quoted(&program.display().to_string()))
+use wharfie_api::settings::{RUNTIME_DIR, STATE_DIR};
+
+use super::{Directories, PROGRAM};
+
+/// Fills in the template of a unit.
+pub(super) fn text(template: &str, directories: &Directories) -> String {
+    let Directories { state, runtime } = directories;
+    // systemd fails if it cannot create a directory, as on a read-only root. The agent creates other ones itself.
+    let is_unused = |line: &&str| {
+        line.starts_with("StateDirectory") && state != Path::new(STATE_DIR)
+            || line.starts_with("RuntimeDirectory") && runtime != Path::new(RUNTIME_DIR)
+    };
+    let lines = template.split_inclusive('\n').filter(|l| !is_unused(l));
+    let mounts = [state, runtime].map(|dir| quoted(&dir.to_string_lossy()));
+    lines
+        .collect::<String>()
+        .replace("@PROGRAM@", PROGRAM)
+        .replace("@DIRECTORIES@", &mounts.join(" "))
 }
 
-/// Escapes a path for a command line in a systemd unit.
+/// Escapes a path for a list in a systemd unit.
 fn quoted(path: &str) -> String {
-    let escaped = path
-        .replace('%', "%%")
-        .replace('\\', "\\\\")
-        .replace('$', "$$");
+    let escaped = path.replace('%', "%%").replace('\\', "\\\\");
     if escaped.contains([' ', '\t', '"', '\'', ';']) {
         format!("\"{}\"", escaped.replace('"', "\\\""))
     } else {
@@ -20,7 +32,24 @@ fn quoted(path: &str) -> String {
     }
 }
 
-const UNIT: &str = "\
+/// The hook has a unit of its own, since it may need privileges that the agent does not have.
+pub(super) const BOOT: &str = "\
+# Written by `wharfie install`. Put changes into a drop-in file: systemctl edit wharfie-boot
+[Unit]
+Description=Wharfie, host name and boot hook
+Documentation=man:wharfie-agent(1)
+RequiresMountsFor=@DIRECTORIES@
+Before=docker.service wharfie.service
+
+[Service]
+Type=oneshot
+RemainAfterExit=yes
+# `wharfie status` reports a failure. A failed unit would run again at each start of the agent.
+ExecStart=-@PROGRAM@ agent --prepare-host
+";
+
+/// The agent's unit.
+pub(super) const AGENT: &str = "\
 # Written by `wharfie install`. Put changes into a drop-in file: systemctl edit wharfie
 [Unit]
 Description=Wharfie, orchestrator for Docker containers
@@ -28,6 +57,8 @@ Documentation=man:wharfie(1) man:wharfie-agent(1)
 # The agent keeps running when the Engine stops, so it does not require the Engine.
 Wants=docker.service network-online.target
 After=docker.service network-online.target
+Wants=wharfie-boot.service
+RequiresMountsFor=@DIRECTORIES@
 StartLimitIntervalSec=0
 
 [Service]
@@ -71,7 +102,7 @@ mod tests {
 
     #[test]
     fn the_unit_starts_the_program() {
-        let text = text(Path::new("/usr/local/bin/wharfie"));
+        let text = text(AGENT, &(&wharfie_api::settings::Given::default()).into());
         assert!(text.contains("\nExecStart=/usr/local/bin/wharfie agent\n"));
         assert!(!text.contains('@') || text.contains("~@clock") && !text.contains("@PROGRAM"));
     }
@@ -79,6 +110,5 @@ mod tests {
     #[test]
     fn special_characters_in_paths_are_escaped() {
         assert_eq!(quoted("/a b/50%"), "\"/a b/50%%\"");
-        assert_eq!(quoted("/a$b"), "/a$$b");
     }
 }

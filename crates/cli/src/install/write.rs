@@ -21,7 +21,7 @@ pub(crate) enum Outcome {
 }
 
 /// The location of a path below a root directory.
-pub(super) fn path_below(root: &Path, path: &Path) -> PathBuf {
+pub(crate) fn path_below(root: &Path, path: &Path) -> PathBuf {
     // Drop `..`, so that the path cannot leave the root.
     let inside = path
         .components()

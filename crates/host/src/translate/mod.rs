@@ -341,7 +341,7 @@ fn no_restart() -> Option<RestartPolicy> {
 }
 
 /// `restart`, else `deploy.restart_policy`.
-fn restart_policy(service: &Service) -> Option<RestartPolicy> {
+pub(crate) fn restart_policy(service: &Service) -> Option<RestartPolicy> {
     let policy = |name, count| {
         Some(RestartPolicy {
             name: Some(name),

@@ -11,7 +11,7 @@ mod trace;
 
 use clap::{Args, Subcommand};
 
-pub(super) use prune::remove_everything;
+pub(crate) use prune::remove_everything;
 use wharfie_api::failure::{Failure, Message};
 
 use crate::context::Context;

@@ -1,0 +1,29 @@
+//! Files in the runtime directory that say what was done since the boot. They outlive a restart of the agent. Each
+//! begins with the id of the boot, since a runtime directory may be on a disk.
+
+use std::fs;
+use std::os::unix::fs::DirBuilderExt;
+
+use tracing::warn;
+use wharfie_api::settings::Settings;
+
+fn boot_id() -> String {
+    fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
+}
+
+/// The text of a marker, if it was written since the boot.
+pub(super) fn read(settings: &Settings, marker: &str) -> Option<String> {
+    let text = fs::read_to_string(settings.socket.with_extension(marker)).ok()?;
+    text.strip_prefix(&boot_id()).map(str::to_owned)
+}
+
+/// Writes a marker.
+pub(super) fn write(settings: &Settings, marker: &str, text: &str) {
+    let path = settings.socket.with_extension(marker);
+    let mut builder = fs::DirBuilder::new();
+    builder.recursive(true).mode(0o755);
+    let created = path.parent().map_or(Ok(()), |dir| builder.create(dir));
+    if let Err(e) = created.and_then(|()| fs::write(&path, boot_id() + text)) {
+        warn!("cannot write {}: {e}", path.display());
+    }
+}

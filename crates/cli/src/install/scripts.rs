@@ -1,0 +1,30 @@
+//! Start scripts for hosts without systemd.
+
+use clap::ValueEnum;
+
+use super::{Directories, PROGRAM};
+
+/// Init systems that `wharfie install` prints a script for.
+#[derive(Debug, Clone, Copy, ValueEnum)]
+pub(crate) enum Init {
+    /// A service of OpenRC
+    Openrc,
+    /// A shell script with start, stop, restart, reload and status, for any init
+    Init,
+}
+
+impl Init {
+    /// The text of the script.
+    pub(crate) fn script(self, directories: &Directories) -> String {
+        let quoted =
+            |path: &std::path::Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
+        let template = match self {
+            Self::Openrc => include_str!("openrc.sh"),
+            Self::Init => include_str!("init.sh"),
+        };
+        template
+            .replace("@PROGRAM@", PROGRAM)
+            .replace("@STATE_DIR@", &quoted(&directories.state))
+            .replace("@RUNTIME_DIR@", &quoted(&directories.runtime))
+    }
+}

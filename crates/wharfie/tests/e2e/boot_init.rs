@@ -1,0 +1,202 @@
+//! `wharfie install` and `wharfie uninstall` under init systems, on hosts with a root file system of their own.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+use wharfie_lab::EngineKind;
+
+use crate::WAIT_TIMEOUT;
+use crate::boot_files::{compose, wait_for_versions};
+use crate::engines::{SharedHost, own_host};
+use crate::stack::{text, wait_until, wharfie};
+
+const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const READ_ONLY: &str = "mount -o remount,ro /";
+
+/// A host with an empty root file system. The program under test is `/wharfie`.
+struct System {
+    host: SharedHost,
+    /// A process in the namespaces of the system.
+    pid: u32,
+}
+
+impl System {
+    fn new() -> Option<Self> {
+        let host = own_host(EngineKind::Debian)?;
+        let mut command = host.command("unshare");
+        command.args(["--mount", "sh", "-c", include_str!("boot_root.sh"), "sh"]);
+        command.arg(host.dir()).arg(wharfie()).env("PATH", PATH);
+        let holder = host.spawn(command).unwrap();
+        holder.wait_for_output("ready\n", WAIT_TIMEOUT).unwrap();
+        let pid = holder.id();
+        Some(Self { host, pid })
+    }
+
+    fn command(&self, namespaces: &[&str], script: &str) -> Command {
+        let mut command = self.host.command("nsenter");
+        command
+            .arg(format!("--target={}", self.pid))
+            .args(namespaces);
+        command.args(["sh", "-ec", script, "sh"]);
+        command.env_clear().env("PATH", PATH);
+        command
+    }
+
+    fn run(&self, script: &str) -> Result<String> {
+        let output = self.command(&["--mount", "--pid"], script).output()?;
+        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(output.status.success(), "{script}: {said}");
+        Ok(said)
+    }
+
+    #[track_caller]
+    fn ok(&self, script: &str) -> String {
+        self.run(script).unwrap()
+    }
+
+    #[track_caller]
+    fn wait_for(&self, script: &str, text: &str) {
+        wait_until(|| {
+            let said = self.run(script)?;
+            ensure!(said.contains(text), "{script}: {said}");
+            Ok(())
+        });
+    }
+
+    fn append(&self, path: &str, content: &str) {
+        self.ok(&format!(
+            "mkdir -p $(dirname {path}); cat >>{path} <<'END'\n{content}\nEND"
+        ));
+    }
+
+    /// Moves both directories of the agent off the root file system.
+    fn use_data_partition(&self) {
+        let settings = "state-dir = '/data/my state'\nruntime-dir = '/data/run'";
+        self.append("/etc/wharfie/wharfie.toml", settings);
+    }
+
+    fn boot_systemd(&mut self) {
+        let mut command = self.command(&["--mount"], include_str!("boot_systemd.sh"));
+        command.arg(format!("{}/h1/init", self.host.lab().name()));
+        let parent = self.host.spawn(command).unwrap();
+        self.pid = wait_until(|| {
+            ensure!(parent.is_running(), "{}", parent.log());
+            let child = ["-xP", &parent.id().to_string(), "systemd"];
+            Ok(self.host.run("pgrep", child)?.trim().parse()?)
+        });
+    }
+
+    /// Kills the agent, and waits until the init system has started another one.
+    fn crash_agent(&self, runtime_dir: &str) {
+        let pid = || {
+            let ask = format!("curl -sS --unix-socket {runtime_dir}/wharfie.sock agent/v1/info");
+            let info: serde_json::Value = serde_json::from_str(&self.run(&ask)?)?;
+            Ok(info["pid"].as_u64().unwrap())
+        };
+        let first = wait_until(pid);
+        self.ok(&format!("kill -KILL {first}"));
+        wait_until(|| {
+            ensure!(pid()? != first);
+            Ok(())
+        });
+    }
+}
+
+#[test]
+fn a_bare_init_runs_the_agent_on_a_read_only_root_until_it_is_uninstalled() {
+    let Some(system) = System::new() else {
+        return;
+    };
+    system.use_data_partition();
+    system.ok("/wharfie install; wharfie install --print init >/etc/rc.wharfie");
+    let guarded = "  guarded:
+    image: busybox
+    command: httpd -f
+    restart: always
+    expose: [80]
+    x-wharfie: {ingress: shop.test, firewall: {}}";
+    system.append("/etc/wharfie/stacks/shop.yaml", &(compose("1") + guarded));
+    system.ok(READ_ONLY);
+    system.ok("sh /etc/rc.wharfie start");
+    system.wait_for("wharfie status", "follows /etc/wharfie/stacks/shop.yaml");
+    system.crash_agent("/data/run");
+    system.wait_for("wharfie status", "2 containers running\nAll is well");
+    system.wait_for("ss -Hltn", ":80 ");
+    system.ok("sh /etc/rc.wharfie status; sh /etc/rc.wharfie reload; test ! -e /run/wharfie");
+    let refused = system.run("wharfie uninstall").unwrap_err().to_string();
+    assert!(refused.contains("still running"), "{refused}");
+    system.ok("sh /etc/rc.wharfie stop; mount -o remount,rw /");
+
+    // The container becomes one of those that the agent starts itself.
+    let engine = system.host.engine();
+    let no = json!({"RestartPolicy": {"Name": "no"}});
+    engine
+        .api("POST", "/containers/shop-web-1/update", Some(&no))
+        .unwrap();
+    let policies = || {
+        ["web", "guarded"].map(|service| {
+            let target = format!("/containers/shop-{service}-1/json");
+            let container = engine.api("GET", &target, None).unwrap();
+            assert_eq!(container["State"]["Running"], true);
+            text(&container["HostConfig"]["RestartPolicy"]["Name"])
+        })
+    };
+    system.ok("wharfie uninstall --data --dry-run");
+    assert_eq!(policies(), ["no", "no"]);
+    let said = system.ok("wharfie uninstall --data");
+    assert_eq!(policies(), ["always", "no"], "{said}");
+    assert!(said.contains("without its firewall"), "{said}");
+    assert_eq!(system.ok("ls /data"), "run\n", "{said}");
+    assert_eq!(system.ok("find /usr/local /etc/systemd ! -type d"), "");
+    assert!(!system.ok("nft list tables").contains("wharfie"));
+    system.wait_for("ss -Hltn | grep ':80 ' || echo closed", "closed");
+}
+
+#[test]
+#[ignore = "make test-boot"]
+fn the_units_run_under_systemd() {
+    if let Some(system) = System::new() {
+        check_units(system, ["/var/lib/wharfie", "/run/wharfie"], "true");
+    }
+}
+
+#[test]
+#[ignore = "make test-boot"]
+fn the_units_run_under_systemd_on_a_read_only_root() {
+    if let Some(system) = System::new() {
+        system.use_data_partition();
+        check_units(system, ["/data/my state", "/data/run"], READ_ONLY);
+    }
+}
+
+fn check_units(mut system: System, [state_dir, runtime_dir]: [&str; 2], before_boot: &str) {
+    system.ok("/wharfie install");
+    for target in ["sysinit", "basic", "multi-user"] {
+        system.append(&format!("/etc/systemd/system/{target}.target"), "[Unit]");
+    }
+    system.append("/etc/wharfie/stacks/shop.yaml", &compose("1"));
+    // The agent's own unit does not allow a change of the user.
+    system.ok(&format!(
+        "mkdir -p '{state_dir}/boot'; cd '{state_dir}/boot'
+        echo kiosk >hostname; echo 'setpriv --reuid 7 id -u >>/data/runs' >hook"
+    ));
+    system.ok(before_boot);
+    system.boot_systemd();
+    system.wait_for("wharfie status", "shop.yaml on kiosk");
+    system.wait_for("wharfie status", "All is well");
+    assert_eq!(system.ok("systemctl is-system-running"), "running\n");
+    let mounts = system.ok("systemctl show -p RequiresMountsFor wharfie");
+    assert!(mounts.contains(state_dir), "{mounts}");
+
+    system.ok("systemctl reload wharfie");
+    system.crash_agent(runtime_dir);
+    system.ok("systemctl restart wharfie");
+    system.wait_for("wharfie status", "shop.yaml on kiosk");
+    assert_eq!(system.ok("cat /data/runs"), "7\n");
+
+    system.ok("systemctl stop wharfie; mount -o remount,rw /; wharfie uninstall");
+    system.ok("systemctl daemon-reload; ! systemctl start wharfie");
+    system.ok(&format!("test -f '{state_dir}/state.redb'"));
+    wait_for_versions(&system.host, "shop", &["1"]);
+}

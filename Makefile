@@ -40,6 +40,7 @@ SEEDS ?= 150
 sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more)
 	$(CARGO) build --locked --workspace --all-targets
 	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES))
+	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --jobs --seeds $(SEEDS)
 
 docs: ## write the documents that are generated from the code
 	WHARFIE_WRITE_DOCS=1 $(CARGO) test --locked --workspace --lib the_document
@@ -57,6 +58,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-director
 	@scripts/bench-ingress
 	@scripts/bench-dns
+	@scripts/bench-jobs
 
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static

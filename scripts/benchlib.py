@@ -341,3 +341,35 @@ def spread(values):
     if not values:
         return "–"
     return f"{statistics.median(values):.2f} ({min(values):.2f}–{max(values):.2f})"
+
+
+def idle(wharfie, seconds):
+    """Memory in MiB, and processor time in percent, of each agent."""
+    time.sleep(5)
+    pids = []
+    for host in wharfie.hosts:
+        info = ask(wharfie, host, "GET", "/v1/info")
+        pids.append(info["pid"])
+
+    def ticks(pid):
+        fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
+        return int(fields[11]) + int(fields[12])
+
+    before = [ticks(pid) for pid in pids]
+    time.sleep(seconds)
+    used = [(ticks(pid) - b) / os.sysconf("SC_CLK_TCK") / seconds * 100 for pid, b in zip(pids, before)]
+    memory = [int(pathlib.Path(f"/proc/{pid}/statm").read_text().split()[1]) * os.sysconf("SC_PAGE_SIZE") / 2**20 for pid in pids]
+    return statistics.median(memory), statistics.median(used)
+
+
+def ask(wharfie, host, method, path, body=None):
+    connection = http.client.HTTPConnection("agent")
+    connection.sock = socket.socket(socket.AF_UNIX)
+    connection.sock.connect(str(wharfie.home(host) / "w.sock"))
+    connection.request(method, path, None if body is None else json.dumps(body), {"Content-Type": "application/json"})
+    response = connection.getresponse()
+    text = response.read()
+    connection.close()
+    if response.status >= 400:
+        raise RuntimeError(f"{method} {path}: {response.status} {text.decode()}")
+    return json.loads(text)

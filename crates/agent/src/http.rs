@@ -106,6 +106,7 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(images::routes(&agent.images))
         .merge(secrets::routes(&agent.stacks.secrets))
         .merge(stacks::routes(&agent.stacks))
+        .merge(crate::jobs::routes(&agent.jobs))
         .merge(templates::routes(&agent.context))
         .merge(volumes::routes(&agent.volumes))
         .merge(network::api(&agent.networks))

@@ -5,6 +5,7 @@
 //! ```text
 //! http, members, dockermod    what clients ask for
 //! observe    the Engine's events and the node's report      volumes    moves of local volumes
+//! jobs       schedules, runs and notifications
 //! stacks     requests, reconcile loops, placement, rollouts
 //! ingress ─▶ secrets, zone, network      the HTTP proxy and its certificates
 //! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images      boot    stack files, dom0
@@ -21,8 +22,10 @@ mod forward;
 mod guards;
 mod handler;
 mod http;
+mod http_client;
 mod images;
 mod ingress;
+mod jobs;
 mod json;
 mod kinds;
 mod lan;
@@ -62,6 +65,7 @@ use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
 use crate::images::ImageManager;
 use crate::ingress::{CertificateManager, IngressManager};
+use crate::jobs::JobManager;
 use crate::lan::LanManager;
 use crate::network::NetworkManager;
 use crate::nodes::peers::{ClusterPeers, IncomingConnections};
@@ -87,6 +91,7 @@ pub(crate) struct Agent {
     images: Arc<ImageManager>,
     ingress: Arc<IngressManager>,
     stacks: Arc<StackManager>,
+    jobs: Arc<JobManager>,
     volumes: Arc<VolumeManager>,
     log: log::Log,
     /// The cluster. Tests may connect agents in another way.
@@ -128,6 +133,7 @@ impl Agent {
         let stacks = StackManager::start(Arc::clone(&lan), parts, Arc::clone(&secrets))?;
         let agent = Arc::new(Self {
             start,
+            jobs: JobManager::open(Arc::clone(&stacks))?,
             volumes: VolumeManager::new(Arc::clone(&stacks)),
             context: Arc::clone(&context),
             networks: Arc::clone(&networks),
@@ -148,6 +154,7 @@ impl Agent {
         volumes::offer(&context.nodes, &agent.volumes);
         proxy::offer_agent(&context.nodes, http::router(Arc::clone(&agent)));
         tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
+        tokio::spawn(Arc::clone(&agent.jobs).run());
         tokio::spawn(secrets::run(secrets));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
@@ -299,6 +306,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
         replica.set_history(kind, 1);
     }
     replica.set_history(secrets::KEY, 1);
+    replica.set_history(wharfie_core::jobs::LEDGER, 1);
     for kind in wharfie_core::secrets::Kind::ALL {
         replica.set_history(kind.word(), secrets::HISTORY);
     }

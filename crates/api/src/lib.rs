@@ -8,6 +8,7 @@ pub mod dns;
 pub mod failure;
 mod images;
 pub mod ingress;
+pub mod jobs;
 mod messages;
 pub mod network;
 pub mod nodes;

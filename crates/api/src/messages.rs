@@ -52,6 +52,9 @@ pub struct StackInfo {
     pub halted: Vec<String>,
     /// Tasks that fail, or failed recently.
     pub troubles: Vec<Trouble>,
+    /// Tasks that have failed, and that their restart policy leaves ended.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ended: Vec<String>,
     /// Why the stack as a whole cannot be healed.
     pub trouble: Option<String>,
     /// The node that the stack stays on although the cluster has others, and until when.

@@ -173,6 +173,7 @@ pub(crate) enum Command {
     Token(commands::token::Token),
     Join(commands::join::Join),
     Node(commands::node::Node),
+    Job(commands::job::Job),
     Rollout(commands::rollout::Rollout),
     Rebalance(commands::rebalance::Rebalance),
     Status(commands::status::Status),

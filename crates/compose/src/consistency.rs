@@ -124,6 +124,7 @@ pub(crate) fn check(project: &mut Project) -> Vec<(String, String)> {
     crate::firewall::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::ingress::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::address::check_stack(project, &mut |path, message| faults.push((path, message)));
+    crate::job::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::pod::check_stack(project, &mut |path, message| faults.push((path, message)));
     for (name, service) in &project.services {
         let mut fault = |path, message| faults.push((path, message));
@@ -151,7 +152,7 @@ pub(crate) fn check(project: &mut Project) -> Vec<(String, String)> {
             ));
         }
     }
-    if let Some(cycle) = find_cycle(&project.services) {
+    if let Some(cycle) = find_cycle(&project.services, |s| s.depends_on.keys().collect()) {
         let last = &cycle[cycle.len() - 1];
         faults.push((
             format!("services.{last}.depends_on"),
@@ -392,8 +393,11 @@ fn check_limits(name: &str, service: &Service, fault: &mut dyn FnMut(&str, Strin
     }
 }
 
-/// Finds a cycle of `depends_on`. The result begins and ends with the same service.
-fn find_cycle(services: &BTreeMap<String, Service>) -> Option<Vec<String>> {
+/// Finds a cycle of dependencies. The result begins and ends with the same name.
+pub(crate) fn find_cycle<T>(
+    services: &BTreeMap<String, T>,
+    dependencies: fn(&T) -> Vec<&String>,
+) -> Option<Vec<String>> {
     #[derive(Clone, Copy, PartialEq)]
     enum State {
         Open,
@@ -418,8 +422,8 @@ fn find_cycle(services: &BTreeMap<String, Service>) -> Option<Vec<String>> {
                     None => {
                         states.insert(name, State::Open);
                         let next = services.get(name).map_or_else(Vec::new, |s| {
-                            s.depends_on
-                                .keys()
+                            dependencies(s)
+                                .into_iter()
                                 .rev()
                                 .map(String::as_str)
                                 .filter(|d| services.contains_key(*d))

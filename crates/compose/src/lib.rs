@@ -29,6 +29,7 @@ mod environment;
 mod fault;
 mod firewall;
 mod ingress;
+pub mod job;
 mod load;
 mod merge;
 pub mod model;

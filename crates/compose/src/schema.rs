@@ -794,25 +794,83 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 14] = [
+static X_WHARFIE: [Field; 19] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
     f("ambassadors", Dict(&Shape::Object(&AMBASSADOR))),
+    f("before-rollout", Command).merge(Merge::Replace),
     f("firewall", Shape::Object(&FIREWALL)),
     f("heal", Choice(&["auto", "always", "never"])),
     f("ingress", OneOrMany(&Short(short::ingress, &INGRESS))),
+    f(
+        "job-labels",
+        OneOrMany(&Choice(&["ofelia", "swarm-cronjob"])),
+    ),
     f("names", OneOrMany(&Text)),
+    f("notify", OneOrMany(&Short(short::notify, &NOTIFY))),
     f(
         "on-secret-change",
         Short(short::on_secret_change, &ON_SECRET_CHANGE),
     ),
     f("owner", Text),
     f("pod", Text),
+    f("schedule", OneOrMany(&Short(short::schedule, &SCHEDULE))).merge(Merge::Replace),
     f("singleton", Bool),
     f("volumes", Choice(&["stay", "fresh"])),
+    f("wait-for", Shape::Object(&WAIT_FOR)),
     f("when-isolated", Choice(&["keep", "stop"])),
 ];
+
+static SCHEDULE: Object = closed(
+    "a schedule",
+    &[
+        f("after", OneOrMany(&Text)),
+        f("cron", Text),
+        f("deadline", Duration),
+        f("exec", Command),
+        f("guarantee", Choice(&["at-most-once", "at-least-once"])),
+        f("jitter", Duration),
+        f("missed", Choice(&["skip", "once"])),
+        f("name", Text),
+        f("overlap", Choice(&["forbid", "queue", "replace", "allow"])),
+        f("retries", Int(0, 1000)),
+        f("retry-pause", Duration),
+        f("time-zone", Text),
+        f("timeout", Duration),
+        f("unless-running", Text),
+        f("user", Scalar),
+    ],
+);
+
+static NOTIFY: Object = closed(
+    "a receiver of notifications",
+    &[
+        f("command", Command),
+        f(
+            "url",
+            Matching(crate::job::is_url, "a URL with http or https"),
+        ),
+    ],
+);
+
+const HOST_PATHS: Shape = OneOrMany(&Matching(|path| path.starts_with('/'), "an absolute path"));
+
+static WAIT_FOR: Object = closed(
+    "wait-for",
+    &[
+        f(
+            "address",
+            OneOrMany(&Matching(
+                |text| text.parse::<std::net::IpAddr>().is_ok(),
+                "an IP address",
+            )),
+        ),
+        f("device", HOST_PATHS),
+        f("mount", HOST_PATHS),
+        f("path", HOST_PATHS),
+    ],
+);
 
 static ON_SECRET_CHANGE: Object = closed(
     "on-secret-change",

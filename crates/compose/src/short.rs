@@ -47,6 +47,20 @@ pub(crate) fn file_reference(text: &str) -> Result<Vec<Node>, String> {
     Ok(vec![map_node([("source", text.into())])])
 }
 
+/// `schedule: "@daily"`.
+pub(crate) fn schedule(text: &str) -> Result<Vec<Node>, String> {
+    crate::job::Schedule::parse(text, "")?;
+    Ok(vec![map_node([("cron", text.into())])])
+}
+
+/// `notify: URL`.
+pub(crate) fn notify(text: &str) -> Result<Vec<Node>, String> {
+    match crate::job::is_url(text) {
+        true => Ok(vec![map_node([("url", text.into())])]),
+        false => Err("it takes a URL with http or https, or `{command: …}`".to_owned()),
+    }
+}
+
 /// `on-secret-change: restart`, `nothing`, or a signal.
 pub(crate) fn on_secret_change(text: &str) -> Result<Vec<Node>, String> {
     let is_signal = |t: &str| !t.is_empty() && t.chars().all(|c| c.is_ascii_alphanumeric());

@@ -681,3 +681,66 @@ fn endless_files_are_refused() {
     });
     assert!(found[0].contains("larger than"), "{found:?}");
 }
+
+#[test]
+fn mistakes_in_jobs_have_their_place() {
+    let labels = "labels:\n      ofelia.job-exec.x.command: ls\n      ofelia.job-exec.x.schedule:";
+    for (attribute, place, expected) in [
+        (
+            "x-wharfie:\n      schedule: 0 25 * * *",
+            ":6:17",
+            "field 2 (hour) cannot be `25`",
+        ),
+        (
+            "x-wharfie:\n      schedule:\n        name: b\n        cron: 0 0 31 2 *",
+            ":8:",
+            "never due",
+        ),
+        (
+            "x-wharfie:\n      schedule: {time-zone: Berlin}",
+            ":6:",
+            "not a time zone",
+        ),
+        (
+            "x-wharfie:\n      schedule: {timeout: -1s}",
+            ":6:",
+            "cannot be negative",
+        ),
+        (
+            "x-wharfie:\n      schedule: {after: b}",
+            ":6:",
+            "`b`, which is not a job",
+        ),
+        (
+            "x-wharfie:\n      schedule: [{after: b}, {name: b, after: a}]",
+            ":6:",
+            "cycle of jobs: a -> b -> a",
+        ),
+        (
+            "x-wharfie:\n      schedule: ['@daily', '@hourly']",
+            ":6:",
+            "two jobs are called `a`",
+        ),
+        ("x-wharfie:\n      notify: ops@example.org", ":6:", "a URL"),
+        (
+            "x-wharfie:\n      wait-for: {mount: data}",
+            ":6:",
+            "an absolute path",
+        ),
+        (&format!("{labels} daily"), ":7:", "is not a schedule"),
+        (
+            &format!("{labels} '@daily'\n      ofelia.job-exec.x.slack-webhook: x"),
+            ":8:",
+            "not supported",
+        ),
+    ] {
+        let text = format!(
+            "x-wharfie: {{job-labels: ofelia}}\nservices:\n  a:\n    image: x\n    {attribute}\n"
+        );
+        let found = faults("jobs", &text);
+        assert!(
+            found.len() == 1 && found[0].contains(place) && found[0].contains(expected),
+            "{attribute}: {found:?}"
+        );
+    }
+}

@@ -4,8 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::job::is_job;
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
 
+use crate::jobs::JobVersion;
 use crate::observed::Observed;
 use crate::pod;
 use crate::reconcile::{Refusal, UpOptions, selection};
@@ -120,6 +122,12 @@ pub struct Stack {
     /// Services that should run.
     #[serde(default)]
     pub active: BTreeSet<String>,
+    /// Services that are jobs. They are not `active`: between runs they have no tasks, and cost nothing.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub jobs: BTreeSet<String>,
+    /// The version of each job, by its name.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub job_versions: BTreeMap<String, JobVersion>,
     /// Number of containers by service, where it differs from the file.
     #[serde(default)]
     pub scale: BTreeMap<String, u32>,
@@ -190,13 +198,22 @@ impl Stack {
                 stack.halted.extend(tasks.filter(|t| !running.contains(t)));
             }
         }
+        let is_job = |name: &String| stack.project.any_service(name).is_some_and(is_job);
+        (stack.jobs, stack.active) = std::mem::take(&mut stack.active)
+            .into_iter()
+            .partition(is_job);
         Ok(stack)
+    }
+
+    /// Names of the services that may have containers: the active ones, and the jobs.
+    pub fn services(&self) -> impl Iterator<Item = &String> + Clone {
+        self.active.iter().chain(&self.jobs)
     }
 
     /// Keeps the services that this `up` does not select. With `include_selected`, the selected
     /// ones keep their definition too.
     fn keep_others(&mut self, before: &Self, include_selected: bool) {
-        for name in &before.active {
+        for name in before.services() {
             let selected = self.active.contains(name);
             let Some(service) = before.project.any_service(name) else {
                 continue;
@@ -272,6 +289,7 @@ impl Stack {
     /// Removes services from the desired state.
     pub fn drop_services(&mut self, services: &[String]) {
         self.active.retain(|s| !services.contains(s));
+        self.jobs.retain(|s| !services.contains(s));
         self.scale.retain(|s, _| !services.contains(s));
         self.halted
             .retain(|t| !services.iter().any(|s| s == service_of(t)));
@@ -336,6 +354,15 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
         if from != to {
             changes.push(format!("{name} scaled from {from} to {to}"));
         }
+    }
+    for name in new.jobs.union(&old.jobs) {
+        let change = match (old.jobs.contains(name), new.jobs.contains(name)) {
+            (false, _) => "added",
+            (_, false) => "removed",
+            _ if old.project.any_service(name) != new.project.any_service(name) => "changed",
+            _ => continue,
+        };
+        changes.push(format!("job {name} {change}"));
     }
     for task in new.halted.difference(&old.halted) {
         changes.push(format!("{task} stopped"));

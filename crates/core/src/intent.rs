@@ -351,6 +351,9 @@ fn mark_stopped(stack: &mut Stack, local: Option<&LocalTasks>, services: &[Strin
         })
         .collect();
     stack.halted.extend(tasks);
+    stack
+        .halted
+        .extend(stack.jobs.iter().filter(is_selected).map(|s| task(s, 1)));
 }
 
 fn mark_started(stack: &mut Stack, services: &[String]) {

@@ -35,6 +35,8 @@ pub const REPLACE: &str = "com.docker.compose.replace";
 pub const TASK: &str = "io.wharfie.task";
 /// On containers of sidecars: the task that owns the pod, as `service/number`.
 pub const POD: &str = "io.wharfie.pod";
+/// On containers of jobs: the task of the run. These containers are one-off ones.
+pub const RUN: &str = "io.wharfie.run";
 /// The revision of the service: [`crate::shared::revision`].
 pub const REVISION: &str = "io.wharfie.revision";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated

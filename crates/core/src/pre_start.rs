@@ -73,7 +73,12 @@ fn wait_for_completion(step: &str) -> BTreeMap<String, Dependency> {
 
 /// Converts a step to a service. It gets the settings of its own service, except those that make
 /// that service reachable or keep it running.
-fn as_service(project: &Project, service: &Service, step: &PreStart, name: &str) -> Service {
+pub(crate) fn as_service(
+    project: &Project,
+    service: &Service,
+    step: &PreStart,
+    name: &str,
+) -> Service {
     let hook = &step.hook;
     let or = |own: &String, services: &String| match own.is_empty() {
         true => services.clone(),

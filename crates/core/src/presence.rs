@@ -27,7 +27,7 @@ const BOOT_GRACE_MS: Millis = 120_000;
 const ENGINE_RESTART_GRACE_MS: Millis = 10_000;
 /// Largest clock error of a node that coordinates. Changes from a clock that is off by more are refused by
 /// the other nodes, or win over later ones.
-const MAX_CLOCK_SKEW_MS: Millis = 60_000;
+pub(crate) const MAX_CLOCK_SKEW_MS: Millis = 60_000;
 
 /// Label of the tie-breaker: the half with this node counts as the majority.
 pub const TIE_BREAKER: &str = "wharfie.tie-breaker";

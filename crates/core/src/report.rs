@@ -81,6 +81,9 @@ pub struct Report {
     /// How the node encrypts packets between nodes. `None` from older versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+    /// Ends of runs that the ledgers do not have yet, by job.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub runs: BTreeMap<String, Vec<crate::jobs::Reported>>,
     /// Failing tasks, by stack.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, Vec<Trouble>>,
@@ -118,6 +121,8 @@ pub struct Report {
 pub const IMAGE_ID_LEVEL: u32 = 1;
 /// [`Report::level`] of agents that keep secrets and configs encrypted.
 pub const SECRETS_LEVEL: u32 = 2;
+/// [`Report::level`] of agents that run jobs.
+pub const JOBS_LEVEL: u32 = 4;
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde requires this signature
 fn is_zero(level: &u32) -> bool {

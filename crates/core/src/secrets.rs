@@ -225,6 +225,18 @@ pub fn readers(
     if used_slots(project).is_empty() {
         return readers;
     }
+    let with_jobs;
+    let stack = if stack.jobs.is_empty() {
+        stack
+    } else {
+        let jobs = stack
+            .jobs
+            .iter()
+            .filter_map(|name| project.any_service(name));
+        let jobs = jobs.filter(|job| used(project, job).next().is_some());
+        with_jobs = crate::jobs::stack_with(stack, jobs);
+        &with_jobs
+    };
     let allowed = match snapshot.is_alone() {
         true => BTreeMap::new(),
         false => schedule::allowed_nodes(stack, &tasks(assignments), &snapshot.cluster()),

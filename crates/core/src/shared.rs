@@ -111,7 +111,22 @@ pub fn revision(project: &Project, service: &Service) -> String {
     if let Some(kept) = project.revisions.get(&hash) {
         hash.clone_from(kept);
     }
+    if let Some(held) = project.revisions.get(&format!("{HELD}{hash}")) {
+        hash.clone_from(held);
+    }
     hash + &builds::revision_suffix(project, service)
+}
+
+/// Begins the entries of `Project::revisions` that hold only until the next `up`.
+pub(crate) const HELD: &str = "held ";
+
+/// The entries of `Project::revisions` that the next version of a project takes over.
+pub fn lasting_revisions(project: &Project) -> impl Iterator<Item = (String, String)> + use<> {
+    project
+        .revisions
+        .clone()
+        .into_iter()
+        .filter(|(hash, _)| !hash.starts_with(HELD))
 }
 
 /// Number of containers that a service should have: the requested number, or the one in its file.

@@ -48,7 +48,7 @@ impl NodeSnapshot {
     }
 
     /// Whether containers can be started and stopped on it.
-    fn has_engine(&self) -> bool {
+    pub(crate) fn has_engine(&self) -> bool {
         let works = |r: &Arc<Report>| r.engine_away.is_none();
         self.reachable && self.report.as_ref().is_some_and(works)
     }

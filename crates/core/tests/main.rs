@@ -6,6 +6,7 @@ mod assignment;
 mod desired;
 mod director;
 mod heal;
+mod jobs;
 mod model;
 mod network;
 mod pod;

@@ -50,21 +50,15 @@ impl Engine {
         service: &Service,
         dry_run: bool,
     ) -> Result<Option<String>, Error> {
-        let name = |policy: &serde_json::Value| {
-            let name = policy["Name"].as_str().filter(|n| !matches!(*n, "" | "no"));
-            name.map(str::to_owned)
-        };
-        let desired = json!(translate::restart_policy(service));
-        let observed = self.inspect_raw(id, false).await?;
-        if name(&desired).is_none() || name(&observed["HostConfig"]["RestartPolicy"]).is_some() {
+        let name = translate::restart_policy(service)
+            .and_then(|policy| policy.name)
+            .map(|name| name.to_string());
+        if name.as_ref().is_none_or(|name| name == "no") || self.restarts_itself(id).await? {
             return Ok(None);
         }
         if !dry_run {
-            let path = format!("/v{}/containers/{id}/update", self.api());
-            let body = json!({"RestartPolicy": desired});
-            let context = "cannot set the restart policy";
-            self.post_json(&path, &body, context).await?;
+            self.set_restart_policy(id, Some(service)).await?;
         }
-        Ok(name(&desired))
+        Ok(name)
     }
 }

@@ -157,6 +157,20 @@ impl Engine {
         container: &str,
         options: &ExecOptions,
     ) -> Result<Option<Session>, Error> {
+        let id = self.create_exec(container, options).await?;
+        self.start_exec(container, id, options).await
+    }
+
+    /// Prepares a command, and returns its id.
+    ///
+    /// # Errors
+    /// The Engine refuses: the container does not run.
+    #[compiled_here]
+    pub async fn create_exec(
+        &self,
+        container: &str,
+        options: &ExecOptions,
+    ) -> Result<String, Error> {
         let text = |s: &str| (!s.is_empty()).then(|| s.to_owned());
         let context = || format!("cannot run a command in {container}");
         let config = ExecConfig {
@@ -172,7 +186,21 @@ impl Engine {
             ..ExecConfig::default()
         };
         let created = self.docker.create_exec(container, config).await;
-        let id = created.map_err(|e| Error::from_engine(context(), e))?.id;
+        Ok(created.map_err(|e| Error::from_engine(context(), e))?.id)
+    }
+
+    /// Starts a prepared command. Returns `None` if it is detached.
+    ///
+    /// # Errors
+    /// The Engine refuses.
+    #[compiled_here]
+    pub async fn start_exec(
+        &self,
+        container: &str,
+        id: String,
+        options: &ExecOptions,
+    ) -> Result<Option<Session>, Error> {
+        let context = || format!("cannot run a command in {container}");
         let start = StartExecOptions {
             detach: options.detach,
             tty: options.tty,

@@ -109,9 +109,7 @@ static RULES: &[Rule] = &[
     rule("services.*.depends_on", Wharfie, "start order and conditions"),
     rule("services.*.deploy.endpoint_mode", Wharfie, "on networks that span several hosts; on one host, names resolve to all containers"),
     rule("services.*.deploy.labels", Notice("they belong to a cluster's service, not to containers"), ""),
-    rule("services.*.deploy.mode", Wharfie, "on one host `global` is one container"),
-    rule_for_value("services.*.deploy.mode", "replicated-job", Refused("jobs are not supported yet")),
-    rule_for_value("services.*.deploy.mode", "global-job", Refused("jobs are not supported yet")),
+    rule("services.*.deploy.mode", Wharfie, "on one host `global` is one container; `replicated-job` and `global-job` are [jobs](jobs.md)"),
     rule("services.*.deploy.placement", Wharfie, "where tasks run; without other nodes it has no effect"),
     rule("services.*.deploy.replicas", Wharfie, "number of containers"),
     rule("services.*.deploy.resources.limits", Engine, ""),
@@ -251,7 +249,12 @@ pub struct Findings {
 #[must_use]
 pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) -> Findings {
     let mut findings = Findings::default();
-    let mut containers: Vec<&str> = Vec::new();
+    // Jobs get their containers later.
+    let jobs = project
+        .services
+        .values()
+        .filter(|s| wharfie_compose::job::is_job(s));
+    let mut containers: Vec<&str> = jobs.map(|s| s.name.as_str()).collect();
     let mut builds: Vec<&str> = Vec::new();
     let mut networks: Vec<&str> = Vec::new();
     for step in &plan.steps {

@@ -15,6 +15,7 @@ mod coordinate;
 mod engine;
 mod faults;
 pub mod figures;
+pub mod jobs;
 mod mesh;
 mod mutation;
 mod network;

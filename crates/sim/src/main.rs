@@ -13,6 +13,7 @@ Simulates whole clusters in virtual time, with faults.
 wharfie-sim [--seeds N] [--nodes N] [--mutation NAME]   runs N seeds with clusters of various sizes
 wharfie-sim --seed S [--nodes N] [--trace]              runs one seed and prints its events
 wharfie-sim --figures [--nodes N] [--tasks N]           measures placement, state and traffic
+wharfie-sim --jobs [--seeds N]                          checks the promises of scheduled jobs
 wharfie-sim --mutations                                 finds the first seed that detects each mutation
 
   --nodes N      size of the cluster; by default 3 to 20, depending on the seed
@@ -33,6 +34,7 @@ struct Arguments {
     mutation: Option<Mutation>,
     mutations: bool,
     figures: bool,
+    jobs: bool,
     tasks: Option<usize>,
     calm: bool,
     all: bool,
@@ -62,6 +64,7 @@ fn arguments() -> Result<Arguments, String> {
             "--figures" => all.figures = true,
             "--tasks" => all.tasks = usize::try_from(number(value()?)?).ok(),
             "--mutations" => all.mutations = true,
+            "--jobs" => all.jobs = true,
             "--all" => all.all = true,
             "--calm" => all.calm = true,
             "--trace" => all.trace = true,
@@ -126,6 +129,9 @@ fn main() -> ExitCode {
         }
     };
     let started_at = Instant::now();
+    if arguments.jobs {
+        return jobs(arguments.from..arguments.from + arguments.seeds.unwrap_or(200));
+    }
     if arguments.mutations {
         return mutations(&arguments);
     }
@@ -151,6 +157,24 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+fn jobs(seeds: std::ops::Range<u64>) -> ExitCode {
+    let mut started = 0;
+    for seed in seeds.clone() {
+        match wharfie_sim::jobs::run(seed, None) {
+            Ok(runs) => started += runs,
+            Err(violation) => {
+                println!("seed {seed}: {violation}");
+                return ExitCode::FAILURE;
+            }
+        }
+    }
+    println!(
+        "{} seeds with {started} runs of jobs, without a violation",
+        seeds.count()
+    );
+    ExitCode::SUCCESS
 }
 
 fn mutations(arguments: &Arguments) -> ExitCode {

@@ -34,3 +34,19 @@ fn every_mutation_is_detected() {
         );
     }
 }
+
+#[test]
+fn every_mutation_of_jobs_is_detected() {
+    use wharfie_sim::jobs::{Mutation, run};
+    for (mutation, promise) in [
+        (Mutation::NoVote, "at most once"),
+        (Mutation::NoJournal, "at most once"),
+        (Mutation::NoRepeat, "at least once"),
+    ] {
+        let mut violations = (0..300).filter_map(|seed| run(seed, Some(mutation)).err());
+        assert!(
+            violations.any(|text| text.contains(promise)),
+            "{mutation:?} is not detected"
+        );
+    }
+}

@@ -24,3 +24,11 @@ fn runs_with_the_same_seed_are_equal() {
     let other = Setup::new(9, 5);
     assert_ne!(run(&setup).stats.digest, run(&other).stats.digest);
 }
+
+#[test]
+fn jobs_keep_their_promises() {
+    for seed in 0..300 {
+        wharfie_sim::jobs::run(seed, None)
+            .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    }
+}

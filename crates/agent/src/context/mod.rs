@@ -67,6 +67,8 @@ pub(crate) struct Context {
     unwritable: AtomicBool,
     /// Forwarded ports that the proxy of this node has opened: whether it is a UDP port, and its number.
     open_ports: watch::Sender<BTreeSet<(bool, u16)>>,
+    /// Ends of runs on this node that the ledgers do not have yet, by job.
+    pub(crate) ended_runs: watch::Sender<BTreeMap<String, Vec<wharfie_core::jobs::Reported>>>,
     /// Where the index page is, if it needs the proxy to be reached.
     pub(crate) index_page: watch::Sender<Option<SocketAddr>>,
 }
@@ -107,6 +109,7 @@ impl Context {
             closing: AtomicBool::new(false),
             unwritable: AtomicBool::new(false),
             open_ports: watch::Sender::default(),
+            ended_runs: watch::Sender::default(),
             index_page: watch::Sender::default(),
         };
         context.reread()?;
@@ -127,11 +130,21 @@ impl Context {
         puts: Puts,
         note: &'static str,
     ) -> Result<Vec<Record>, Failure> {
+        self.put_all_at(puts, note, now()).await
+    }
+
+    /// The same, with the time of the change.
+    pub(crate) async fn put_all_at(
+        &self,
+        puts: Puts,
+        note: &'static str,
+        time: Millis,
+    ) -> Result<Vec<Record>, Failure> {
         if puts.is_empty() {
             return Ok(Vec::new());
         }
         with_replica(&self.replica, move |r| {
-            let at = u64::try_from(now()).unwrap_or(0);
+            let at = u64::try_from(time).unwrap_or(0);
             let options = Options { history: 1 };
             r.put_all(puts, (note, at), options)
         })
@@ -228,9 +241,14 @@ impl Context {
 
     /// Names of the other nodes whose agents cannot decrypt secrets. Nodes that have not reported count if `strict`.
     pub(crate) fn without_secrets(&self, strict: bool) -> Vec<String> {
+        self.below_level(SECRETS_LEVEL, strict)
+    }
+
+    /// Names of the other nodes whose agents lack a feature level. Nodes that have not reported count if `strict`.
+    pub(crate) fn below_level(&self, level: u32, strict: bool) -> Vec<String> {
         let others = self.nodes.remaining().into_iter().filter(|n| !n.me);
         let is_older = |node: &wharfie_api::Node| match self.nodes.report_of(node) {
-            Some(report) => report.level < SECRETS_LEVEL,
+            Some(report) => report.level < level,
             None => strict,
         };
         others.filter(is_older).map(|n| n.name).collect()

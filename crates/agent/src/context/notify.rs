@@ -1,9 +1,11 @@
 //! Notifications between the parts of the agent.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Notify, watch};
+use wharfie_cluster::Key;
+use wharfie_core::jobs::LEDGER;
 use wharfie_host::{Change, WatchEvent};
 
 /// Tells the parts of the agent that there may be something to do.
@@ -21,6 +23,10 @@ pub(crate) struct Notifications {
     pub(crate) zone: Notify,
     /// Routes, certificates or tasks behind the proxy may have changed.
     pub(crate) ingress: Notify,
+    /// Jobs, their runs or their nodes may have changed.
+    pub(crate) jobs: Notify,
+    /// Jobs whose ledgers have changed in the store.
+    ledgers: Mutex<BTreeSet<String>>,
     /// Events of single containers, which other nodes learn before the next report.
     pub(crate) containers: ContainerEvents,
 }
@@ -74,6 +80,24 @@ impl Notifications {
         self.containers.engine_event(event);
     }
 
+    /// Notes the ledgers among objects that have changed in the store.
+    pub(crate) fn ledgers(&self, keys: impl IntoIterator<Item = Key>) {
+        let changed = keys
+            .into_iter()
+            .filter(|key| key.kind == LEDGER)
+            .map(|key| key.name);
+        self.ledgers
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .extend(changed);
+        self.jobs.notify_one();
+    }
+
+    /// Removes and returns the jobs whose ledgers have changed.
+    pub(crate) fn take_ledgers(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.ledgers.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
     /// Asks for a repair of all stacks.
     pub(crate) fn repair_stacks(&self) {
         self.stacks.send_modify(|changes| changes.repair += 1);
@@ -85,8 +109,9 @@ impl Notifications {
         self.planes();
     }
 
-    /// Wakes the parts that manage overlay networks, LAN addresses, the DNS zone and the proxy.
+    /// Wakes the parts that manage overlay networks, LAN addresses, the DNS zone, the proxy and jobs.
     pub(crate) fn planes(&self) {
+        self.jobs.notify_one();
         self.networks.notify_one();
         self.lan.notify_one();
         self.zone.notify_one();

@@ -91,7 +91,7 @@ fn resolver(own: &NodeAddresses) -> Option<IpAddr> {
 
 /// Keys of the networks that the active services of a stack are on.
 fn active_networks(stack: &Stack) -> BTreeSet<&str> {
-    let services = stack.active.iter();
+    let services = stack.services();
     let services = services.filter_map(|s| stack.project.any_service(s));
     services
         .flat_map(|s| s.networks.keys().map(String::as_str))

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::report::{Report, ReportedContainer, ReportedImage, SECRETS_LEVEL};
+use wharfie_core::report::{JOBS_LEVEL, Report, ReportedContainer, ReportedImage};
 use wharfie_host::Engine;
 
 use super::Observer;
@@ -200,6 +200,7 @@ async fn observe_loop(
         new.found_at = observer.zone.reachable_addresses();
         new.macs = observer.lan.lan_macs();
         new.devices = observer.lan.lan_devices();
+        new.runs = context.ended_runs.borrow().clone();
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
         let mut recent = events.lock().unwrap_or_else(PoisonError::into_inner);
@@ -281,7 +282,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: SECRETS_LEVEL,
+        level: JOBS_LEVEL,
         containers: containers
             .into_iter()
             .map(ReportedContainer::from)

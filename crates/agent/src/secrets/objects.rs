@@ -223,7 +223,7 @@ impl SecretManager {
         let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (stack, entry) in self.context.cache.stacks() {
             let project = &entry.stack.project;
-            for service in &entry.stack.active {
+            for service in entry.stack.services() {
                 let Some(definition) = project.any_service(service) else {
                     continue;
                 };

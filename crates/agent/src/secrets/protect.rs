@@ -123,7 +123,9 @@ impl SecretManager {
             return Err(faults);
         }
         if !older.is_empty() || plain_slots(project).is_empty() {
-            let known = before.iter().flat_map(|b| b.project.revisions.clone());
+            let known = before
+                .iter()
+                .flat_map(|b| wharfie_core::shared::lasting_revisions(&b.project));
             project.revisions.extend(known);
             return Ok(());
         }
@@ -136,7 +138,9 @@ impl SecretManager {
             before => before.map(|stack| stack.project.clone()),
         };
         if let Some(before) = &before {
-            project.revisions.extend(before.revisions.clone());
+            project
+                .revisions
+                .extend(wharfie_core::shared::lasting_revisions(before));
         }
         let readers = self.future_readers(project);
         for slot in plain_slots(project) {

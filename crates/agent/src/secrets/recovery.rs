@@ -31,8 +31,17 @@ const BACKUP_SCOPE: &str = "backup";
 /// Begins a recovery key, so that people recognise it.
 const KEY_PREFIX: &str = "wharfie-recovery-key-";
 /// Kinds of objects in a backup: what people have asked for. Nodes decide the others again.
-const KINDS: [&str; 9] = [
-    "secret", "config", KEY, RECOVERY.0, "template", DIRECTOR, RECORD, NETWORK, STACK,
+const KINDS: [&str; 10] = [
+    "secret",
+    "config",
+    KEY,
+    RECOVERY.0,
+    "template",
+    DIRECTOR,
+    RECORD,
+    NETWORK,
+    wharfie_core::jobs::LEDGER,
+    STACK,
 ];
 
 /// The content of a backup.

@@ -72,6 +72,8 @@ impl StackManager {
         let (on, images, spread) = (request.on, request.images, intent.brings_up());
         let adjust = |stack: &mut Stack| {
             self.set_home(stack, before, on.as_deref());
+            let ledger = |job: &str| self.stored_ledger(job);
+            wharfie_core::jobs::update_versions(stack, before, (&intent, &images), ledger, now());
             if self.context.is_alone() {
                 return;
             }

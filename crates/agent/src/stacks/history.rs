@@ -19,6 +19,8 @@ use crate::json::Json;
 
 /// Note in the history for a version that was restored because a rollout had failed.
 pub(super) const ROLLBACK: &str = "rollback";
+/// Note for a version in which an `up` has only updated a `before-rollout` job and its dependencies.
+pub(super) const BEFORE_ROLLOUT: &str = "before-rollout";
 /// Notes for versions that have the same state as the one before them, in another form.
 pub(super) const ENCRYPT: &str = "encrypt";
 pub(super) const ROTATE_KEYS: &str = "rotate-keys";
@@ -145,9 +147,11 @@ fn last_good(
     let (first, current) = versions.next()?;
     let came_back = first.record.note == ROLLBACK;
     let mut rolled_back = came_back;
-    versions.filter(|(v, _)| !v.lost).find(|(version, stack)| {
-        let failed = std::mem::replace(&mut rolled_back, version.record.note == ROLLBACK);
-        let differs = || !changes(stack.as_ref(), current.as_ref()).is_empty();
-        !failed && stack.is_some() && (!came_back || differs())
-    })
+    versions
+        .filter(|(v, _)| !v.lost && v.record.note != BEFORE_ROLLOUT)
+        .find(|(version, stack)| {
+            let failed = std::mem::replace(&mut rolled_back, version.record.note == ROLLBACK);
+            let differs = || !changes(stack.as_ref(), current.as_ref()).is_empty();
+            !failed && stack.is_some() && (!came_back || differs())
+        })
 }

@@ -9,7 +9,8 @@ use tracing::info;
 use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Message};
 use wharfie_compose::model::Project;
-use wharfie_core::{Intent, LocalTasks, Observed, Plan, Stack};
+use wharfie_core::reconcile::{lifecycle, selection};
+use wharfie_core::{Intent, LocalTasks, Observed, Operation, Plan, Stack};
 use wharfie_host::{Event, Progress};
 
 use super::StackManager;
@@ -36,9 +37,35 @@ impl StackManager {
         &self,
         name: &str,
         intent: &Intent,
-        (before, project, local): (Option<&Stack>, Option<Project>, Option<&LocalTasks>),
+        (before, mut project, local): (Option<&Stack>, Option<Project>, Option<&LocalTasks>),
         seen: Option<Observed>,
     ) -> Result<(Prepared, Plan), Unprepared> {
+        let mut local = local.cloned();
+        // A missing device or address that the file does not wait for is an error of the request.
+        let waits = match (&mut project, &mut local) {
+            (Some(project), Some(local))
+                if intent.brings_up()
+                    || matches!(intent, Intent::Start { .. } | Intent::Restart { .. }) =>
+            {
+                super::needs::hold_back(project, local, wharfie_core::needs::stated)
+            }
+            _ => Default::default(),
+        };
+        if let (Intent::Up { options, .. }, Some(project)) = (intent, &project)
+            && options.wait
+        {
+            let selected =
+                selection(project, &options.services, options.no_deps).unwrap_or_default();
+            if let Some((service, why)) = waits
+                .iter()
+                .find(|(service, _)| selected.contains_key(service.as_str()))
+            {
+                let failure = Failure::failed(format!("{service} {why}"))
+                    .help("without --wait, the agent starts it once that is there");
+                return Err(Unprepared::Blocked(failure.into()));
+            }
+        }
+        let local = local.as_ref();
         let target = Target {
             stack: name,
             extent: extent(intent, project.as_ref()),
@@ -47,8 +74,23 @@ impl StackManager {
             images: images(intent),
         };
         let plan = |p: &Prepared| {
-            let plan = intent.plan(before, p.project.as_ref(), &p.seen, local);
-            plan.map_err(Fault::from)
+            let mut plan = intent.plan(before, p.project.as_ref(), &p.seen, local)?;
+            if !waits.is_empty() {
+                let is_held = |operation: &Operation| {
+                    operation
+                        .container()
+                        .is_some_and(|(service, _)| waits.contains_key(service))
+                };
+                plan = lifecycle::filter_map(&plan, |operation| {
+                    (!is_held(operation)).then(|| operation.clone())
+                });
+            }
+            plan.notices.extend(
+                waits
+                    .iter()
+                    .map(|(service, why)| format!("{service} {why}")),
+            );
+            Ok(plan)
         };
         self.prepare(target, seen, None, plan, |_| false).await
     }

@@ -4,17 +4,20 @@
 //! containers only through [`apply`]. [`wharfie_core::StackController`] makes the decisions.
 
 mod apply;
+mod before_rollout;
 mod decide;
 mod fan_out;
 mod history;
 mod local;
 mod maintenance;
+mod needs;
 mod placement;
 mod plan;
 mod reconcile;
 mod remote;
 mod request;
 mod rollouts;
+mod runs;
 mod secrets;
 mod status;
 mod store;
@@ -42,6 +45,8 @@ use crate::secrets::SecretManager;
 pub(crate) use apply::{Execution, Silent};
 pub(crate) use placement::phrase_wait;
 pub(crate) use remote::follow;
+pub(crate) use runs::RunSite;
+pub(crate) use status::Coordinator;
 pub(crate) use worker::{Locked, StackState, StackWorker};
 
 /// Prefix of the keys under which this node stores requests that must be finished.
@@ -187,7 +192,7 @@ impl StackManager {
 
     /// The snapshot for decisions about one stack. If the stack was brought up on one host and has no overlay networks,
     /// it stays there until the next `up`.
-    fn snapshot_for(&self, stack: &Stack) -> ClusterSnapshot {
+    pub(crate) fn snapshot_for(&self, stack: &Stack) -> ClusterSnapshot {
         let mut snapshot = self.context.snapshot();
         self.networks.confine(&mut snapshot, stack);
         snapshot

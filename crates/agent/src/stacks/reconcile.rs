@@ -10,10 +10,11 @@ use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
 use wharfie_core::heal::{self, Backoff, Millis, TaskHistory};
-use wharfie_core::{ClusterSnapshot, LocalTasks, Stack};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Stack, needs};
 use wharfie_host::{Error, Progress, WatchEvent};
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
+use super::needs::{hold_back, update_restart_policies, with_waits};
 use super::worker::{RECHECKS, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{now, with_replica};
@@ -24,6 +25,8 @@ const FIRST_RECHECK: Duration = Duration::from_millis(10);
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a repair that could not be planned.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
+/// Interval of the checks whether the host has what a service waits for.
+pub(super) const NEED_INTERVAL: Duration = Duration::from_secs(2);
 
 impl StackManager {
     /// Reconciles a stack whenever it may be needed, as long as the agent runs.
@@ -71,8 +74,25 @@ impl StackManager {
                     }
                 }
             };
-            repair_at = Instant::now() + pause;
-            self.show(&worker, &state);
+            repair_at = Instant::now()
+                + if state.waits.is_empty() {
+                    pause
+                } else {
+                    pause.min(NEED_INTERVAL)
+                };
+            // A stack of jobs has nothing to repair, so the other parts of the agent need not look again.
+            let has_no_tasks = state
+                .controller
+                .stack
+                .as_ref()
+                .is_some_and(|s| s.active.is_empty());
+            if !has_no_tasks
+                || worker
+                    .shown()
+                    .is_none_or(|shown| shown.revision != state.revision)
+            {
+                self.show(&worker, &state);
+            }
         }
     }
 
@@ -95,6 +115,7 @@ impl StackManager {
             let settings = self.context.settings.borrow();
             (Duration::from_millis(settings.resync), settings.backoff)
         };
+        state.waits.clear();
         if self.context.engine().is_err() {
             return resync;
         }
@@ -146,6 +167,7 @@ impl StackManager {
                 .collect(),
         );
         self.save_history(state).await;
+        update_restart_policies(worker, state, &prepared).await;
         let repairs = match action {
             Action::Execute(repairs) => repairs,
             Action::Refuse(refusal) => {
@@ -184,9 +206,12 @@ impl StackManager {
         backoff: Backoff,
     ) -> Result<(Prepared, Action), Unprepared> {
         let events = worker.engine_events();
+        let (mut project, mut local) = (stack.project.clone(), local.clone());
+        state.waits = hold_back(&mut project, &mut local, needs::all);
+        let local = &local;
         let target = Target {
             stack: &worker.name,
-            project: Some(stack.project.clone()),
+            project: Some(project),
             local: Some(local),
             extent: Extent::Project,
             images: FetchImages::ForContainers,
@@ -229,6 +254,8 @@ impl StackManager {
             let attempt = record.map_or(1, |r| r.attempts);
             info!(stack = worker.name, task, attempt, %reason, "repairing");
         }
+        let held = state.waits.clone();
+        state.waits.extend(needs::awaited(&repair.healing));
         self.show(worker, state);
         let recorder = Recorder::default();
         let execution = Execution {
@@ -243,6 +270,13 @@ impl StackManager {
         let done = self
             .execute(execution, &repair.healing.plan, &recorder)
             .await;
+        if !done.as_ref().is_err_and(|errors| {
+            errors
+                .iter()
+                .all(|e| matches!(e, Error::Wait(_) | Error::Cancelled(_)))
+        }) {
+            state.waits = held;
+        }
         state.controller.finish(repair, &recorder.into_outcome());
         let resync = self.context.settings.borrow().resync;
         let next = pause(state, Duration::from_millis(resync));
@@ -332,7 +366,8 @@ impl StackManager {
             revision: state.revision,
             services: stack.active.iter().cloned().collect(),
             halted: stack.halted.iter().cloned().collect(),
-            troubles: heal::troubles(stack, &controller.history),
+            troubles: with_waits(heal::troubles(stack, &controller.history), state),
+            ended: Vec::new(),
             trouble: state.trouble.clone(),
             stays: None,
             tied: Vec::new(),

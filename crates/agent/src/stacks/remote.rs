@@ -35,6 +35,8 @@ pub(crate) async fn follow(
                 .into_iter()
                 // Agents decide objects such as assignments again by themselves, so users need no warning.
                 .filter(|lost| !DECIDED.contains(&lost.key.kind.as_str()))
+                // Agents merge ledgers.
+                .filter(|lost| lost.key.kind != wharfie_core::jobs::LEDGER)
                 .for_each(|lost| stacks.edit_overwritten(&cluster, &lost)),
             Ok(Event::Expelled) => {
                 if let Err(e) = stacks.leave_cluster().await {
@@ -87,6 +89,7 @@ impl StackManager {
         if let Err(e) = self.context.reread() {
             warn!("{}", e.text());
         }
+        self.context.notify.ledgers(self.context.replica.keys());
         let keys = names.into_iter().map(|name| Key::new(STACK, name));
         self.take_over(keys.collect());
         self.context.notify.repair_stacks();
@@ -95,6 +98,7 @@ impl StackManager {
     /// Reads objects that other nodes changed. Each stack is read in a separate Tokio task, since a request may lock it
     /// for long.
     fn take_over(self: &Arc<Self>, keys: Vec<Key>) {
+        self.context.notify.ledgers(keys.iter().cloned());
         if keys.iter().any(|k| is_cached(&k.kind)) {
             let context = Arc::clone(&self.context);
             // Containers on a changed network may have to be recreated.
@@ -200,7 +204,8 @@ impl StackManager {
             let assigned = assigned.await?;
             let home = stack.home.is_empty() || stack.home == me;
             let mut nodes = assigned.values().flat_map(|a| a.tasks.values());
-            if home && nodes.all(|n| *n == me) {
+            // The cluster goes on running the jobs.
+            if home && stack.job_versions.is_empty() && nodes.all(|n| *n == me) {
                 continue;
             }
             let worker = self.worker(&name);

@@ -30,7 +30,7 @@ use crate::handler::{ActiveRequest, error_response, read_json, stream_lines};
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(300);
 
 /// Result of a request.
-struct Done {
+pub(super) struct Done {
     revision: Option<u64>,
     durable: Option<Durable>,
     /// Revisions that the services are rolled out to.
@@ -57,6 +57,9 @@ pub(super) async fn act(
     let on = asked.on.as_deref().map(|on| manager.context.nodes.find(on));
     if let Some(Err(failure)) = on {
         return error_response(StatusCode::BAD_REQUEST, failure);
+    }
+    if let Err(failure) = manager.check_job_support(&asked) {
+        return error_response(StatusCode::CONFLICT, failure);
     }
     let active_request = ActiveRequest::new(&manager.context.active_requests);
     // Contents leave this node encrypted.
@@ -106,7 +109,13 @@ impl StackManager {
         mut cancel: watch::Receiver<bool>,
     ) {
         let since = now();
-        let done = self.carry_out_request(&name, request, &tell, cancel.clone());
+        let done = async {
+            let request = self
+                .run_before_rollout(&name, request, &tell, cancel.clone())
+                .await?;
+            self.carry_out_request(&name, (request, None), &tell, cancel.clone())
+                .await
+        };
         let followed = match done.await {
             Ok(done) => {
                 let of = (since, &done.goals);
@@ -163,11 +172,12 @@ impl StackManager {
         shared.records
     }
 
-    /// Decides, writes the result, asks the other nodes to do their parts, and executes this node's part.
-    async fn carry_out_request(
+    /// Decides, writes the result, asks the other nodes to do their parts, and executes this node's part. A `note`
+    /// replaces the name of the command in the history.
+    pub(super) async fn carry_out_request(
         self: &Arc<Self>,
         name: &str,
-        request: Request,
+        (request, note): (Request, Option<&'static str>),
         tell: &UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,
     ) -> Result<Done, Vec<Fault>> {
@@ -177,7 +187,7 @@ impl StackManager {
         self.check_replicated(request.replicated).map_err(one)?;
         let (parallel, replicated) = (request.parallel, request.replicated);
         let mut decided = self.decide(&state, request).await?;
-        let word = decided.intent.word();
+        let word = note.unwrap_or(decided.intent.word());
         // Containers refer to networks, so the networks are written before the plan is made.
         let puts = std::mem::take(&mut decided.networks);
         let networks = self.networks.put_networks(puts, word).await.map_err(one)?;

@@ -116,6 +116,7 @@ impl StackManager {
     /// Restores a backup, and brings its stacks up.
     pub(crate) async fn restore(self: &Arc<Self>, request: Restore) -> Result<Restored, Failure> {
         let restored = self.secrets.restore(&request).await?;
+        self.context.notify.ledgers(self.context.replica.keys());
         for name in restored.objects.get(STACK).into_iter().flatten() {
             self.take_over_stack(name).await?;
         }

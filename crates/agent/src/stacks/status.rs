@@ -125,6 +125,11 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
         services: entry.stack.active.iter().cloned().collect(),
         halted: entry.stack.halted.iter().cloned().collect(),
         troubles,
+        ended: ended
+            .into_iter()
+            .filter(|t| !t.waits)
+            .map(|t| t.task)
+            .collect(),
         trouble: (!whole.is_empty()).then(|| whole.join("; ")),
         stays: manager.networks.one_host_notice(&entry.stack),
         tied: manager.tied(name, &entry.stack),

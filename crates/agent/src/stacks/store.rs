@@ -79,7 +79,7 @@ impl StackManager {
     }
 
     /// Sends a change to the other nodes. Returns on how many disks it is, or `None` if there are no other nodes.
-    pub(super) fn replicate(
+    pub(crate) fn replicate(
         &self,
         record: Record,
         wanted: Option<usize>,

@@ -34,6 +34,10 @@ pub(crate) struct StackState {
     pub(crate) unfinished: Option<Intent>,
     /// Why the stack as a whole cannot be repaired.
     pub(crate) trouble: Option<String>,
+    /// Why local services wait before they start.
+    pub(crate) waits: BTreeMap<String, String>,
+    /// Whether the Engine restarts a container by itself, by id, as far as that was checked.
+    pub(crate) self_restarting: BTreeMap<String, bool>,
     /// Since when overlay networks of the stack are missing.
     pub(crate) lacks_networks: Option<Millis>,
 }
@@ -73,6 +77,8 @@ pub(crate) struct StackWorker {
     pub(super) engine_was_away: AtomicBool,
     /// Remaining observations, of [`RECHECKS`].
     pub(super) rechecks: AtomicU8,
+    /// Shared while a container of a job is being started. A move of volumes takes it alone.
+    pub(crate) run_starts: tokio::sync::RwLock<()>,
     events: Mutex<Events>,
     busy: BusyStacks,
 }
@@ -84,6 +90,8 @@ struct Events {
     signalled: BTreeMap<String, Millis>,
     /// Ids of containers that `docker update` changed.
     changed: BTreeSet<String>,
+    /// Ids of containers that the agent is updating itself.
+    own_updates: BTreeSet<String>,
 }
 
 /// The state of a stack, locked.
@@ -116,6 +124,7 @@ impl StackWorker {
             requests: watch::Sender::default(),
             engine_was_away: AtomicBool::new(false),
             rechecks: AtomicU8::new(0),
+            run_starts: tokio::sync::RwLock::default(),
             events: Mutex::default(),
             busy,
         }
@@ -153,6 +162,7 @@ impl StackWorker {
             }
             // Signals from before the start do not count.
             Change::Started => drop(self.events().signalled.remove(id)),
+            Change::Updated if self.events().own_updates.remove(id) => {}
             Change::Updated => drop(self.events().changed.insert(id.to_owned())),
             Change::Ended | Change::Unwell => self.rechecks.store(RECHECKS, Ordering::SeqCst),
             Change::Other => {}
@@ -160,6 +170,14 @@ impl StackWorker {
         if what != Change::Signalled {
             self.wake.notify_one();
         }
+    }
+
+    /// Notes whether the next update of a container is the agent's own.
+    pub(super) fn expect_update(&self, id: &str, is_expected: bool) {
+        match is_expected {
+            true => self.events().own_updates.insert(id.to_owned()),
+            false => self.events().own_updates.remove(id),
+        };
     }
 
     /// Events of the Engine that a repair has to know.

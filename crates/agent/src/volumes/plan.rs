@@ -92,8 +92,9 @@ fn mounts(project: &Project, service: &str, names: &[String]) -> bool {
 
 /// The services of a stack that mount any of the volumes.
 fn services_mounting(stack: &Stack, names: &[String]) -> Vec<String> {
-    let active = stack.active.iter();
-    let those = active.filter(|s| mounts(&stack.project, s, names));
+    let those = stack
+        .services()
+        .filter(|s| mounts(&stack.project, s, names));
     those.cloned().collect()
 }
 

@@ -78,9 +78,11 @@ pub(super) async fn move_volumes(
     let workers: Vec<Arc<StackWorker>> = users.iter().map(|name| stacks.worker(name)).collect();
     let requests: Vec<_> = workers.iter().map(StackWorker::request).collect();
     let mut locked = Vec::new();
+    let mut without_runs = Vec::new();
     for worker in &workers {
         let state = worker.lock().await;
         locked.push(LockedStack { worker, state });
+        without_runs.push(worker.run_starts.write().await);
     }
     volume_move.check(&mut locked).await?;
     let (tasks, stopped) = volume_move.running_tasks(&locked).await?;
@@ -117,6 +119,7 @@ pub(super) async fn move_volumes(
         warn!("{}", e.text());
     }
     drop(locked);
+    drop(without_runs);
     drop(requests);
     volume_move.finish(streams, &tasks).await;
     Ok(())

@@ -378,9 +378,40 @@ impl Attached<'_> {
     /// Whether a container whose output is shown is running or restarting.
     async fn any_left(&self) -> Result<bool, Failure> {
         let containers = self.control.containers(&self.project.name).await?;
-        Ok(containers
+        let shown = containers
             .iter()
-            .any(|c| !c.oneoff && self.services.contains(&c.service) && c.is_running()))
+            .filter(|c| !c.oneoff && self.services.contains(&c.service));
+        let mut restarted = Vec::new();
+        for container in shown {
+            if container.is_running() {
+                return Ok(true);
+            }
+            let service = self.project.any_service(&container.service);
+            let service =
+                service.filter(|s| wharfie_core::needs::is_started_by_agent(self.project, s));
+            let policy = service.map(|s| wharfie_core::heal::Policy::within(self.project, s));
+            if policy.is_some_and(|p| !p.accepts(container.exit_code.unwrap_or(0), 0)) {
+                restarted.push(wharfie_core::desired::task(
+                    &container.service,
+                    container.number,
+                ));
+            }
+        }
+        if restarted.is_empty() {
+            return Ok(false);
+        }
+        // The agent restarts these, unless they were stopped or have used up their attempts.
+        let path = format!("/v1/stacks/{}", self.project.name);
+        let info = self
+            .control
+            .agent()
+            .get::<wharfie_api::StackInfo>(&path)
+            .await;
+        Ok(info.is_ok_and(|info| {
+            restarted
+                .iter()
+                .any(|task| !info.halted.contains(task) && !info.ended.contains(task))
+        }))
     }
 
     /// Stops all containers and shows their last output. An interrupt kills them.

@@ -31,6 +31,7 @@ mod images_of_others;
 pub(crate) mod ingress;
 pub(crate) mod inspect;
 pub(crate) mod install;
+pub(crate) mod job;
 pub(crate) mod join;
 pub(crate) mod kill;
 mod lifecycle;
@@ -138,6 +139,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Token(c) => c.run(&context).await,
         Command::Join(c) => c.run(&context).await,
         Command::Node(c) => c.run(&context).await,
+        Command::Job(c) => c.run(&context).await,
         Command::Rollout(c) => c.run(&context).await,
         Command::Rebalance(c) => c.run(&context).await,
         Command::Status(c) => c.run(&context).await,

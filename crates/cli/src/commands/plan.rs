@@ -48,6 +48,7 @@ impl Plan {
         plan.notices.iter().for_each(|n| warn(n));
         control.check(&loaded, &plan)?;
         control.check_labels(&loaded, true).await;
+        super::job::describe_plan(&loaded.project);
         let options = self.up.up_options(&self.services);
         let name = &loaded.project.name;
         let intent = Intent::Up {

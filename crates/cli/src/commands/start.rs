@@ -35,13 +35,30 @@ impl Start {
         let mut waits = Plan::default();
         let mut stack = String::new();
         let depends = Notify::new();
+        // Without an agent there are no other nodes.
+        let nodes = super::node::nodes(&wharfie_api::Client::new(context.socket()))
+            .await
+            .ok()
+            .filter(|nodes| nodes.len() > 1);
         let ask = lifecycle::ask(context, &self.services, |target, seen, services| {
             stack.clone_from(&target.name);
             let meant = |c: &&Container| {
                 !c.oneoff && (services.is_empty() || services.contains(&c.service))
             };
             let mut containers = seen.containers.iter().filter(meant).peekable();
-            if containers.peek().is_none() {
+            let has_jobs = target
+                .project()
+                .and_then(wharfie_core::jobs::first_service)
+                .is_some();
+            let reported = nodes
+                .iter()
+                .flatten()
+                .flat_map(|n| &n.report)
+                .flat_map(|r| &r.containers);
+            let is_elsewhere = reported
+                .filter(|c| c.project == target.name)
+                .any(|c| meant(&&Container::from(c)));
+            if containers.peek().is_none() && !has_jobs && !is_elsewhere {
                 return Err(Failure::failed(format!(
                     "project {:?} has no container to start",
                     target.name

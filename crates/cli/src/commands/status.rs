@@ -39,6 +39,13 @@ impl Status {
         let running = containers.filter(|c| c.is_running()).count();
         let mut problems: Vec<String> = nodes.iter().flat_map(node::describe_problems).collect();
         problems.extend(lost);
+        // Older agents have no jobs.
+        problems.extend(
+            agent
+                .get::<Vec<String>>("/v1/job-alarms")
+                .await
+                .unwrap_or_default(),
+        );
         for stack in &stacks {
             let of = |what: &str| format!("stack {}: {what}", stack.name);
             problems.extend(stack.trouble.iter().map(|t| of(t)));

@@ -171,6 +171,15 @@ impl Up {
     fn check(&self, project: &Project) -> Result<(), Failure> {
         let mut named: Vec<String> = self.attach.iter().chain(&self.no_attach).cloned().collect();
         named.extend(self.exit_code_from.clone());
+        let is_job = |name: &&String| {
+            project
+                .any_service(name)
+                .is_some_and(wharfie_compose::job::is_job)
+        };
+        if let Some(job) = self.exit_code_from.as_ref().filter(is_job) {
+            return Err(Failure::usage(format!("--exit-code-from: {job} is a job"))
+                .help(format!("`wharfie job run {job}` returns its exit code")));
+        }
         crate::context::check_services(project, &named)
     }
 
@@ -287,7 +296,9 @@ fn show_unchanged(ready: &Ready, project: &Project, services: &[String], progres
             progress.update(&subject, "Running", State::Done);
         }
     }
-    if ready.plan.is_empty() {
+    if wharfie_core::jobs::first_service(project).is_some() {
+        progress.line("The agent runs the jobs: `wharfie job ls` lists them");
+    } else if ready.plan.is_empty() {
         progress.line("Nothing to do: all containers match the compose file");
     }
 }

@@ -31,6 +31,14 @@ impl Control {
             ))
             .help("run wharfie on that host"));
         }
+        if let Some(service) = project
+            .as_ref()
+            .filter(|_| intent.brings_up())
+            .and_then(wharfie_core::jobs::first_service)
+        {
+            let address = self.engine.address();
+            return Err(Failure::usage(format!("service {service} has a job, which only an agent can run, and the Engine at {address} has none")).help("run wharfie on that host"));
+        }
         let scope = project.as_ref().map_or(Scope::Name(stack), Scope::Up);
         let seen = self.engine.observe(scope).await?;
         let plan = intent.plan(None, project.as_ref(), &seen, None);

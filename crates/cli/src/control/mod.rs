@@ -277,6 +277,12 @@ impl Control {
                 "another command is changing project {stack}: waiting until it ends"
             )),
             Told::Plan { plan, node } => {
+                // The command has shown the other notices with its own plan.
+                let waits = plan
+                    .notices
+                    .iter()
+                    .filter(|n| n.contains(wharfie_core::needs::WAITS_FOR));
+                waits.for_each(|notice| warn(&format!("{notice}: the agent starts it then")));
                 reporters.insert(node, Reporter::new(plan, &execution, progress));
             }
             Told::Step { node, step, event } => {

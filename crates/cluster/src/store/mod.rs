@@ -193,6 +193,18 @@ impl Store {
         self.write(|write| write.set_local(key, value))
     }
 
+    /// Writes or deletes several local values in one transaction.
+    ///
+    /// # Errors
+    /// The store cannot be written. The old values stay then.
+    pub fn set_locals(&self, values: &[(String, Option<Vec<u8>>)]) -> Result<(), Error> {
+        self.write(|write| {
+            values
+                .iter()
+                .try_for_each(|(key, value)| write.set_local(key, value.as_deref()))
+        })
+    }
+
     /// Writes a local value as [`Self::set_local`] does, but does not wait for the disk: after a crash
     /// of the machine the old value may be back, unless something else was written since.
     ///

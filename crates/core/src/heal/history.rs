@@ -71,6 +71,9 @@ pub struct Record {
     /// Restarts after failures, since the last request or the last successful end.
     #[serde(default)]
     pub restarts: u32,
+    /// Whether this agent has seen it run since the Engine started.
+    #[serde(skip)]
+    pub has_run: bool,
     /// Attempts to repair it since it last ran well.
     #[serde(skip)]
     pub attempts: u32,
@@ -112,6 +115,11 @@ pub struct EngineEvents {
 const KILLED: [i64; 2] = [137, 143];
 /// Exit code that an Engine reports for a container whose end it missed.
 const UNSEEN: i64 = 255;
+
+/// Whether an exit code is one that containers get when their host or Engine stops.
+pub(crate) fn is_ended_by_host(code: i64) -> bool {
+    code == UNSEEN || KILLED.contains(&code)
+}
 
 impl TaskHistory {
     /// Observes the containers of all tasks of a stack, or of the local ones.
@@ -264,6 +272,7 @@ impl Record {
             self.running = false;
             self.restarts = 0;
         }
+        self.has_run = container.is_running() || self.has_run && !events.resumed;
         match container.state {
             State::Running | State::Paused => {
                 self.running = true;

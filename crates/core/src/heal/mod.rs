@@ -8,6 +8,7 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub(crate) use history::is_ended_by_host;
 pub use history::{Backoff, End, EngineEvents, Millis, Record, TaskHistory};
 pub use policy::Policy;
 use serde::{Deserialize, Serialize};
@@ -54,6 +55,9 @@ pub struct Trouble {
     /// When it was started again, if it runs, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Millis>,
+    /// Whether the task waits for a dependency or for something of its host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waits: bool,
 }
 
 impl Trouble {
@@ -98,8 +102,9 @@ pub fn heal(
         local_tasks: local.cloned(),
         ..stack.options()
     };
-    let whole = up(&stack.project, &known, &options)?;
+    let mut whole = up(&stack.project, &known, &options)?;
     let tasks = task_names(stack, local, seen, &whole);
+    restart_at_once(&mut whole, stack, &tasks, history);
     let mut healing = Healing::default();
     let mut made: BTreeSet<String> = BTreeSet::new();
     let updates = whole
@@ -165,6 +170,38 @@ pub fn heal(
     healing.plan.append(&again);
     healing.plan.append(&to_stop(stack, local, seen, history));
     Ok(healing)
+}
+
+/// Removes the waits before restarts that a restart policy asks for. The Engine would not wait either: the order of
+/// `depends_on` is for first starts, and for those after a boot.
+fn restart_at_once(
+    plan: &mut Plan,
+    stack: &Stack,
+    tasks: &BTreeMap<String, String>,
+    history: &TaskHistory,
+) {
+    let is_wait: Vec<bool> = plan
+        .steps
+        .iter()
+        .map(|s| matches!(s.operation, Operation::Wait { .. }))
+        .collect();
+    let made = plan.steps.iter().filter(|s| makes(&s.operation));
+    let made: BTreeSet<String> = made
+        .filter_map(|s| Some(s.operation.container()?.1.to_owned()))
+        .collect();
+    for step in &mut plan.steps {
+        let Operation::StartContainer { service, name } = &step.operation else {
+            continue;
+        };
+        let record = tasks.get(name).and_then(|key| history.tasks.get(key));
+        let has_policy = stack
+            .project
+            .any_service(service)
+            .is_some_and(|s| Policy::of(s).restarts());
+        if has_policy && !made.contains(name) && record.is_some_and(|r| r.has_run && !r.asked) {
+            step.after.retain(|before| !is_wait[*before]);
+        }
+    }
 }
 
 /// Restarts containers whose network namespace belongs to a container that was started again since.
@@ -255,6 +292,7 @@ pub fn troubles(stack: &Stack, history: &TaskHistory) -> Vec<Trouble> {
             failed: r.failed,
             next: r.next,
             since: r.since(),
+            waits: false,
         })
     });
     told.collect()

@@ -3,7 +3,7 @@
 use wharfie_compose::model::{Project, Service};
 
 use crate::extension::{self, Heal};
-use crate::network::firewall::is_started_by_agent;
+use crate::needs::is_started_by_agent;
 
 /// When a container that has ended is started again (compose-spec `restart` and
 /// `deploy.restart_policy`).
@@ -76,6 +76,12 @@ impl Policy {
                 _ => Self::Always,
             },
         }
+    }
+
+    /// Whether it restarts containers that fail.
+    #[must_use]
+    pub fn restarts(self) -> bool {
+        matches!(self, Self::OnFailure(_) | Self::Attempts(_) | Self::Always)
     }
 
     /// Whether a container stays as it is after it exited by itself with `code`, and after this number of restarts.

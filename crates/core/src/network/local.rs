@@ -35,7 +35,7 @@ pub fn single_host_networks<'a>(
     stack: &'a Stack,
     networks: &'a Networks,
 ) -> impl Iterator<Item = &'a str> + 'a {
-    let services = stack.active.iter();
+    let services = stack.services();
     let services = services.filter_map(|s| stack.project.any_service(s));
     let keys: BTreeSet<&String> = services.flat_map(|s| s.networks.keys()).collect();
     let used = keys.into_iter();

@@ -126,6 +126,14 @@ pub enum Refusal {
         /// Number of host ports.
         number: u32,
     },
+    /// A service uses a job in a way that cannot work.
+    #[error("service {service} {why}")]
+    Job {
+        /// Service.
+        service: String,
+        /// The rest of the sentence.
+        why: String,
+    },
     /// Several containers were requested for a service with a fixed name or address.
     #[error("service {service} cannot have {count} containers: {why}")]
     NotScalable {
@@ -156,7 +164,9 @@ impl Refusal {
             }
             Self::NoVolume { key, .. } => Some(format!("volumes.{key}")),
             Self::NoImage { service, .. } => Some(format!("services.{service}.image")),
-            Self::NotScalable { service, .. } => Some(format!("services.{service}")),
+            Self::NotScalable { service, .. } | Self::Job { service, .. } => {
+                Some(format!("services.{service}"))
+            }
             Self::TooFewPorts { service, .. } => Some(format!("services.{service}.ports")),
         }
     }

@@ -126,7 +126,7 @@ impl Executor<'_> {
             project,
             service,
             number,
-            oneoff: false,
+            oneoff: service.labels.contains_key(labels::RUN),
             image_id,
             others: &others,
             inherited,
@@ -135,6 +135,16 @@ impl Executor<'_> {
             linked_ports: self.engine.linked_ports(project, service).await,
         };
         let mut request = translate::request(&spec, name, self.engine.api);
+        // Only an agent passes a starter. Without one, the Engine has to restart the container.
+        if self.context.start.is_some()
+            && wharfie_core::needs::is_started_by_agent(project, service)
+        {
+            request
+                .body
+                .host_config
+                .get_or_insert_default()
+                .restart_policy = translate::no_restart();
+        }
         if build.is_some() {
             request.body.image = build;
         }

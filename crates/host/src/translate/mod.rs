@@ -333,7 +333,7 @@ fn healthcheck(check: &Healthcheck, api: ApiVersion) -> HealthConfig {
     }
 }
 
-fn no_restart() -> Option<RestartPolicy> {
+pub(crate) fn no_restart() -> Option<RestartPolicy> {
     Some(RestartPolicy {
         name: Some(RestartPolicyNameEnum::NO),
         maximum_retry_count: None,

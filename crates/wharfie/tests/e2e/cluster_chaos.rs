@@ -174,7 +174,7 @@ fn a_power_cut_of_all_hosts_moves_no_task() {
 }
 
 /// The path of Debian's libfaketime, which depends on the architecture.
-fn faketime_library() -> String {
+pub(crate) fn faketime_library() -> String {
     let found = std::fs::read_dir("/usr/lib").unwrap().flatten();
     let mut found = found.map(|d| d.path().join("faketime/libfaketime.so.1"));
     let found = found.find(|p| p.exists());

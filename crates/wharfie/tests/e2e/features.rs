@@ -357,7 +357,6 @@ services:
     labels: {my.label: value}
     stop_signal: SIGINT
     stop_grace_period: 7s
-    restart: on-failure:3
     cap_add: [NET_ADMIN]
     cap_drop: [MKNOD]
     ulimits: {nofile: {soft: 1000, hard: 2000}, nproc: 500}
@@ -377,7 +376,7 @@ services:
     volumes:
       - {type: bind, source: ./made, target: /made, bind: {create_host_path: true}}
       - {type: tmpfs, target: /t, tmpfs: {size: 65536}}
-  on-host: {image: busybox, command: 'true', network_mode: host, ports: ['8200:80']}
+  on-host: {image: busybox, command: 'true', network_mode: host, ports: ['8200:80'], restart: 'on-failure:3'}
 ";
     let Some(mut stack) = Stack::new("attributes", compose) else {
         return;
@@ -401,7 +400,7 @@ services:
         ("stop_grace_period", &config["StopTimeout"], json!(7)),
         (
             "restart",
-            &host["RestartPolicy"],
+            &stack.inspect("on-host-1")["HostConfig"]["RestartPolicy"],
             json!({ "Name": "on-failure", "MaximumRetryCount": 3 }),
         ),
         (

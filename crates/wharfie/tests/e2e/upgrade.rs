@@ -143,6 +143,13 @@ fn nodes_are_upgraded_one_by_one() {
         let versions = [format!("{}-old", step + 2), format!("{}-new", step + 2)];
         works(&cluster, cluster.node(1), &versions[0], 4);
         works(&cluster, cluster.node(upgraded), &versions[1], 3);
+        let new = cluster.node(upgraded);
+        new.write(
+            "job.yaml",
+            "services: {job: {image: busybox, command: echo ran, deploy: {mode: replicated-job}}}",
+        );
+        new.fails(1, "-p early -f job.yaml up -d")
+            .says(["h1", "do not know jobs"]);
         let plain = "the secrets of stack upgraded are stored unencrypted";
         cluster.node(upgraded).ok("status").says([plain]);
     }

@@ -205,6 +205,7 @@ impl<'a> Compiler<'a> {
             let on = |network: &str| named.is_empty() || named.contains(&network);
             for network in self.index.networks.keys().filter(|n| on(n)) {
                 peers.extend(self.service_addresses(network, &project.name, service));
+                peers.extend(self.run_addresses(network, stack, service));
             }
         }
         let mut protocols = rule.protocols.clone();
@@ -217,6 +218,24 @@ impl<'a> Compiler<'a> {
             peers: (!matches_all_peers).then_some(peers),
             interfaces: rule.interfaces.clone(),
         }
+    }
+
+    /// Returns the addresses of the runs of a job on a network, or of a service's `before-rollout`.
+    fn run_addresses(&self, network: &str, stack: &Stack, service: &str) -> Vec<IpNet> {
+        let hook = crate::jobs::before_rollout::job_name(service);
+        let is_meant =
+            |name: &String| (name == service || *name == hook) && stack.jobs.contains(name);
+        let others = self
+            .index
+            .networks
+            .get(network)
+            .into_iter()
+            .flat_map(|n| &n.others);
+        let runs = others
+            .filter(|m| m.container.stack == stack.project.name && is_meant(&m.container.service));
+        runs.flat_map(|m| m.at.addresses())
+            .map(IpNet::from)
+            .collect()
     }
 
     /// Returns the addresses of a service on a network: its own, and those of its tasks in any

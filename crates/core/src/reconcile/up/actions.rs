@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_compose::job::is_job;
 use wharfie_compose::model::{MountKind, Service};
 
 use super::{Planner, Task, TaskAction};
@@ -49,6 +50,7 @@ impl<'a> Planner<'a> {
     pub(super) fn local_numbers(&self, service: &Service) -> Result<BTreeSet<u32>, Refusal> {
         let count = self.count_replicas(service)?;
         Ok(match &self.options.local_tasks {
+            _ if is_job(service) => BTreeSet::new(),
             None => (1..=count).collect(),
             Some(local) => local.here(&service.name).collect(),
         })
@@ -71,10 +73,15 @@ impl<'a> Planner<'a> {
         if service.provider.is_some() {
             return Ok(Vec::new());
         }
+        crate::jobs::check(self.project, service)?;
         let hash = |number| self.hash(service, number, before);
         // Only a sidecar's hash depends on the number. For other services it is computed once.
         let is_sidecar = pod::owner(self.project, &service.name) != service.name;
-        let common = if is_sidecar { None } else { hash(1) };
+        let common = if is_sidecar || is_job(service) {
+            None
+        } else {
+            hash(1)
+        };
         let outdated = |c: &Container| {
             let own = is_sidecar.then(|| hash(c.number)).flatten();
             self.why_recreate(service, own.as_deref().or(common.as_deref()), c, before)

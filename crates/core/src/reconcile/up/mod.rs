@@ -160,8 +160,10 @@ impl<'a> Planner<'a> {
         let (building, others): (Vec<_>, Vec<_>) =
             services.iter().partition(|(_, s)| s.build.is_some());
         for (name, service) in building.into_iter().chain(others) {
-            // A service without containers needs no image.
-            if service.provider.is_some() || self.local_numbers(service)?.is_empty() {
+            // A service without containers needs no image. Nodes fetch that of a job from the one that prepares it.
+            let is_job =
+                wharfie_compose::job::is_job(service) && self.options.local_tasks.is_none();
+            if service.provider.is_some() || !is_job && self.local_numbers(service)?.is_empty() {
                 continue;
             }
             let built = by_image.get(&names::image(self.project, service));

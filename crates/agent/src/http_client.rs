@@ -1,0 +1,89 @@
+//! HTTP client for servers outside of the cluster. It opens a connection for each request, since there are few.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header::HOST;
+use axum::http::{HeaderValue, Request, Response, Uri};
+use bytes::Bytes;
+use hyper::body::{Body, Incoming};
+use hyper::client::conn::http1::handshake;
+use hyper_util::rt::TokioIo;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use wharfie_host::BoxedStream;
+
+/// Time for a connection to one of the server's addresses.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+pub(crate) type AnyError = Box<dyn std::error::Error + Send + Sync>;
+
+/// Verifies servers with these certificates, or else with those of the system.
+pub(crate) fn connector(own: Vec<CertificateDer<'static>>) -> Result<TlsConnector, String> {
+    let mut store = RootCertStore::empty();
+    let all = match own.is_empty() {
+        true => rustls_native_certs::load_native_certs().certs,
+        false => own,
+    };
+    store.add_parsable_certificates(all);
+    if store.is_empty() {
+        return Err(
+            "this host has no root certificates: install the package ca-certificates".to_owned(),
+        );
+    }
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let config =
+        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+    let config = config.map_err(|e| e.to_string())?;
+    let config = config.with_root_certificates(store).with_no_client_auth();
+    Ok(TlsConnector::from(Arc::new(config)))
+}
+
+/// Connects to the first address that answers soon: packets to an IPv6 address may be lost without an error.
+async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+    let mut last = io::Error::other("the name has no address");
+    for address in tokio::net::lookup_host((host, port)).await? {
+        match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
+            Ok(Ok(stream)) => return Ok(stream),
+            Ok(Err(error)) => last = error,
+            Err(_) => last = io::ErrorKind::TimedOut.into(),
+        }
+    }
+    Err(last)
+}
+
+/// Sends a request to the server in its URL, over TLS if there is a connector.
+pub(crate) async fn send<B>(
+    tls: Option<TlsConnector>,
+    mut request: Request<B>,
+) -> Result<Response<Incoming>, AnyError>
+where
+    B: Body<Data = Bytes, Error: Into<AnyError>> + Send + 'static,
+{
+    let uri = request.uri().clone();
+    let authority = uri.authority().ok_or("the URL has no host")?;
+    let host = authority.host().trim_matches(['[', ']']).to_owned();
+    let port = authority
+        .port_u16()
+        .unwrap_or(if tls.is_some() { 443 } else { 80 });
+    let stream = connect(&host, port).await?;
+    let stream: BoxedStream = match tls {
+        Some(tls) => Box::new(tls.connect(ServerName::try_from(host)?, stream).await?),
+        None => Box::new(stream),
+    };
+    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
+    // The task ends with the response.
+    tokio::spawn(connection);
+    let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();
+    request
+        .headers_mut()
+        .insert(HOST, HeaderValue::from_str(without_user)?);
+    *request.uri_mut() = uri
+        .path_and_query()
+        .cloned()
+        .map_or(Uri::from_static("/"), Uri::from);
+    Ok(sender.send_request(request).await?)
+}

@@ -1,0 +1,108 @@
+//! The values that only this node stores: its votes, its journals, and the output of its tasks.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use wharfie_api::failure::Failure;
+use wharfie_core::jobs::{Attempt, TaskId};
+
+use super::JobManager;
+use crate::context::{Context, with_replica};
+
+/// Prefix of the keys of journals.
+pub(super) const JOURNAL: &str = "job-journal/";
+/// Prefix of the keys of votes.
+pub(super) const GRANTS: &str = "job-grants/";
+
+/// A key with its value; `None` deletes it.
+type LocalValue = (String, Option<Vec<u8>>);
+
+pub(super) fn local_value(prefix: &str, job: &str, value: Option<&impl Serialize>) -> LocalValue {
+    (
+        format!("{prefix}{job}"),
+        value.and_then(|value| serde_json::to_vec(value).ok()),
+    )
+}
+
+/// Names a task among all on this node.
+pub(super) fn task_key(job: &str, task: &TaskId) -> String {
+    format!("{job}/{}/{}/{}", task.at, task.number, task.round)
+}
+
+pub(super) fn output_key(job: &str, task: &TaskId) -> String {
+    format!("job-output/{}", task_key(job, task))
+}
+
+/// Reads all values with a prefix, by job.
+pub(super) fn read_all<T: DeserializeOwned>(
+    context: &Context,
+    prefix: &str,
+) -> Result<BTreeMap<String, T>, Failure> {
+    let values = context.replica.store().locals(prefix)?.into_iter();
+    let read = values.filter_map(|(job, bytes)| {
+        let value = serde_json::from_slice(&bytes)
+            .inspect_err(|e| tracing::error!("{prefix}{job} cannot be read: {e}"));
+        Some((job, value.ok()?))
+    });
+    Ok(read.collect())
+}
+
+impl JobManager {
+    pub(super) async fn store_locally(&self, values: Vec<LocalValue>) -> Result<(), Failure> {
+        if values.is_empty() {
+            return Ok(());
+        }
+        with_replica(&self.context.replica, move |r| {
+            r.store().set_locals(&values)
+        })
+        .await
+    }
+
+    /// Writes an attempt to the disk, with its output if it has ended.
+    pub(super) async fn record(
+        &self,
+        job: &str,
+        attempt: Attempt,
+        output: Option<Vec<u8>>,
+    ) -> Result<(), Failure> {
+        let _journaling = self.journaling.lock().await;
+        if self.state().job(job).is_none() {
+            return Err(Failure::failed("the job was removed"));
+        }
+        let mut journal = self.state().journals.get(job).cloned().unwrap_or_default();
+        let mut values = vec![(output_key(job, &attempt.task), output)];
+        values.extend(
+            journal
+                .record(attempt)
+                .iter()
+                .map(|old| (output_key(job, old), None)),
+        );
+        values.push(local_value(JOURNAL, job, Some(&journal)));
+        self.store_locally(values).await?;
+        let mut state = self.state();
+        state.journals.insert(job.to_owned(), journal);
+        state.busy.insert(job.to_owned());
+        Ok(())
+    }
+
+    /// Deletes all that this node has stored about removed jobs.
+    pub(super) async fn forget(&self, jobs: &[String]) -> Result<(), Failure> {
+        let (_journaling, mut grants) = (self.journaling.lock().await, self.grants.lock().await);
+        let mut keys = Vec::new();
+        for job in jobs {
+            keys.extend(grants.remove(job).map(|_| format!("{GRANTS}{job}")));
+            if let Some(journal) = self.state().journals.remove(job) {
+                keys.extend(
+                    journal
+                        .attempts
+                        .iter()
+                        .map(|attempt| output_key(job, &attempt.task)),
+                );
+                keys.push(format!("{JOURNAL}{job}"));
+            }
+        }
+        self.store_locally(keys.into_iter().map(|key| (key, None)).collect())
+            .await
+    }
+}

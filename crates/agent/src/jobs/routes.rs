@@ -1,0 +1,321 @@
+//! Jobs in the agent's API.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::extract::{Path, Query, Request, State};
+use axum::response::Response;
+use axum::routing::{get, post};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use wharfie_api::failure::Failure;
+use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
+use wharfie_compose::job::format_instant;
+use wharfie_core::heal::Millis;
+use wharfie_core::jobs::vote::Ballot;
+use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
+use wharfie_core::presence::Partition;
+
+use super::attempt::{container_name, read_log};
+use super::journal::output_key;
+use super::{JobManager, ballot};
+use crate::context::{now, with_replica};
+use crate::forward::forward_counted;
+use crate::handler::{read_json, reply};
+use crate::json::Json;
+use crate::stacks::Coordinator;
+
+/// Route at which a node hands out the output of its own tasks.
+const OUTPUT_PATH: &str = "/v1/job-output";
+/// Most bytes of the arguments of a run. All nodes store them.
+const MAX_ARGUMENT_BYTES: usize = 16 << 10;
+
+type Manager = State<Arc<JobManager>>;
+type JobPath = Path<(String, String)>;
+
+/// The routes.
+pub(crate) fn routes(manager: &Arc<JobManager>) -> Router {
+    Router::new()
+        .route("/v1/jobs", get(list))
+        .route("/v1/jobs/{stack}/{name}", get(history).post(change))
+        .route("/v1/jobs/{stack}/{name}/logs", get(logs))
+        .route("/v1/job-alarms", get(alarms))
+        .route(ballot::PATH, post(vote))
+        .route(OUTPUT_PATH, post(output))
+        .with_state(Arc::clone(manager))
+}
+
+impl JobManager {
+    /// A job with its ledger. The caller holds `deciding`.
+    async fn find(&self, key: &str) -> Result<(Arc<Job>, Ledger), Failure> {
+        self.refresh().await?;
+        let state = self.state();
+        let unknown = || {
+            Failure::usage(format!("there is no job {key}")).help(
+                "`wharfie job ls` lists the jobs, and `wharfie up` adds those of a compose file",
+            )
+        };
+        let (_, job) = state.job(key).ok_or_else(unknown)?;
+        Ok((Arc::clone(job), Ledger::of(&state.ledgers, key).clone()))
+    }
+
+    async fn ledger(&self, key: &str) -> Result<Ledger, Failure> {
+        let _deciding = self.deciding.lock().await;
+        Ok(self.find(key).await?.1)
+    }
+
+    fn describe_run(&self, (at, run): (&Millis, &Run)) -> RunInfo {
+        let end = run.outcome();
+        RunInfo {
+            run: format_instant(*at),
+            state: run.state(),
+            manual: run.manual,
+            nodes: run
+                .tasks
+                .iter()
+                .map(|(task, _)| self.context.name_of(&task.node))
+                .collect(),
+            delay_ms: run.assigned.map(|assigned| assigned - at),
+            attempts: end.map_or(0, |end| end.attempts),
+            exit_code: end.and_then(|end| end.exit_code),
+            duration_ms: end.and_then(|end| end.duration_ms),
+            why: end.map_or(&run.waits, |end| &end.why).clone(),
+        }
+    }
+
+    async fn list(&self) -> Result<Vec<JobInfo>, Failure> {
+        let _deciding = self.deciding.lock().await;
+        self.refresh().await?;
+        let (snapshot, state, mut all) = (self.context.snapshot(), self.state(), Vec::new());
+        for (name, of) in &state.stacks {
+            let coordinator = self
+                .context
+                .name_of(snapshot.coordinator(name).unwrap_or_default());
+            for job in of.scheduler.jobs.values() {
+                let ledger = Ledger::of(&state.ledgers, &job.key);
+                let held = match () {
+                    () if ledger.is_paused() => Some("paused".to_owned()),
+                    () if job.is_stopped => Some("stopped".to_owned()),
+                    () => jobs::other_scheduler(&snapshot, job),
+                };
+                all.push(JobInfo {
+                    name: job.key.clone(),
+                    schedule: match &job.trigger {
+                        Trigger::Schedule(_) => {
+                            format!("{} {}", job.settings.cron, job.settings.time_zone)
+                                .trim()
+                                .to_owned()
+                        }
+                        Trigger::Revision => "each revision".to_owned(),
+                        Trigger::Others if job.after.is_empty() => "on request".to_owned(),
+                        Trigger::Others => format!("after {}", job.after.join(", ")),
+                    },
+                    next: job
+                        .next_instant(ledger)
+                        .filter(|_| held.is_none())
+                        .map(format_instant),
+                    last: ledger
+                        .runs
+                        .last_key_value()
+                        .map(|run| self.describe_run(run)),
+                    coordinator: coordinator.clone(),
+                    held,
+                });
+            }
+        }
+        Ok(all)
+    }
+
+    async fn change(
+        self: Arc<Self>,
+        key: String,
+        request: JobRequest,
+    ) -> Result<Vec<String>, Failure> {
+        let deciding = self.deciding.lock().await;
+        let (job, mut ledger) = self.find(&key).await?;
+        let ballot = Ballot {
+            now: now(),
+            ..Ballot::default()
+        };
+        if !self.hold_ballot(&ballot).await?.is_current() {
+            return Err(Failure::failed("the clocks of the nodes differ")
+                .help("`wharfie status` shows which one is wrong"));
+        }
+        let runs = match request {
+            JobRequest::Run { arguments }
+                if arguments.iter().map(|a| a.len() + 1).sum::<usize>() > MAX_ARGUMENT_BYTES =>
+            {
+                return Err(Failure::usage(format!(
+                    "the arguments of a run have at most {MAX_ARGUMENT_BYTES} bytes"
+                )));
+            }
+            JobRequest::Run { .. }
+                if !job.repeats() && self.context.snapshot().partition != Partition::Majority =>
+            {
+                return Err(Failure::failed(format!(
+                    "job {key} is not started: no majority of the nodes answers"
+                ))
+                .help("`wharfie run` starts a container of its service without a vote"));
+            }
+            JobRequest::Run { arguments } => {
+                let refuse = |why| {
+                    Failure::failed(format!("job {key} is not started: {why}"))
+                        .help(format!("wait, or `wharfie job cancel {key}`"))
+                };
+                vec![
+                    ledger
+                        .request(&job, arguments, ballot.now)
+                        .map_err(refuse)?,
+                ]
+            }
+            JobRequest::Cancel => ledger.cancel("a user has cancelled it"),
+            JobRequest::Pause | JobRequest::Resume => {
+                ledger.set_paused(matches!(request, JobRequest::Pause));
+                Vec::new()
+            }
+        };
+        let records = self.write([(key, ledger)].into(), ballot.now).await?;
+        drop(deciding);
+        join_all(
+            records
+                .into_iter()
+                .map(|record| self.stacks.replicate(record, None)),
+        )
+        .await;
+        Ok(runs.into_iter().map(format_instant).collect())
+    }
+
+    async fn logs(&self, key: &str, wanted: Option<String>) -> Result<Vec<TaskOutput>, Failure> {
+        let ledger = self.ledger(key).await?;
+        let is_meant = |(at, run): &(&Millis, &Run)| {
+            wanted
+                .as_ref()
+                .map_or(!run.tasks.is_empty(), |w| *w == format_instant(**at))
+        };
+        let Some((_, run)) = ledger.runs.iter().rfind(is_meant) else {
+            let which = wanted.as_deref().unwrap_or("with output");
+            return Err(Failure::failed(format!("job {key} has no run {which}"))
+                .help(format!("`wharfie job history {key}` lists its runs")));
+        };
+        Ok(join_all(
+            run.tasks
+                .iter()
+                .map(|(task, _)| self.fetch_output(key, task)),
+        )
+        .await)
+    }
+
+    async fn fetch_output(&self, key: &str, task: &TaskId) -> TaskOutput {
+        // The id may be a former one of this node.
+        let text = match self.context.nodes.by_id(&task.node).filter(|node| !node.me) {
+            Some(node) => {
+                self.stacks
+                    .secrets
+                    .ask(&node, OUTPUT_PATH, &(key, task))
+                    .await
+            }
+            None => self.own_output(key, task).await,
+        };
+        TaskOutput {
+            node: self.context.name_of(&task.node),
+            missing: text.as_ref().err().map(Failure::text),
+            text: text.unwrap_or_default(),
+        }
+    }
+
+    async fn own_output(&self, job: &str, task: &TaskId) -> Result<String, Failure> {
+        let attempt = self
+            .state()
+            .journals
+            .get(job)
+            .and_then(|journal| journal.find(task).cloned());
+        let attempt =
+            attempt.ok_or_else(|| Failure::failed("the node has no output of this run"))?;
+        let key = output_key(job, task);
+        let bytes =
+            match with_replica(&self.context.replica, move |r| r.store().local(&key)).await? {
+                Some(kept) => kept,
+                None => read_log(&self.context.engine()?, &container_name(job, &attempt)).await,
+            };
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+}
+
+/// Finishes work even if the client disconnects: the store and the memory have to change together.
+async fn finish<T: serde::Serialize + Send + 'static>(
+    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+) -> Response {
+    reply(
+        tokio::spawn(work)
+            .await
+            .unwrap_or_else(|e| Err(Failure::failed(e.to_string()))),
+    )
+}
+
+async fn list(State(manager): Manager) -> Response {
+    finish(async move { manager.list().await }).await
+}
+
+/// The problems of all jobs, one sentence each.
+async fn alarms(State(manager): Manager) -> Json<Vec<String>> {
+    let state = manager.state();
+    let jobs = state
+        .stacks
+        .values()
+        .flat_map(|of| of.scheduler.jobs.values().filter(|job| !job.is_stopped));
+    let alarms = jobs.filter_map(|job| {
+        let ledger =
+            Some(Ledger::of(&state.ledgers, &job.key)).filter(|ledger| !ledger.is_paused())?;
+        alarm::overdue(job, ledger, now()).or_else(|| alarm::last_failure(&job.key, ledger))
+    });
+    Json(alarms.map(|notice| notice.text).collect())
+}
+
+async fn history(State(manager): Manager, Path((stack, name)): JobPath) -> Response {
+    finish(async move {
+        let ledger = manager.ledger(&jobs::key(&stack, &name)).await?;
+        Ok(ledger
+            .runs
+            .iter()
+            .rev()
+            .map(|run| manager.describe_run(run))
+            .collect::<Vec<_>>())
+    })
+    .await
+}
+
+async fn change(
+    State(manager): Manager,
+    Path((stack, name)): JobPath,
+    request: Request,
+) -> Response {
+    if let Coordinator::Other(node) = manager.stacks.coordinator(&stack, &request) {
+        let answer = forward_counted(&manager.context, &node, request).await;
+        return answer.unwrap_or_else(|failure| reply::<()>(Err(failure)));
+    }
+    match read_json(request.into_body()).await {
+        Ok(request) => finish(manager.change(jobs::key(&stack, &name), request)).await,
+        Err(response) => response,
+    }
+}
+
+#[derive(Deserialize)]
+struct WhichRun {
+    run: Option<String>,
+}
+
+async fn logs(
+    State(manager): Manager,
+    Path((stack, name)): JobPath,
+    Query(which): Query<WhichRun>,
+) -> Response {
+    finish(async move { manager.logs(&jobs::key(&stack, &name), which.run).await }).await
+}
+
+async fn vote(State(manager): Manager, Json(ballot): Json<Ballot>) -> Response {
+    finish(async move { manager.vote(&ballot).await }).await
+}
+
+async fn output(State(manager): Manager, Json((job, task)): Json<(String, TaskId)>) -> Response {
+    reply(manager.own_output(&job, &task).await)
+}

@@ -1,0 +1,148 @@
+//! Runs the `before-rollout` jobs of an `up`. Each is brought up alone, with its dependencies, and has to succeed.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Fault, Message, Request, What};
+use wharfie_compose::model::Project;
+use wharfie_core::Intent;
+use wharfie_core::desired::Definition;
+use wharfie_core::jobs::{self, LEDGER, Ledger, RunState, before_rollout};
+use wharfie_core::report::JOBS_LEVEL;
+
+use super::StackManager;
+use super::history::BEFORE_ROLLOUT;
+use super::request::one;
+
+/// Interval of the checks whether a run has ended.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+impl StackManager {
+    /// The ledger of a job, as the store has it.
+    pub(super) fn stored_ledger(&self, job: &str) -> Ledger {
+        let record = self.context.replica.get(LEDGER, job).ok().flatten();
+        record
+            .and_then(|r| serde_json::from_value(r.value?).ok())
+            .unwrap_or_default()
+    }
+
+    /// Refuses jobs while an older agent could coordinate them: it would run them as services.
+    pub(super) fn check_job_support(&self, request: &Request) -> Result<(), Failure> {
+        let older = self.context.below_level(JOBS_LEVEL, false);
+        let project = match &request.what {
+            What::Intent(intent) if intent.brings_up() && !older.is_empty() => intent.project(),
+            _ => None,
+        };
+        match project.as_ref().and_then(jobs::first_service) {
+            Some(service) => Err(Failure::failed(format!(
+                "service {service} has a job, but the agents of {} do not know jobs",
+                older.join(", ")
+            ))
+            .help("upgrade them first")),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the request with the jobs in its project, once they have succeeded.
+    pub(super) async fn run_before_rollout(
+        self: &Arc<Self>,
+        name: &str,
+        mut request: Request,
+        tell: &UnboundedSender<Message>,
+        mut cancel: watch::Receiver<bool>,
+    ) -> Result<Request, Vec<Fault>> {
+        let What::Intent(intent) = &mut request.what else {
+            return Ok(request);
+        };
+        let Intent::Up {
+            project: definition,
+            options,
+        } = &mut **intent
+        else {
+            return Ok(request);
+        };
+        let mut project = Project::from(std::mem::take(&mut **definition));
+        let services = before_rollout::expand(&mut project, options)
+            .map_err(|refusal| vec![refusal.into()])?;
+        **definition = Definition::from(&project);
+        let options = options.clone();
+        for service in services {
+            let job = before_rollout::job_name(&service);
+            let first =
+                before_rollout::first_step(&project, &job, &options, &self.context.snapshot());
+            let first = Request {
+                what: What::Intent(Box::new(first)),
+                ..request.clone()
+            };
+            Box::pin(self.carry_out_request(
+                name,
+                (first, Some(BEFORE_ROLLOUT)),
+                tell,
+                cancel.clone(),
+            ))
+            .await?;
+            tokio::select! {
+                ended = self.await_job(name, &service, &job, tell) => ended.map_err(one)?,
+                _ = cancel.wait_for(|c| *c) => return Err(Vec::new()),
+            }
+        }
+        Ok(request)
+    }
+
+    async fn await_job(
+        &self,
+        stack: &str,
+        service: &str,
+        job: &str,
+        tell: &UnboundedSender<Message>,
+    ) -> Result<(), Failure> {
+        let version = || {
+            Some(
+                self.context
+                    .cache
+                    .stack(stack)?
+                    .stack
+                    .job_versions
+                    .get(job)?
+                    .since,
+            )
+        };
+        let (since, key, mut told) = (version(), jobs::key(stack, job), String::new());
+        while let Some(since) = since.filter(|since| version() == Some(*since)) {
+            let run = self
+                .stored_ledger(&key)
+                .latest_since(since)
+                .cloned()
+                .unwrap_or_default();
+            let status = match run.state() {
+                RunState::Waiting if !run.waits.is_empty() => {
+                    format!("before-rollout waits: {}", run.waits)
+                }
+                state => format!("before-rollout {}", state.word()),
+            };
+            // A revision whose job succeeded earlier needs no message.
+            if status != told && !(told.is_empty() && run.state() == RunState::Succeeded) {
+                told.clone_from(&status);
+                let _ = tell.send(Message::Rollout {
+                    service: service.to_owned(),
+                    status,
+                    over: run.state().has_ended(),
+                });
+            }
+            match run.outcome() {
+                None => tokio::time::sleep(POLL_INTERVAL).await,
+                Some(end) if end.state == RunState::Succeeded => return Ok(()),
+                Some(end) => {
+                    return Err(Failure::failed(format!("{service} is not rolled out, because its `before-rollout` has not succeeded: {}", end.why))
+                        .help(format!("`wharfie job logs {key}` shows its output; the next `up` runs it again")));
+                }
+            }
+        }
+        Err(Failure::failed(format!(
+            "{service} is not rolled out: another command has changed it meanwhile"
+        )))
+    }
+}

@@ -1,0 +1,242 @@
+//! Alarms: the problems that `status` shows and `x-wharfie.notify` sends.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use wharfie_compose::job::format_instant;
+use wharfie_compose::model::Project;
+
+use super::{Job, Ledger, Outcome, RunState, Trigger};
+use crate::desired::service_of;
+use crate::heal::Millis;
+use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
+use crate::schedule::Readiness;
+use crate::{ClusterSnapshot, extension};
+
+/// The event of a job that should have started a run.
+pub const OVERDUE: &str = "job-overdue";
+/// Number of skipped runs in a row after which a job counts as stuck.
+const STUCK_RUNS: usize = 3;
+/// Number of repairs in a row after which a service counts as failing.
+const FAILED_REPAIRS: u32 = 3;
+
+/// A receiver of notifications.
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+#[serde(default)]
+pub struct Receiver {
+    /// A webhook.
+    pub url: Option<String>,
+    /// A command on the host.
+    pub command: Option<Vec<String>>,
+}
+
+/// The receivers for a service, or for the whole stack if there is no such service.
+#[must_use]
+pub fn receivers(project: &Project, service: &str) -> Vec<Receiver> {
+    let value = match project.any_service(service) {
+        Some(service) => extension::setting(project, service, "notify"),
+        None => project
+            .extensions
+            .get(extension::KEY)
+            .and_then(|x| x.get("notify")),
+    };
+    value
+        .and_then(|v| Vec::deserialize(v).ok())
+        .unwrap_or_default()
+}
+
+/// A notification.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+pub struct Notice {
+    /// The kind of event, such as `job-failed`.
+    pub event: &'static str,
+    /// The job or service as `stack/name`, or the name of the node.
+    pub subject: String,
+    /// One sentence for people.
+    pub text: String,
+}
+
+impl Notice {
+    /// The notification for the end of a problem.
+    #[must_use]
+    pub fn recovery(&self) -> Self {
+        let (event, kind) = match self.event {
+            "node-down" => ("node-recovered", "node"),
+            "service-failed" => ("service-recovered", "service"),
+            _ => ("job-recovered", "job"),
+        };
+        Self {
+            event,
+            subject: self.subject.clone(),
+            text: format!("{kind} {} has recovered", self.subject),
+        }
+    }
+}
+
+/// The ends that say whether a job works, the oldest first.
+fn verdicts(ledger: &Ledger) -> impl DoubleEndedIterator<Item = (Millis, &Outcome)> {
+    let ends = ledger
+        .runs
+        .iter()
+        .filter_map(|(at, run)| Some((*at, run.outcome()?)));
+    ends.filter(|(_, end)| !matches!(end.state, RunState::Skipped | RunState::Cancelled))
+}
+
+fn failure(job: &str, (at, end): (Millis, &Outcome)) -> Option<Notice> {
+    let (event, verb) = match end.state {
+        RunState::Failed => ("job-failed", "failed"),
+        RunState::Missed => ("job-missed", "was missed"),
+        _ => return None,
+    };
+    let text = format!(
+        "job {job}: the run of {} {verb}: {}",
+        format_instant(at),
+        end.why
+    );
+    Some(Notice {
+        event,
+        subject: job.to_owned(),
+        text,
+    })
+}
+
+/// The failure of a job's last run, if it failed or was missed.
+#[must_use]
+pub fn last_failure(job: &str, ledger: &Ledger) -> Option<Notice> {
+    failure(job, verdicts(ledger).next_back()?)
+}
+
+/// The notifications for a change of a ledger.
+#[must_use]
+pub fn changes(job: &str, old: &Ledger, new: &Ledger) -> Vec<Notice> {
+    let is_news = |(at, end): &(Millis, &Outcome)| {
+        old.runs.get(at).is_none_or(|run| run.state() != end.state)
+    };
+    let mut notices: Vec<Notice> = verdicts(new)
+        .filter(is_news)
+        .filter_map(|end| failure(job, end))
+        .collect();
+    if verdicts(new)
+        .next_back()
+        .is_some_and(|(_, end)| end.state == RunState::Succeeded)
+    {
+        let former = notices.last().cloned().or_else(|| last_failure(job, old));
+        notices.extend(former.map(|failure| failure.recovery()));
+    }
+    notices
+}
+
+/// Says that a job should have started a run by now, although none has failed.
+#[must_use]
+pub fn overdue(job: &Job, ledger: &Ledger, now: Millis) -> Option<Notice> {
+    let oldest = ledger.open_runs().next();
+    let skipped = ledger
+        .runs
+        .values()
+        .rev()
+        .take_while(|run| run.state() == RunState::Skipped)
+        .count();
+    let next = job
+        .next_instant(ledger)
+        .filter(|_| matches!(job.trigger, Trigger::Schedule(_)) && !ledger.is_paused());
+    let (at, why) = match (oldest, next) {
+        _ if ledger.cursor.max(job.since) > now + MAX_CLOCK_SKEW_MS => (
+            ledger.cursor.max(job.since),
+            "lies in the future, and no earlier one starts: a clock is or was wrong".to_owned(),
+        ),
+        (_, Some(at)) if now > job.deadline(at) => (
+            at,
+            "is overdue: no majority of the nodes answers, or their clocks differ".to_owned(),
+        ),
+        (Some((at, run)), _) if run.tasks.is_empty() && now > job.deadline(at) => {
+            (at, format!("has not started: {}", run.waits))
+        }
+        (Some((at, _)), _) if skipped >= STUCK_RUNS => {
+            (at, "has not ended, so later ones are skipped".to_owned())
+        }
+        _ => return None,
+    };
+    let text = format!("job {}: the run of {} {why}", job.key, format_instant(at));
+    Some(Notice {
+        event: OVERDUE,
+        subject: job.key.clone(),
+        text,
+    })
+}
+
+/// Lasting problems, by receiver, event and subject.
+pub type Problems = BTreeMap<(Receiver, &'static str, String), Notice>;
+
+/// Adds a problem for each of its receivers.
+pub fn add_problem(problems: &mut Problems, receivers: Vec<Receiver>, notice: &Notice) {
+    problems.extend(
+        receivers
+            .into_iter()
+            .map(|to| ((to, notice.event, notice.subject.clone()), notice.clone())),
+    );
+}
+
+/// Nodes that are down, and services that cannot be healed.
+#[must_use]
+pub fn problems(snapshot: &ClusterSnapshot) -> Problems {
+    let mut problems = Problems::new();
+    for (node, place) in snapshot.nodes.iter().zip(&snapshot.places) {
+        if let Readiness::Gone(why) = &place.readiness {
+            let notice = Notice {
+                event: "node-down",
+                subject: node.name.clone(),
+                text: format!("node {} {why}", node.name),
+            };
+            for entry in snapshot.stored.stacks.values() {
+                add_problem(&mut problems, receivers(&entry.stack.project, ""), &notice);
+            }
+            continue;
+        }
+        for (stack, troubles) in node.report.iter().flat_map(|r| &r.troubles) {
+            let Some(entry) = snapshot.stored.stacks.get(stack) else {
+                continue;
+            };
+            for trouble in troubles
+                .iter()
+                .filter(|t| t.attempts >= FAILED_REPAIRS || t.attempts == 0 && !t.waits)
+            {
+                let service = service_of(&trouble.task);
+                let subject = format!("{stack}/{service}");
+                let text = format!(
+                    "service {subject} cannot be healed on {}: {}",
+                    node.name, trouble.reason
+                );
+                add_problem(
+                    &mut problems,
+                    receivers(&entry.stack.project, service),
+                    &Notice {
+                        event: "service-failed",
+                        subject,
+                        text,
+                    },
+                );
+            }
+        }
+    }
+    problems
+}
+
+/// Whether this node sends a notification about a lasting problem. All nodes track them, and one is chosen by hash.
+#[must_use]
+pub fn is_sender(snapshot: &ClusterSnapshot, notice: &Notice) -> bool {
+    // A node that comes back does not know that it was reported as down.
+    let about = snapshot
+        .nodes
+        .iter()
+        .find(|n| n.name == notice.subject)
+        .map(|n| &n.id);
+    let others = snapshot
+        .coordinators
+        .iter()
+        .filter(|id| Some(*id) != about)
+        .map(String::as_str);
+    let is_chosen =
+        crate::schedule::coordinator(&notice.subject, others).is_none_or(|id| id == snapshot.me());
+    // A minority has only lost sight of the failing tasks of the other nodes.
+    is_chosen && (snapshot.partition != Partition::Minority || notice.event != "service-recovered")
+}

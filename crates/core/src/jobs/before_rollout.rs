@@ -1,0 +1,162 @@
+//! `x-wharfie.before-rollout`: a job that runs once for each revision of a service, before the service is updated.
+
+use serde::Deserialize;
+use serde_json::json;
+use wharfie_compose::model::{Hook, PreStart, Project, Service};
+
+use crate::reconcile::{Refusal, UpOptions, dependents_first, selection};
+use crate::{ClusterSnapshot, Health, Intent, Stack, builds, extension, pre_start, shared};
+
+/// The command that runs before a service is rolled out.
+#[must_use]
+pub fn command(project: &Project, service: &Service) -> Option<Vec<String>> {
+    Vec::deserialize(extension::setting(project, service, "before-rollout")?)
+        .ok()
+        .filter(|words| !words.is_empty())
+}
+
+/// Name of the job of a service.
+#[must_use]
+pub fn job_name(service: &str) -> String {
+    format!("{service}-before-rollout")
+}
+
+/// Adds the jobs to a project. Returns the services whose jobs an `up` waits for, each after its dependencies.
+///
+/// # Errors
+/// A service has the name of such a job, or a selected service does not exist.
+pub fn expand(project: &mut Project, options: &UpOptions) -> Result<Vec<String>, Refusal> {
+    let selected = selection(project, &options.services, options.no_deps)?;
+    let (mut jobs, mut awaited) = (Vec::new(), Vec::new());
+    let enabled = dependents_first(project)
+        .into_iter()
+        .rev()
+        .map(|name| &project.services[name]);
+    for service in enabled.chain(project.disabled_services.values()) {
+        let name = service.name.as_str();
+        let Some(command) = command(project, service) else {
+            continue;
+        };
+        if project.any_service(&job_name(name)).is_some() {
+            let why = format!("has the name of the `before-rollout` job of {name}: rename it");
+            return Err(Refusal::Job {
+                service: job_name(name),
+                why,
+            });
+        }
+        let step = PreStart {
+            hook: Hook {
+                command: Some(command),
+                ..Hook::default()
+            },
+            ..PreStart::default()
+        };
+        let mut job = pre_start::as_service(project, service, &step, &job_name(name));
+        job.entrypoint.clone_from(&service.entrypoint);
+        job.build.clone_from(&service.build);
+        "replicated-job".clone_into(&mut job.deploy.get_or_insert_default().mode);
+        let settings = job
+            .extensions
+            .entry(extension::KEY.to_owned())
+            .or_insert_with(|| json!({}));
+        for key in ["notify", "volumes", "wait-for"] {
+            if let Some(value) = extension::setting(project, service, key) {
+                settings[key] = value.clone();
+            }
+        }
+        jobs.push((project.services.contains_key(name), job));
+        if selected.contains_key(name) && !options.no_start {
+            awaited.push(name.to_owned());
+        }
+    }
+    for (is_enabled, job) in jobs {
+        let services = if is_enabled {
+            &mut project.services
+        } else {
+            &mut project.disabled_services
+        };
+        services.insert(job.name.clone(), job);
+    }
+    Ok(awaited)
+}
+
+/// The request that brings up a job alone, with those of its dependencies that do not run well.
+#[must_use]
+pub fn first_step(
+    project: &Project,
+    job: &str,
+    options: &UpOptions,
+    snapshot: &ClusterSnapshot,
+) -> Intent {
+    let before = snapshot
+        .stored
+        .stacks
+        .get(&project.name)
+        .map(|entry| &*entry.stack);
+    let is_well = |service: &str| {
+        let mut tasks = super::placement::tasks_of(snapshot, &project.name, service);
+        let is_desired = before.is_some_and(|b| {
+            b.active.contains(service) && !b.halted.contains(&crate::desired::task(service, 1))
+        });
+        is_desired
+            && tasks.any(|(_, c)| {
+                c.state == crate::State::Running
+                    && matches!(c.health, Health::None | Health::Healthy)
+                    || c.exit_code == Some(0)
+            })
+    };
+    let selected = selection(project, &options.services, options.no_deps).unwrap_or_default();
+    let needed = selection(project, &[job.to_owned()], false)
+        .unwrap_or_default()
+        .into_keys();
+    let services =
+        needed.filter(|name| *name == job || selected.contains_key(name) && !is_well(name));
+    let options = UpOptions {
+        services: services.map(str::to_owned).collect(),
+        no_deps: true,
+        no_recreate: options.no_recreate,
+        scale: options.scale.clone(),
+        timeout: options.timeout,
+        ..UpOptions::default()
+    };
+    let mut project = project.clone();
+    if let Some(before) = before {
+        hold_revisions(&mut project, before, &options);
+    }
+    Intent::Up {
+        project: Box::new((&project).into()),
+        options,
+    }
+}
+
+/// Keeps the revisions of the services that a request leaves out, although their secrets and configs change with it.
+fn hold_revisions(project: &mut Project, before: &Stack, options: &UpOptions) {
+    let Ok(Stack {
+        project: mut after, ..
+    }) = Stack::after_up(Some(before), project, options, &Default::default())
+    else {
+        return;
+    };
+    let others = before
+        .active
+        .iter()
+        .filter(|name| !options.services.contains(name));
+    let mut others: Vec<&Service> = others
+        .filter_map(|name| before.project.any_service(name))
+        .collect();
+    // The revision of a pod's owner covers those of its sidecars.
+    others.sort_by_key(|service| extension::pod(service).is_none());
+    for service in others {
+        let [old, new] = [&before.project, &after].map(|p| {
+            builds::split_revision(&shared::revision(p, service))
+                .0
+                .to_owned()
+        });
+        if old != new {
+            after
+                .revisions
+                .insert(format!("{}{new}", shared::HELD), old);
+        }
+    }
+    project.revisions = after.revisions;
+}

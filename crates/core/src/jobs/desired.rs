@@ -1,0 +1,181 @@
+//! Jobs in the desired state of a stack.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use wharfie_compose::job::{has_job_mode, is_job, jobs_of};
+use wharfie_compose::model::{Project, Service};
+
+use super::{Ledger, RunState};
+use crate::heal::Millis;
+use crate::reconcile::Refusal;
+use crate::{Intent, Stack, builds, extension, names, shared};
+
+/// The schedule or revision that a job has, and since when. Earlier instants are not due.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobVersion {
+    /// The schedule, or the revision of a job that runs once for each.
+    pub of: String,
+    /// Id of the image of that revision, if it is known.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub image: String,
+    /// When the job got it; 0 for a revision that is not to run.
+    pub since: Millis,
+}
+
+/// Sets the versions of a stack's jobs after a request. `images` has ids by name, and `ledger` finds a job's ledger.
+pub fn update_versions(
+    stack: &mut Stack,
+    before: Option<&Stack>,
+    (intent, images): (&Intent, &BTreeMap<String, String>),
+    ledger: impl Fn(&str) -> Ledger,
+    now: Millis,
+) {
+    let project = &stack.project;
+    let selected = match intent {
+        Intent::Up { options, .. } => {
+            crate::reconcile::selection(project, &options.services, options.no_deps)
+                .unwrap_or_default()
+        }
+        _ => BTreeMap::new(),
+    };
+    let mut versions = BTreeMap::new();
+    for service in stack
+        .services()
+        .filter_map(|name| project.any_service(name))
+    {
+        for job in jobs_of(service) {
+            let old = before.and_then(|b| b.job_versions.get(&job.name));
+            let mut new = JobVersion {
+                of: format!("{} {}", job.cron, job.time_zone),
+                image: String::new(),
+                since: now,
+            };
+            let kept = if !job.cron.is_empty() || !has_job_mode(service) {
+                old.filter(|old| {
+                    old.of == new.of && old.since <= now + crate::presence::MAX_CLOCK_SKEW_MS
+                })
+            } else if selected.contains_key(service.name.as_str()) {
+                let ledger = ledger(&super::key(&project.name, &job.name));
+                builds::split_revision(&shared::revision(project, service))
+                    .0
+                    .clone_into(&mut new.of);
+                new.image = images
+                    .get(&names::image(project, service))
+                    .cloned()
+                    .unwrap_or_default();
+                new.since = ledger.free_instant(now);
+                old.filter(|old| {
+                    let is_same_image =
+                        old.image == new.image || old.image.is_empty() || new.image.is_empty();
+                    let state = ledger.latest_since(old.since).map(super::Run::state);
+                    let has_failed =
+                        state.is_some_and(|s| s.has_ended() && s != RunState::Succeeded);
+                    old.of == new.of && is_same_image && !has_failed
+                })
+            } else {
+                // Only `up` runs a revision. An `undo` does not repeat an earlier one.
+                new = JobVersion::default();
+                old
+            };
+            versions.insert(job.name, kept.cloned().unwrap_or(new));
+        }
+    }
+    stack.job_versions = versions;
+}
+
+/// Refuses a service that needs a job to have a container.
+pub(crate) fn check(project: &Project, service: &Service) -> Result<(), Refusal> {
+    let refuse = |why: String| {
+        Err(Refusal::Job {
+            service: service.name.clone(),
+            why,
+        })
+    };
+    if is_job(service) && extension::pod(service).is_some() {
+        return refuse(
+            "is a job, and cannot be a sidecar: use `network_mode: service:NAME`".to_owned(),
+        );
+    }
+    let needed = service
+        .depends_on
+        .keys()
+        .map(String::as_str)
+        .filter(|_| !is_job(service));
+    let mut needed = needed.chain(shared::joined_services(service));
+    match needed.find(|other| project.any_service(other).is_some_and(is_job)) {
+        Some(job) => refuse(format!(
+            "depends on {job}, which is a job and has no container between its runs: use `x-wharfie.before-rollout`, \
+             or remove the `deploy.mode` or `schedule` of {job}"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// A job's service as an ordinary one, for placement and for the creation of a container.
+#[must_use]
+pub fn as_task(service: &Service) -> Service {
+    let mut task = service.clone();
+    if let Some(settings) = task
+        .extensions
+        .get_mut(extension::KEY)
+        .and_then(|x| x.as_object_mut())
+    {
+        settings.remove("schedule");
+    }
+    let deploy = task.deploy.get_or_insert_default();
+    deploy.mode = if deploy.mode.starts_with("global") {
+        "global"
+    } else {
+        "replicated"
+    }
+    .to_owned();
+    "no".clone_into(&mut task.restart);
+    task.container_name.clear();
+    task
+}
+
+/// The project of a stack with its running services and these others. A copy of all jobs may be thousands of times
+/// larger.
+#[must_use]
+pub fn project_with(stack: &Stack, others: impl IntoIterator<Item = Service>) -> Project {
+    let whole = &stack.project;
+    let active = stack
+        .active
+        .iter()
+        .filter_map(|name| whole.any_service(name))
+        .cloned();
+    let services: BTreeMap<String, Service> =
+        active.chain(others).map(|s| (s.name.clone(), s)).collect();
+    let builds = services
+        .keys()
+        .filter_map(|name| Some((name.clone(), whole.builds.get(name)?.clone())));
+    Project {
+        name: whole.name.clone(),
+        builds: builds.collect(),
+        services,
+        networks: whole.networks.clone(),
+        volumes: whole.volumes.clone(),
+        secrets: whole.secrets.clone(),
+        configs: whole.configs.clone(),
+        extensions: whole.extensions.clone(),
+        working_dir: whole.working_dir.clone(),
+        files: whole.files.clone(),
+        environment: whole.environment.clone(),
+        proxies: whole.proxies.clone(),
+        ..Project::default()
+    }
+}
+
+/// A stack in which some of its jobs are ordinary services, for placement.
+pub(crate) fn stack_with<'a>(stack: &Stack, jobs: impl IntoIterator<Item = &'a Service>) -> Stack {
+    let project = project_with(stack, jobs.into_iter().map(as_task));
+    Stack {
+        active: project.services.keys().cloned().collect(),
+        project,
+        scale: stack.scale.clone(),
+        home: stack.home.clone(),
+        ..Stack::default()
+    }
+}

@@ -1,0 +1,239 @@
+//! Jobs on three hosts: where they run, and their promises when nodes die, are cut off, or have wrong clocks.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use crate::cluster::{Cluster, Node};
+use crate::cluster_chaos::faketime_library;
+use crate::jobs::{history, wait_for_output, wait_for_run};
+use crate::stack::{text, wait_until};
+
+const APPLICATION: &str = r#"
+x-base: &base {image: busybox, init: true, stop_grace_period: 0s}
+services:
+  db:
+    <<: *base
+    command: httpd -f -h /etc
+    deploy: {placement: {constraints: [node.hostname == h2]}}
+    x-wharfie: {firewall: {ingress: [{service: web}]}}
+  web:
+    <<: *base
+    command: sleep 1000
+    depends_on: [db]
+    environment: {CODE: "${CODE}"}
+    secrets: [word]
+    deploy: {placement: {constraints: [node.hostname == h3]}}
+    x-wharfie:
+      before-rollout: sh -c 'until timeout 2 wget -qO /dev/null db/hostname; do sleep 0.2; done; cat /run/secrets/word; exit $$CODE'
+  everywhere: {<<: *base, command: "true", network_mode: none, deploy: {mode: global-job}}
+  twice: {<<: *base, command: sh -c 'echo $$WHARFIE_REPLICA', network_mode: none, deploy: {mode: replicated-job, replicas: 2}}
+  count:
+    <<: *base
+    command: sh -c 'echo >>/data/runs; wc -l </data/runs'
+    network_mode: none
+    volumes: [data:/data]
+    x-wharfie: {schedule: "@yearly"}
+volumes: {data: }
+secrets: {word: {environment: WORD}}
+"#;
+
+#[test]
+fn jobs_have_the_networks_secrets_and_volumes_of_their_stack() {
+    let Some(cluster) = Cluster::new(3, "batch", APPLICATION) else {
+        return;
+    };
+    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    h1.write(".env", "WORD=sesame\nCODE=0");
+    h1.ok("up -d").says(["before-rollout succeeded"]);
+    h1.ok("job logs web-before-rollout").says(["sesame"]);
+    let run = wait_for_run(h1, "everywhere", "succeeded");
+    let nodes: BTreeSet<String> = run["nodes"].as_array().unwrap().iter().map(text).collect();
+    assert_eq!(nodes.len(), 3, "{run}");
+    wait_for_run(h1, "twice", "succeeded");
+    h1.ok("job logs twice").says(["| 1", "| 2"]);
+
+    let web = h3.id("web-1");
+    h1.ok("up -d");
+    h1.write(".env", "WORD=other\nCODE=4");
+    for _ in 0..2 {
+        h1.fails(1, "up -d")
+            .says(["web is not rolled out", "code 4"]);
+    }
+    assert_eq!(h3.id("web-1"), web);
+    h1.write(".env", "WORD=other\nCODE=0");
+    h1.ok("up -d");
+    assert_ne!(h3.id("web-1"), web);
+    assert_eq!(
+        [
+            history(h1, "web-before-rollout").len(),
+            history(h1, "twice").len()
+        ],
+        [4, 1]
+    );
+
+    assert_eq!(h2.ok("job run batch/count").stdout, "1\n");
+    let target = if history(h2, "count")[0]["nodes"][0] == "h2" {
+        "h3"
+    } else {
+        "h2"
+    };
+    h1.ok(["volume", "move", "batch_data", target]);
+    assert_eq!(h3.ok("job run batch/count").stdout, "2\n");
+    assert_eq!(history(h3, "count")[0]["nodes"][0], target);
+}
+
+/// All hosts of a lab see the same directories, so `$OUT` collects the starts on all of them.
+const PROMISES: &str = r#"
+x-wharfie:
+  volumes: fresh
+  notify: {command: [sh, -c, 'echo $$WHARFIE_EVENT $$WHARFIE_SUBJECT >>$OUT/events']}
+x-base: &base {image: busybox, init: true, stop_grace_period: 0s, network_mode: none, volumes: ["$OUT:/out"]}
+x-long: &long
+  <<: *base
+  command: sh -c 'echo >>/out/$${WHARFIE_JOB#*/}; until [ -e /out/go ]; do sleep 0.2; done'
+  deploy: {placement: {constraints: [node.labels.long == yes]}}
+services:
+  tick: {<<: *base, command: sh -c 'echo $$WHARFIE_RUN >>/out/tick', x-wharfie: {schedule: {cron: "@every 3s", overlap: allow}}}
+  most: {<<: *long, x-wharfie: {schedule: {guarantee: at-most-once}}}
+  least: {<<: *long, x-wharfie: {schedule: {guarantee: at-least-once}}}
+"#;
+
+fn lines(path: &Path) -> Vec<String> {
+    fs::read_to_string(path)
+        .unwrap_or_default()
+        .lines()
+        .map(str::to_owned)
+        .collect()
+}
+
+/// Waits for the start of an instant that is still to come. None may have been started twice, or early.
+#[track_caller]
+fn goes_on(out: &Path) {
+    let since = jiff::Timestamp::now();
+    wait_until(|| {
+        let started: Vec<jiff::Timestamp> = lines(&out.join("tick"))
+            .iter()
+            .map(|line| line.parse().unwrap())
+            .collect();
+        let distinct: BTreeSet<_> = started.iter().collect();
+        assert_eq!(distinct.len(), started.len(), "{started:?}");
+        let last = **distinct.last().context("no run")?;
+        assert!(last <= jiff::Timestamp::now(), "{last} was started early");
+        ensure!(last > since, "no run since {since}: {started:?}");
+        Ok(())
+    });
+}
+
+#[track_caller]
+fn wait_for_event(out: &Path, event: &str) {
+    wait_until(|| {
+        let events = lines(&out.join("events"));
+        ensure!(
+            events.iter().any(|e| e == event),
+            "{event} is not in {events:?}"
+        );
+        Ok(())
+    });
+}
+
+#[track_caller]
+fn wait_to_coordinate(node: &Node) {
+    wait_for_output(
+        node,
+        "job ls --format json",
+        &format!("\"coordinator\":\"{}\"", node.name()),
+    );
+}
+
+#[test]
+fn no_fault_starts_an_instant_twice() {
+    let Some(cluster) = Cluster::new(3, "promise", PROMISES) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let out = &h1.path("out");
+    h1.write("out/clock", "+0");
+    h1.write(".env", &format!("OUT={}", out.display()));
+    h1.ok("up -d");
+    let name = wait_until(|| {
+        h1.agent_get("/v1/jobs")?[0]["coordinator"]
+            .as_str()
+            .map(str::to_owned)
+            .context("no jobs")
+    });
+    let deciding = cluster.nodes().iter().find(|n| n.name() == name).unwrap();
+    let other = cluster.nodes().iter().find(|n| n.name() != name).unwrap();
+
+    // The deciding node dies at an instant, with two runs on it.
+    deciding.ok(["node", "label", &name, "long=yes"]);
+    for job in ["most", "least"] {
+        h1.ok(["job", "run", "-d", job]);
+        wait_until(|| Ok(fs::metadata(out.join(job))?));
+    }
+    other.ok(["node", "label", other.name(), "long=yes"]);
+    goes_on(out);
+    let period = |time: jiff::Timestamp| time.as_second() / 3;
+    let current = period(jiff::Timestamp::now());
+    wait_until(|| {
+        ensure!(
+            period(jiff::Timestamp::now()) > current,
+            "the instant has not come"
+        );
+        Ok(())
+    });
+    deciding.kill_agent();
+    deciding.host.power_off().unwrap();
+    fs::write(out.join("go"), "").unwrap();
+    wait_for_run(other, "least", "succeeded");
+    wait_for_output(other, "status", "job promise/most");
+    wait_for_event(out, "job-missed promise/most");
+    wait_for_event(out, &format!("node-down {name}"));
+    goes_on(out);
+
+    let clock = out.join("clock");
+    deciding.host.power_on().unwrap();
+    deciding.spawn_agent_with_env(&[
+        (
+            "LD_PRELOAD",
+            &faketime_library().replace("libfaketime.", "libfaketimeMT."),
+        ),
+        ("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap()),
+        ("FAKETIME_CACHE_DURATION", "1"),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+    ]);
+    cluster.wait_until_all_up();
+    wait_for_event(out, &format!("node-recovered {name}"));
+    for jump in ["+1h", "-1h"] {
+        wait_to_coordinate(deciding);
+        goes_on(out);
+        set_clock(&clock, jump);
+        wait_for_output(other, "status", "its clock is");
+        goes_on(out);
+        set_clock(&clock, "+0");
+    }
+
+    // The agent is replaced, as in an upgrade. Then its node is cut off.
+    deciding.stop_agent();
+    deciding.start_agent();
+    cluster.wait_until_all_up();
+    goes_on(out);
+    deciding.host.machine().cut().unwrap();
+    other.wait_to_see(deciding, "down");
+    goes_on(out);
+    cluster.lab().heal().unwrap();
+    cluster.wait_until_all_up();
+    goes_on(out);
+    assert_eq!(
+        ["most", "least"].map(|job| lines(&out.join(job)).len()),
+        [1, 2]
+    );
+}
+
+fn set_clock(file: &Path, offset: &str) {
+    let new = file.with_extension("new");
+    fs::write(&new, offset).unwrap();
+    fs::rename(new, file).unwrap();
+}

@@ -280,8 +280,11 @@ impl NetworkManager {
         let recent = recent.entry(name.to_owned()).or_default();
         // Another container may have got an address since the lock was released.
         let used = used.into_iter().chain(recent.times.keys().copied());
-        let used = used.collect();
-        let chosen = network::choose_addresses(object, claims, &me, &reserved, &used, recent.last)?;
+        let used: BTreeSet<IpAddr> = used.collect();
+        let avoided = &used | &network::left_to_engine(object, claims, &me);
+        let choose =
+            |used| network::choose_addresses(object, claims, &me, &reserved, used, recent.last);
+        let chosen = choose(&avoided).or_else(|| choose(&used))?;
         let at = now();
         recent.times.extend(chosen.all().map(|a| (a, at)));
         recent.last = chosen.all().next();

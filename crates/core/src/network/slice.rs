@@ -134,6 +134,21 @@ pub fn choose_addresses(
     Some(layout.addresses(number))
 }
 
+/// Returns the addresses that tasks get last: the lowest quarter of a node's oldest slice. The
+/// Engine gives its lowest free address to containers of `run` and `docker run`. It counts the
+/// address of a stopped task as free, and that task could not start again.
+#[must_use]
+pub fn left_to_engine(network: &Network, claims: &Claims, node: &str) -> BTreeSet<IpAddr> {
+    let layout = Layout::of(network);
+    let oldest = slices_of(claims, node).into_iter().take(1);
+    let lowest = oldest
+        .flat_map(|s| layout.numbers(s))
+        .take(layout.slice_size() as usize / 4);
+    lowest
+        .filter_map(|n| layout.addresses(n).all().next())
+        .collect()
+}
+
 /// What a node has to repair on a network.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Repairs {

@@ -3,6 +3,7 @@
 use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT};
 use wharfie_core::boot::files::STACK_FILE;
 use wharfie_core::director::ADDRESS;
+use wharfie_core::ingress::sleep::SLEEP;
 use wharfie_core::network::{NETWORK, SLICE, VIP};
 
 /// Kind of the objects that hold the desired state of a stack.
@@ -12,6 +13,6 @@ pub(crate) const NODE: &str = "node";
 /// Kind of the objects that say which node has a local volume.
 pub(crate) const VOLUME: &str = "volume";
 /// Kinds of objects that agents write by themselves, and again whenever that is needed.
-pub(crate) const DECIDED: [&str; 7] = [
-    ASSIGNMENT, ROLLOUT, NETWORK, SLICE, VIP, ADDRESS, STACK_FILE,
+pub(crate) const DECIDED: [&str; 8] = [
+    ASSIGNMENT, ROLLOUT, NETWORK, SLICE, VIP, ADDRESS, STACK_FILE, SLEEP,
 ];

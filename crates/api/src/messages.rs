@@ -66,6 +66,9 @@ pub struct StackInfo {
     /// Descriptions of the stack's pods and their nodes.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pods: Vec<String>,
+    /// Descriptions of the services that sleep, or that stay awake despite `sleep-after`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub sleep: Vec<String>,
     /// Names of the nodes that run the stack's tasks, separated by commas.
     #[serde(default)]
     pub node: String,

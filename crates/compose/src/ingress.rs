@@ -2,7 +2,11 @@
 
 use serde_json::Value;
 
-use crate::model::Project;
+use crate::model::{Project, Service};
+use crate::units::parse_duration;
+
+/// The shortest `sleep-after`, in nanoseconds.
+const MIN_SLEEP_AFTER_NS: i64 = 1_000_000_000;
 
 /// Whether a text is a host name, or `*.` and a host name.
 pub(crate) fn is_host(text: &str) -> bool {
@@ -40,16 +44,24 @@ pub(crate) fn is_user(text: &str) -> bool {
         .is_some_and(|(name, hash)| !name.is_empty() && known.iter().any(|k| hash.starts_with(k)))
 }
 
-/// Whether a text is a service or a host with a port, and perhaps `=` with a weight.
+/// Whether a text is a service or a host with a port, or `AMBASSADOR@NODE`, and perhaps `=` with a weight.
 pub(crate) fn is_destination(text: &str) -> bool {
     let (target, weight) = text.split_once('=').unwrap_or((text, "1"));
+    if !weight.parse::<u8>().is_ok_and(|w| w <= 100) {
+        return false;
+    }
+    if let Some((name, node)) = target.split_once('@') {
+        let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_./".contains(&b);
+        return [name, node]
+            .iter()
+            .all(|part| !part.is_empty() && part.bytes().all(plain));
+    }
     target.rsplit_once(':').is_some_and(|(name, port)| {
         let plain = |b: u8| b.is_ascii_alphanumeric() || b"-_./:[]".contains(&b);
         !name.is_empty()
             && name.bytes().all(plain)
             && name.matches('/').count() < 2
             && port.parse::<u16>().is_ok_and(|p| p > 0)
-            && weight.parse::<u8>().is_ok_and(|w| w <= 100)
     })
 }
 
@@ -60,6 +72,27 @@ fn is_error(text: &str) -> bool {
         (Ok(first), Ok(last)) => first >= 400 && first <= last && last <= 599,
         _ => false,
     }
+}
+
+/// The entries of a service's `ingress`.
+fn entries(service: &Service) -> impl Iterator<Item = &Value> {
+    let settings = service.extensions.get("x-wharfie");
+    settings
+        .and_then(|x| x.get("ingress")?.as_array())
+        .into_iter()
+        .flatten()
+}
+
+/// The reason why a service cannot have this `sleep-after`.
+fn sleep_fault(service: &Service, after: &str) -> Option<&'static str> {
+    let settings = service.extensions.get("x-wharfie");
+    if !service.network_mode.is_empty() || settings.is_some_and(|x| x.get("pod").is_some()) {
+        return Some(
+            "`sleep-after` needs a service with networks of its own: remove `network_mode`, or set it for the owner of the pod",
+        );
+    }
+    let is_short = parse_duration(after).is_ok_and(|ns| ns < MIN_SLEEP_AFTER_NS);
+    is_short.then_some("`sleep-after` must be at least 1s")
 }
 
 /// Checks pages for errors.
@@ -73,6 +106,11 @@ fn check_pages(
     if let Some(service) = service.filter(|s| project.any_service(s).is_none()) {
         let message = format!("`error-pages` names service `{service}`, which is not defined");
         fault(format!("{path}.service"), message);
+    }
+    let defined = service.and_then(|s| project.any_service(s));
+    if defined.is_some_and(|s| entries(s).any(|e| e.get("sleep-after").is_some())) {
+        let message = "a service for `error-pages` has to answer at once: remove its `sleep-after`";
+        fault(format!("{path}.service"), message.to_owned());
     }
     let status = pages.get("status").and_then(Value::as_array);
     for (i, status) in status.into_iter().flatten().enumerate() {
@@ -98,8 +136,14 @@ pub(crate) fn check_stack(project: &Project, fault: &mut dyn FnMut(String, Strin
             let message = "`ambassadors` belong to the whole file: set them at its top".to_owned();
             fault(format!("services.{name}.x-wharfie.ambassadors"), message);
         }
-        let routes = settings.and_then(|x| x.get("ingress")?.as_array());
-        for (i, route) in routes.into_iter().flatten().enumerate() {
+        for (i, route) in entries(service).enumerate() {
+            let after = route.get("sleep-after").and_then(Value::as_str);
+            if let Some(message) = after.and_then(|after| sleep_fault(service, after)) {
+                fault(
+                    format!("services.{name}.x-wharfie.ingress[{i}].sleep-after"),
+                    message.to_owned(),
+                );
+            }
             if let Some(pages) = route.get("error-pages") {
                 let path = format!("services.{name}.x-wharfie.ingress[{i}].error-pages");
                 check_pages(project, &path, pages, fault);
@@ -141,6 +185,7 @@ mod tests {
         for good in [
             "redis:6379",
             "shop/redis:6379=3",
+            "redis@h2=0",
             "192.0.2.1:53",
             "[2001:db8::1]:53=0",
         ] {

@@ -893,7 +893,7 @@ static AMBASSADOR: Object = closed(
             "to",
             OneOrMany(&Matching(
                 ingress::is_destination,
-                "a service or a host with a port, such as redis:6379",
+                "a service or a host with a port, such as redis:6379, or AMBASSADOR@NODE",
             )),
         )
         .required(),
@@ -931,6 +931,7 @@ static INGRESS: Object = closed(
         f("replace-prefix", PATH),
         f("request-headers", Dict(&Scalar)),
         f("response-headers", Dict(&Scalar)),
+        f("sleep-after", Duration),
         f("sticky", Bool),
         f("strip-prefix", Bool),
         f("tls", Choice(&["any", "only", "never"])),

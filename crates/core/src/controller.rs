@@ -14,6 +14,7 @@ use wharfie_compose::model::Project;
 use crate::assignment::{self, Assignment, Assignments, Part};
 use crate::desired::{Definition, Stack, service_of};
 use crate::heal::{self, Backoff, EngineEvents, Healing, Millis, TaskHistory};
+use crate::ingress::sleep;
 use crate::intent::{Change, Intent};
 use crate::observed::Observed;
 use crate::plan::Plan;
@@ -41,6 +42,8 @@ pub struct StackController {
     pub assignments: Arc<Assignments>,
     /// How the local tasks ended, and how often they were repaired.
     pub history: TaskHistory,
+    /// Services that sleep: repairs stop their tasks.
+    pub asleep: BTreeSet<String>,
     /// The local tasks at the last repair.
     pub local: Option<LocalTasks>,
     /// Whether the Engine, the host or the agent was down since the last observation.
@@ -312,9 +315,11 @@ impl StackController {
             fresh: !self.observed,
             ..observation.events.clone()
         };
+        let stack = &*sleep::with_stopped_tasks(stack, local, &self.asleep);
         let whole = (stack, Some(local));
         self.history
             .observe(whole, seen, &events, &observation.backoff, now);
+        sleep::mark_tasks(&mut self.history, stack, &self.asleep, &events);
         (self.interrupted, self.observed) = (false, true);
         let mut repairs = Vec::new();
         for part in assignment::parts(stack, &self.assignments, local) {

@@ -14,11 +14,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use socket2::{Domain, Socket, Type};
-use tokio::io::AsyncWriteExt;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::debug;
+
+use crate::relay::{self, Relay};
 
 /// Time that a task has to accept a connection before the next task is tried.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -31,7 +33,9 @@ const MAX_CONNECTIONS: usize = 4_096;
 /// Pause after `accept` or `recv_from` fails, for example because no file descriptors are left.
 const ERROR_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The longest UDP packet (RFC 768: its length field has 16 bits).
-const MAX_UDP_PACKET_BYTES: usize = 65_535;
+pub(crate) const MAX_UDP_PACKET_BYTES: usize = 65_535;
+/// Packets of one UDP session that may wait for a relay. Further ones are lost.
+const MAX_QUEUED_PACKETS: usize = 64;
 
 /// A port of the host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,13 +46,46 @@ pub struct Port {
     pub number: u16,
 }
 
+/// One target of a port.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(untagged)]
+pub enum Destination {
+    /// A task or a server.
+    Address(SocketAddr),
+    /// An ambassador of another node.
+    Relay(Relay),
+}
+
+impl From<SocketAddr> for Destination {
+    fn from(address: SocketAddr) -> Self {
+        Self::Address(address)
+    }
+}
+
+trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+
+impl Destination {
+    async fn connect(&self) -> io::Result<Box<dyn Stream>> {
+        match self {
+            Self::Address(address) => {
+                let stream = TcpStream::connect(address).await?;
+                let _ = stream.set_nodelay(true);
+                Ok(Box::new(stream))
+            }
+            Self::Relay(relay) => Ok(Box::new(relay.open().await?)),
+        }
+    }
+}
+
 /// The targets that a port forwards to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Targets {
     /// Addresses of the tasks. Each client is forwarded to one of them. One that stands here more often gets more clients.
-    pub all: Vec<SocketAddr>,
+    pub all: Vec<Destination>,
     /// Targets for clients that none of the others accepts.
-    pub backup: Vec<SocketAddr>,
+    pub backup: Vec<Destination>,
     /// Forwards a client to the same target each time, as long as that target accepts connections.
     /// Without it, clients are distributed round-robin.
     pub affinity: bool,
@@ -108,13 +145,17 @@ impl ClientHeader {
 
 impl Targets {
     /// The targets in the order in which to try them for a client. `turn` counts the clients.
-    fn order(&self, client: IpAddr, turn: usize) -> Vec<SocketAddr> {
+    fn order(&self, client: IpAddr, turn: usize) -> Vec<Destination> {
         let mut all = self.all.clone();
         match self.affinity {
             // Rendezvous hashing: if a target disappears, only its own clients move to another one.
             true => all.sort_by_cached_key(|target| {
                 let mut hasher = DefaultHasher::new();
-                (client.to_canonical(), target).hash(&mut hasher);
+                client.to_canonical().hash(&mut hasher);
+                match target {
+                    Destination::Address(address) => address.hash(&mut hasher),
+                    Destination::Relay(relay) => relay.hash(&mut hasher),
+                }
                 hasher.finish()
             }),
             false => {
@@ -122,9 +163,9 @@ impl Targets {
                 all.rotate_left(first);
             }
         }
-        all.extend(&self.backup);
+        all.extend_from_slice(&self.backup);
         let mut known = HashSet::new();
-        all.retain(|target| known.insert(*target));
+        all.retain(|target| known.insert(target.clone()));
         all
     }
 }
@@ -247,34 +288,71 @@ async fn relay_connections(listener: TcpListener, targets: watch::Receiver<Arc<T
 async fn relay_connection(
     mut client: TcpStream,
     from: SocketAddr,
-    targets: &[SocketAddr],
+    targets: &[Destination],
     header: ClientHeader,
 ) {
     let Ok(at) = client.local_addr() else {
         return;
     };
     for target in targets {
-        let Ok(Ok(mut task)) =
-            tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(target)).await
-        else {
+        let Ok(Ok(mut task)) = tokio::time::timeout(CONNECT_TIMEOUT, target.connect()).await else {
             continue;
         };
         // Small writes must not wait for more data.
-        let (_, _) = (client.set_nodelay(true), task.set_nodelay(true));
+        let _ = client.set_nodelay(true);
         if task.write_all(&header.bytes(from, at)).await.is_err() {
             continue;
         }
         if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut task).await {
-            debug!(%target, "{error}");
+            debug!(?target, "{error}");
         }
         return;
     }
 }
 
-/// The UDP packets of one client. They have a socket of their own, connected to one target.
+/// The UDP packets of one client. They have a socket or a stream of their own, connected to one target.
 struct UdpSession {
-    task_socket: Arc<UdpSocket>,
+    outlet: Outlet,
     answers: JoinHandle<()>,
+}
+
+enum Outlet {
+    Socket(Arc<UdpSocket>),
+    Relay(mpsc::Sender<Vec<u8>>),
+}
+
+impl UdpSession {
+    async fn open(
+        target: &Destination,
+        socket: Arc<UdpSocket>,
+        client: SocketAddr,
+    ) -> io::Result<Self> {
+        Ok(match target {
+            Destination::Address(address) => {
+                let task_socket = Arc::new(connect_udp(*address).await?);
+                Self {
+                    outlet: Outlet::Socket(Arc::clone(&task_socket)),
+                    answers: tokio::spawn(relay_answers(task_socket, socket, client)),
+                }
+            }
+            Destination::Relay(relay) => {
+                let (sender, frames) = mpsc::channel(MAX_QUEUED_PACKETS);
+                Self {
+                    outlet: Outlet::Relay(sender),
+                    answers: tokio::spawn(relay_frames(relay.clone(), frames, socket, client)),
+                }
+            }
+        })
+    }
+
+    async fn send(&self, packet: &[u8]) -> io::Result<()> {
+        match &self.outlet {
+            Outlet::Socket(socket) => socket.send(packet).await.map(drop),
+            Outlet::Relay(queue) => queue
+                .try_send(relay::frame(packet)?)
+                .map_err(io::Error::other),
+        }
+    }
 }
 
 impl Drop for UdpSession {
@@ -314,29 +392,50 @@ async fn relay_packets(socket: Arc<UdpSocket>, targets: watch::Receiver<Arc<Targ
                 continue;
             };
             turn = turn.wrapping_add(1);
-            let Ok(task_socket) = connect_udp(*target).await else {
+            let Ok(session) = UdpSession::open(target, Arc::clone(&socket), client).await else {
                 continue;
-            };
-            let task_socket = Arc::new(task_socket);
-            let answers = tokio::spawn(relay_answers(
-                Arc::clone(&task_socket),
-                Arc::clone(&socket),
-                client,
-            ));
-            let session = UdpSession {
-                task_socket,
-                answers,
             };
             sessions.insert(client, session);
         }
         if let Some(session) = sessions.get(&client) {
             // A failed send counts as packet loss.
-            let _ = session.task_socket.send(&packet[..length]).await;
+            let _ = session.send(&packet[..length]).await;
         }
     }
 }
 
-async fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
+/// Exchanges the packets of a client with a relay, until no answer arrives for `UDP_SESSION_TIMEOUT`.
+async fn relay_frames(
+    relay: Relay,
+    mut frames: mpsc::Receiver<Vec<u8>>,
+    socket: Arc<UdpSocket>,
+    client: SocketAddr,
+) {
+    let Ok(Ok(mut stream)) = tokio::time::timeout(CONNECT_TIMEOUT, relay.open()).await else {
+        return;
+    };
+    let (mut reader, mut writer) = stream.split();
+    let send = async {
+        while let Some(frame) = frames.recv().await {
+            writer.write_all(&frame).await?;
+        }
+        io::Result::Ok(())
+    };
+    let answer = async {
+        while let Ok(packet) =
+            tokio::time::timeout(UDP_SESSION_TIMEOUT, relay::read_frame(&mut reader)).await
+        {
+            socket.send_to(&packet?, client).await?;
+        }
+        io::Result::Ok(())
+    };
+    tokio::select! {
+        _ = send => {}
+        _ = answer => {}
+    }
+}
+
+pub(crate) async fn connect_udp(target: SocketAddr) -> io::Result<UdpSocket> {
     let any: SocketAddr = match target {
         SocketAddr::V4(_) => (Ipv4Addr::UNSPECIFIED, 0).into(),
         SocketAddr::V6(_) => (Ipv6Addr::UNSPECIFIED, 0).into(),
@@ -388,7 +487,7 @@ mod tests {
 
     fn to(all: &[SocketAddr]) -> Targets {
         Targets {
-            all: all.to_vec(),
+            all: all.iter().copied().map(Destination::from).collect(),
             ..Targets::default()
         }
     }
@@ -423,7 +522,7 @@ mod tests {
 
     #[test]
     fn affinity_keeps_a_client_on_its_target_while_that_exists() {
-        let target = |n: u8| SocketAddr::from(([10, 0, 0, n], 80));
+        let target = |n: u8| Destination::Address(([10, 0, 0, n], 80).into());
         let mut targets = Targets {
             all: (1..=5).map(target).collect(),
             affinity: true,
@@ -431,9 +530,9 @@ mod tests {
         };
         let first = |targets: &Targets, client: u8, turn| {
             let client = IpAddr::from([192, 0, 2, client]);
-            targets.order(client, turn)[0]
+            targets.order(client, turn)[0].clone()
         };
-        let before: Vec<SocketAddr> = (0..100).map(|c| first(&targets, c, 0)).collect();
+        let before: Vec<Destination> = (0..100).map(|c| first(&targets, c, 0)).collect();
         targets.all.retain(|t| *t != target(3));
         for (client, old) in (0..100).zip(&before) {
             let new = first(&targets, client, 7);
@@ -444,7 +543,7 @@ mod tests {
 
     #[test]
     fn weights_and_backups_decide_who_is_next() {
-        let target = |n: u8| SocketAddr::from(([10, 0, 0, n], 80));
+        let target = |n: u8| Destination::Address(([10, 0, 0, n], 80).into());
         let targets = Targets {
             all: vec![target(1), target(1), target(1), target(2)],
             backup: vec![target(3)],
@@ -453,8 +552,8 @@ mod tests {
         let client = IpAddr::from([192, 0, 2, 1]);
         let orders = (0..4).map(|turn| targets.order(client, turn));
         let firsts = orders.map(|order| {
-            assert_eq!((order.len(), order[2]), (3, target(3)));
-            order[0]
+            assert_eq!((order.len(), &order[2]), (3, &target(3)));
+            order[0].clone()
         });
         assert_eq!(firsts.filter(|t| *t == target(1)).count(), 3);
     }
@@ -487,7 +586,7 @@ mod tests {
             .unwrap();
         let (mut task, _) = silent.accept().await.unwrap();
         // New targets alone leave it open.
-        targets.backup = vec![([127, 0, 0, 1], 9).into()];
+        targets.backup = vec![Destination::Address(([127, 0, 0, 1], 9).into())];
         forwards.set(&BTreeMap::from([(port, targets.clone())]));
         task.write_all(b"x").await.unwrap();
         assert_eq!(client.read_u8().await.unwrap(), b'x');

@@ -9,6 +9,7 @@ mod counters;
 pub mod dns;
 pub mod forward;
 mod listeners;
+pub mod relay;
 pub mod zone;
 
 /// Compiles an `async fn` in this crate. Otherwise, every crate that awaits its future compiles the

@@ -14,11 +14,13 @@ mod docker_user;
 mod encryption;
 mod error;
 mod firewall;
+mod hold;
 mod isolation;
 mod lan;
 mod listeners;
 mod load_balancer;
 mod mac;
+mod meter;
 mod mtu;
 mod netlink;
 mod netns;
@@ -41,14 +43,16 @@ pub use docker_user::DockerUserRule;
 pub use encryption::{ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption};
 pub use error::Error;
 pub use firewall::{Action, ContainerFirewall, Direction, Firewall, FirewallRule, Hits};
+pub use hold::{Hold, hold_connections};
 pub use isolation::{IsolatedNetwork, Isolation, Isolator};
 pub use lan::{
     Conflicts, LanAddress, LanAddresses, LanChanges, LanDevice, OwnAddress, Redirected,
     Redirecting, Redirector, announce, announce_remote_neighbours, device, device_of,
     on_link_subnets, own_addresses, probe,
 };
-pub use listeners::{Listener, listeners};
+pub use listeners::{Listener, connections, listeners};
 pub use mac::Mac;
+pub use meter::Meter;
 pub use mtu::link_mtu;
 pub use netns::Namespace;
 pub use nflog::{NflogPacket, NflogReader};
@@ -61,4 +65,4 @@ pub use published::{Published, Publisher, Publishing};
 pub use purge::{Purged, purge, purgeable};
 pub use quarantine::{ClosedNetwork, QuarantineRules};
 pub use reply_routes::{Gateway, ReplyRoutes};
-pub use vip::{Vip, VipPort, Vips};
+pub use vip::{Vip, VipPort, Vips, resume_early_connections};

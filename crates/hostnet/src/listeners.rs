@@ -8,6 +8,8 @@ use super::Protocol;
 /// (`include/net/tcp_states.h`).
 const LISTEN: &str = "0A";
 const UNCONNECTED: &str = "07";
+/// The states in which a client may wait for data: `ESTABLISHED`, `SYN_RECV`, `FIN_WAIT1`, `CLOSE_WAIT` and `LAST_ACK`.
+const OPEN: [&str; 5] = ["01", "03", "04", "08", "09"];
 
 /// A listening socket.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -50,12 +52,36 @@ pub fn listeners(pid: Option<u32>) -> Vec<Listener> {
     found
 }
 
+/// The local and the remote address of each open TCP connection in the network namespace of a process.
+#[must_use]
+pub fn connections(pid: u32) -> Vec<(SocketAddr, SocketAddr)> {
+    let tables =
+        ["tcp", "tcp6"].map(|name| std::fs::read_to_string(format!("/proc/{pid}/net/{name}")));
+    let lines = tables
+        .iter()
+        .flatten()
+        .flat_map(|text| text.lines().skip(1));
+    let open = lines.filter_map(|line| {
+        let mut fields = line.split_whitespace().skip(1);
+        let ends = (
+            parse_address(fields.next()?)?,
+            parse_address(fields.next()?)?,
+        );
+        OPEN.contains(&fields.next()?).then_some(ends)
+    });
+    open.collect()
+}
+
 /// Parses a line of the table: `sl local_address rem_address st …`.
 fn parse_socket(line: &str, expected_state: &str) -> Option<SocketAddr> {
     let mut fields = line.split_whitespace().skip(1);
     let local = fields.next()?;
     let state = fields.nth(1)?;
-    let (address, port) = local.split_once(':')?;
+    parse_address(local).filter(|_| state == expected_state)
+}
+
+fn parse_address(text: &str) -> Option<SocketAddr> {
+    let (address, port) = text.split_once(':')?;
     let port = u16::from_str_radix(port, 16).ok()?;
     // The address is written as 32-bit words in host byte order.
     let word = |i: usize| u32::from_str_radix(address.get(i * 8..i * 8 + 8)?, 16).ok();
@@ -70,7 +96,7 @@ fn parse_socket(line: &str, expected_state: &str) -> Option<SocketAddr> {
         }
         _ => return None,
     };
-    (state == expected_state).then(|| SocketAddr::new(address, port))
+    Some(SocketAddr::new(address, port))
 }
 
 #[cfg(test)]

@@ -21,10 +21,13 @@ const NFULNL_MSG_PACKET: u16 = NFNL_SUBSYS_ULOG << 8;
 const NFULNL_MSG_CONFIG: u16 = NFNL_SUBSYS_ULOG << 8 | 1;
 const NFULA_CFG_CMD: u16 = 1;
 const NFULA_CFG_MODE: u16 = 2;
+const NFULA_CFG_QTHRESH: u16 = 5;
 const NFULNL_CFG_CMD_BIND: u8 = 1;
 const NFULNL_COPY_PACKET: u8 = 2;
 const NFULA_PAYLOAD: u16 = 9;
 const NFULA_PREFIX: u16 = 10;
+/// The number of dropped packets that the kernel collects for up to a second. This is its default.
+const BATCH_PACKETS: u32 = 100;
 /// The number of bytes to copy of each packet: enough for the headers.
 const COPIED_BYTES: u32 = 96;
 
@@ -65,17 +68,27 @@ impl fmt::Display for NflogPacket {
 impl NflogReader {
     /// Starts to listen in a container's namespace. Only one listener is possible at a time.
     pub fn open(namespace: &Namespace) -> Result<Self, Error> {
+        Self::bind(namespace, GROUP, BATCH_PACKETS)
+    }
+
+    /// Starts to listen for the packets of held connections ([`Hold`](super::Hold)), which arrive without delay.
+    pub fn of_holds(namespace: &Namespace) -> Result<Self, Error> {
+        Self::bind(namespace, super::hold::GROUP, 1)
+    }
+
+    fn bind(namespace: &Namespace, group: u16, batch: u32) -> Result<Self, Error> {
         let mut socket = Socket::open(namespace, NETLINK_NETFILTER)?;
         let mut bytes = Vec::new();
         let mode = [&COPIED_BYTES.to_be_bytes()[..], &[NFULNL_COPY_PACKET, 0]].concat();
         for (kind, value) in [
             (NFULA_CFG_CMD, vec![NFULNL_CFG_CMD_BIND]),
             (NFULA_CFG_MODE, mode),
+            (NFULA_CFG_QTHRESH, batch.to_be_bytes().to_vec()),
         ] {
             let sequence = socket.next_sequence();
             message::write(&mut bytes, NFULNL_MSG_CONFIG, NLM_F_ACK, sequence, |out| {
                 out.extend_from_slice(&[0, 0]); // AF_UNSPEC, version 0
-                out.extend_from_slice(&GROUP.to_be_bytes());
+                out.extend_from_slice(&group.to_be_bytes());
                 Attributes(out).bytes(kind, &value);
             });
         }
@@ -86,6 +99,13 @@ impl NflogReader {
             }
         }
         Ok(Self { socket })
+    }
+
+    /// Returns the packets that have arrived, without blocking.
+    pub fn take(&mut self) -> Result<Vec<NflogPacket>, Error> {
+        Ok(parse_packets(
+            &self.socket.take_notifications()?.unwrap_or_default(),
+        ))
     }
 
     /// Waits for dropped packets. The result is empty if there are none before the timeout.

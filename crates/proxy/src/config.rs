@@ -6,7 +6,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use wharfie_core::ingress::{Route, Settings};
-use wharfie_edge::forward::ClientHeader;
+use wharfie_edge::forward::{ClientHeader, Destination};
+use wharfie_edge::relay::Relay;
 
 /// The configuration of a proxy.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -20,6 +21,10 @@ pub struct Config {
     pub routes: Vec<Route>,
     /// Addresses of the ready tasks behind each target of a route, by its text.
     pub services: BTreeMap<String, Vec<SocketAddr>>,
+    /// Services that are not awake, as `stack/service`, with the request to the agent that wakes them.
+    pub held: BTreeMap<String, Relay>,
+    /// Tasks of services that may sleep.
+    pub sleepers: Vec<SocketAddr>,
     /// Ports that are forwarded as they are.
     pub forwards: Vec<Forward>,
     /// Whether a service publishes the UDP port of HTTPS, so that there is no HTTP/3.
@@ -48,10 +53,10 @@ pub struct Forward {
     /// Whether it is a UDP port. Otherwise it is a TCP port.
     pub udp: bool,
     /// The servers. Clients get one after the other, and the next one if it refuses them.
-    pub to: Vec<SocketAddr>,
+    pub to: Vec<Destination>,
     /// Servers for clients that none of the others accepts.
     #[serde(default)]
-    pub backup: Vec<SocketAddr>,
+    pub backup: Vec<Destination>,
     /// How servers learn the client's address.
     #[serde(default)]
     pub header: ClientHeader,

@@ -297,10 +297,11 @@ async fn route<B: Body, R: Responder>(
         )
         .await;
     }
+    let woken = crate::sleep::wake(state, route).await;
     let request = Request {
         head,
         origin,
-        route,
+        route: woken.as_ref().unwrap_or(route),
         changes: &changes,
     };
     let mut body = Limited {

@@ -28,6 +28,7 @@ mod route;
 mod router;
 mod server;
 mod service;
+mod sleep;
 mod state;
 mod tls;
 mod upstream;

@@ -136,7 +136,9 @@ impl Server {
                 .max_blocking_threads(1)
                 .enable_all()
                 .build()?;
+            let shared = Arc::clone(&server.context.shared);
             let work = async move {
+                tokio::spawn(crate::sleep::close_unused(shared));
                 while let Some(job) = jobs.recv().await {
                     tokio::spawn(job);
                 }

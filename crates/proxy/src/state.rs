@@ -1,11 +1,12 @@
 //! The configuration in use.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
 use wharfie_core::ingress::{AccessLog, Settings};
+use wharfie_edge::relay::Relay;
 
 use crate::access_log::{AccessLogger, Line};
 use crate::config::Config;
@@ -26,6 +27,11 @@ pub(crate) struct State {
     /// UDP ports that are forwarded.
     forwarded: HashSet<u16>,
     without_http3: bool,
+    held: BTreeMap<String, Relay>,
+    /// Tasks of services that may sleep.
+    pub(crate) sleepers: Vec<SocketAddr>,
+    /// The version in use, for requests that wait. All versions share it.
+    pub(crate) latest: watch::Sender<Weak<State>>,
 }
 
 impl State {
@@ -68,6 +74,9 @@ impl State {
             log,
             forwarded: forwarded.map(|f| f.port).collect(),
             without_http3: config.without_http3,
+            held: config.held.clone(),
+            sleepers: config.sleepers.clone(),
+            latest: former.map(|f| f.latest.clone()).unwrap_or_default(),
         }
     }
 
@@ -85,6 +94,24 @@ impl State {
     pub(crate) fn leads(&self, route: &str, address: SocketAddr) -> bool {
         let mut same = self.by_name.get(route).into_iter().flatten();
         same.any(|r| r.has_backend(address))
+    }
+
+    /// The requests that wake the sleeping services of a route.
+    pub(crate) fn held(&self, route: &ActiveRoute) -> impl Iterator<Item = &Relay> {
+        route
+            .route
+            .targets
+            .iter()
+            .filter_map(|t| self.held.get(&t.service))
+    }
+
+    /// This version of a route.
+    pub(crate) fn same_route(&self, route: &ActiveRoute) -> Option<Arc<ActiveRoute>> {
+        let similar = self.by_name.get(&route.route.name)?;
+        similar
+            .iter()
+            .find(|r| r.serves_same(&route.route))
+            .cloned()
     }
 
     pub(crate) fn logs(&self) -> bool {
@@ -118,7 +145,9 @@ impl Shared {
     }
 
     pub(crate) fn set(&self, state: State) {
-        self.state.send_replace(Arc::new(state));
+        let state = Arc::new(state);
+        self.state.send_replace(Arc::clone(&state));
+        state.latest.send_replace(Arc::downgrade(&state));
     }
 
     /// Returns when a version of the configuration fulfils a condition.

@@ -92,6 +92,16 @@ pub(crate) fn keep(address: SocketAddr, mut connection: Connection) {
     }
 }
 
+/// Closes the unused connections to some tasks. An HTTP/2 connection ends with its last request.
+pub(crate) fn close_unused(tasks: &[SocketAddr]) {
+    POOL.with_borrow_mut(|pool| {
+        for task in tasks {
+            pool.http1.remove(task);
+            pool.http2.remove(task);
+        }
+    });
+}
+
 /// Closes old connections until there are none.
 async fn remove_old() {
     loop {

@@ -10,6 +10,7 @@ use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, Assignments, ROLLOUT};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador};
+use wharfie_core::ingress::sleep::SLEEP;
 use wharfie_core::ingress::{self, INGRESS, Route};
 use wharfie_core::presence::Presence;
 use wharfie_core::snapshot::{StackEntry, StoredState};
@@ -263,5 +264,5 @@ pub(crate) fn stack_of(name: &str) -> &str {
 
 /// Whether [`super::Context::reread`] reads a kind of objects.
 pub(crate) fn is_cached(kind: &str) -> bool {
-    matches!(kind, NODE | VOLUME | INGRESS) || is_of_networks(kind) || is_of_director(kind)
+    matches!(kind, NODE | VOLUME | INGRESS | SLEEP) || is_of_networks(kind) || is_of_director(kind)
 }

@@ -7,6 +7,7 @@ mod drain;
 mod networks;
 mod notify;
 mod reached;
+mod sleep;
 mod snapshot;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ pub(crate) use director::{DirectorObjects, is_of_director};
 pub(crate) use networks::{NetworkObjects, addressed, holder_of, is_of_networks};
 pub(crate) use notify::{Busy, BusyStacks, ContainerEvent, Notifications, ReportChanges};
 pub(crate) use reached::{Reached, ReachedServices, ServiceName};
+pub(crate) use sleep::{Sleeper, Sleepers};
 
 /// Size of the write that tests whether the disk is full.
 const DISK_PROBE_BYTES: usize = 256 << 10;
@@ -58,6 +60,8 @@ pub(crate) struct Context {
     pub(crate) busy: BusyStacks,
     /// Services that users of this node connect to directly.
     pub(crate) reached: ReachedServices,
+    /// Services that may sleep.
+    pub(crate) sleepers: Sleepers,
     /// Number of requests in progress. The agent does not stop by itself while there are any.
     pub(crate) active_requests: Arc<AtomicUsize>,
     /// The agent is shutting down and makes no more decisions. Its links are closing, so it would see the other nodes
@@ -105,6 +109,7 @@ impl Context {
             notify: Notifications::default(),
             busy: BusyStacks::default(),
             reached: ReachedServices::default(),
+            sleepers: Sleepers::default(),
             active_requests: Arc::default(),
             closing: AtomicBool::new(false),
             unwritable: AtomicBool::new(false),
@@ -119,6 +124,7 @@ impl Context {
     /// Parses the objects of nodes, volumes, networks and the director again.
     pub(crate) fn reread(&self) -> Result<(), Failure> {
         self.cache.reread(&self.replica)?;
+        self.sleepers.reread(&self.replica)?;
         self.nodes.hide(self.cache.director().given());
         self.notify.planes();
         Ok(())

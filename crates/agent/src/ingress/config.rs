@@ -7,16 +7,17 @@ use std::time::Duration;
 
 use wharfie_compose::model::Service;
 use wharfie_core::Stack;
-use wharfie_core::ingress::ambassador::{Ambassador, read_target};
+use wharfie_core::ingress::ambassador::{Ambassador, read_remote, read_target, weight};
 use wharfie_core::ingress::certificates::names;
 use wharfie_core::ingress::{Protocol, Route, Rule, Settings, Target, Tls, publisher};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks};
-use wharfie_edge::forward::ClientHeader;
+use wharfie_edge::forward::{ClientHeader, Destination};
 use wharfie_proxy::{Config, Forward, Listen};
 
 use super::certificates::Wanted;
 use super::{IngressManager, Services};
 use crate::context::ServiceName;
+use crate::network::HeldServices;
 
 /// Time for the address of a server outside of the cluster.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -42,7 +43,7 @@ fn listen(settings: &Settings) -> Vec<Listen> {
 
 impl IngressManager {
     /// The desired configuration of the proxy. Without settings it only forwards ports.
-    pub(super) async fn config(&self, settings: Option<Settings>) -> Config {
+    pub(super) async fn config(&self, settings: Option<Settings>, held: &HeldServices) -> Config {
         let is_on = settings.is_some();
         let settings = settings.unwrap_or_default();
         let mut routes = match is_on {
@@ -84,10 +85,12 @@ impl IngressManager {
                 services.insert(name, found);
             }
         }
-        let forwards = ambassadors.into_values().map(|a| forward(a, &services));
+        let forwards = ambassadors
+            .into_values()
+            .map(|a| forward(&a, |to| self.destinations(to, a.udp, &services)));
         let stacks = self.context.cache.stacks();
         let mut stacks = stacks.values().map(|e| &e.stack);
-        Config {
+        let mut config = Config {
             without_http3: stacks.any(|s| publisher(s, settings.https, true).is_some()),
             forwards: forwards.collect(),
             listen: if is_on { listen(&settings) } else { Vec::new() },
@@ -96,7 +99,58 @@ impl IngressManager {
             services,
             log: self.context.state_dir().join("access.log"),
             certificates,
+            ..Config::default()
+        };
+        self.add_sleepers(&mut config, held);
+        config
+    }
+
+    /// Tells the proxy which services behind its routes may sleep, and which of them do.
+    fn add_sleepers(&self, config: &mut Config, held: &HeldServices) {
+        let sleepers = self.context.sleepers.all();
+        if sleepers.is_empty() {
+            return;
         }
+        for target in config.routes.iter().flat_map(Route::all_targets) {
+            let owner = self.context.pod_owner(&target.service);
+            let Some(owner) = owner.filter(|o| sleepers.contains_key(o)) else {
+                continue;
+            };
+            config.sleepers.extend(
+                config
+                    .services
+                    .get(&target.to_string())
+                    .into_iter()
+                    .flatten(),
+            );
+            if held.contains_key(&owner) {
+                config
+                    .held
+                    .insert(target.service.clone(), self.wake_request(&owner));
+            }
+        }
+    }
+
+    /// The tasks, the servers or the other node behind one target of an ambassador.
+    fn destinations(&self, to: &str, udp: bool, services: &Services) -> Vec<Destination> {
+        if let Some((_, node)) = read_remote(to) {
+            let node = self
+                .context
+                .nodes
+                .find(node)
+                .ok()
+                .filter(|n| n.me || n.may_answer());
+            let relay = node.map(|_| Destination::Relay(self.remote_request(to, udp)));
+            return relay.into_iter().collect();
+        }
+        let tasks = read_target(to)
+            .ok()
+            .and_then(|t| services.get(&t.to_string()));
+        tasks
+            .into_iter()
+            .flatten()
+            .map(|address| (*address).into())
+            .collect()
     }
 
     /// Gives this node a way to the services behind routes. Pages for errors may come from one without a route.
@@ -171,24 +225,16 @@ impl IngressManager {
 }
 
 /// Leads a port to the tasks behind the targets of an ambassador.
-fn forward(ambassador: Ambassador, services: &Services) -> Forward {
-    let targets = ambassador.to.iter().filter_map(|to| read_target(to).ok());
-    let targets: Vec<Target> = targets.collect();
-    let weight = |target: &Target| usize::try_from(target.weight.unwrap_or(1)).unwrap_or(1);
-    let tasks = |target: &Target| {
-        services
-            .get(&target.to_string())
-            .cloned()
-            .unwrap_or_default()
-    };
+fn forward(ambassador: &Ambassador, tasks: impl Fn(&str) -> Vec<Destination>) -> Forward {
+    let targets = &ambassador.to;
     // The shares stay the same if all weights are divided by their common divisor.
     let divisor = targets
         .iter()
-        .map(weight)
+        .map(|t| weight(t))
         .fold(0, greatest_common_divisor)
         .max(1);
     let (preferred, backup): (Vec<_>, Vec<_>) = targets.iter().partition(|t| weight(t) > 0);
-    let times = |t: &&Target| vec![tasks(t); weight(t) / divisor].concat();
+    let times = |t: &&String| vec![tasks(t); weight(t) / divisor].concat();
     Forward {
         port: ambassador.port,
         udp: ambassador.udp,

@@ -12,6 +12,7 @@ use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ConnectTo;
 use wharfie_core::ingress::Target;
 use wharfie_core::ingress::ambassador::read_target;
+use wharfie_core::ingress::sleep::WAKE_TIMEOUT;
 
 use super::IngressManager;
 use crate::handler::{ActiveRequest, error_response, reply};
@@ -41,6 +42,7 @@ pub(super) async fn connect(
         .context
         .reached
         .enter((stack, service), &manager.context.notify);
+    manager.wake_target(&target).await;
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, manager.dial(&target)).await;
     match connected {
         Ok(stream) => switch_to(Box::new(stream), request, (active_request, in_use)),
@@ -70,6 +72,18 @@ impl IngressManager {
         }
         let (stack, service) = (stack.to_owned(), service.to_owned());
         Ok((target, stack, service))
+    }
+
+    /// Wakes a service if it sleeps, and waits for it.
+    async fn wake_target(&self, target: &Target) {
+        let Some(name) = self.context.pod_owner(&target.service) else {
+            return;
+        };
+        let started = tokio::time::Instant::now();
+        while self.context.sleepers.get(&name).is_some() && started.elapsed() < WAKE_TIMEOUT {
+            self.context.wake(&name).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
+        }
     }
 
     /// Connects to the first task that answers. Retries, since the way to its network may be new.

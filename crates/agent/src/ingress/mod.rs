@@ -4,20 +4,24 @@ mod certificates;
 mod config;
 mod connect;
 mod process;
+mod relay;
 mod routes;
+mod sleep;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tokio::sync::{OnceCell, watch};
 use tracing::warn;
 use wharfie_core::Stack;
+use wharfie_core::ingress::sleep::Phase;
 use wharfie_core::ingress::{self, Settings, Table};
 use wharfie_proxy::Config;
 
 use crate::context::cache::IngressObjects;
 use crate::context::{Context, Reached, ServiceName};
-use crate::network::{NetworkManager, STARTUP_POLL_INTERVAL};
+use crate::network::{HeldServices, NetworkManager, STARTUP_POLL_INTERVAL};
 use certificates::Wanted;
 
 pub(crate) use certificates::{CertificateManager, maintain as maintain_certificates};
@@ -39,6 +43,10 @@ pub(crate) struct IngressManager {
     certificates: Arc<CertificateManager>,
     /// The configuration that the proxy has.
     current: Mutex<Option<Arc<Config>>>,
+    /// The services for which the proxy holds requests. Unset if there is no proxy.
+    held: watch::Sender<Option<HeldServices>>,
+    /// Set once the socket for the proxy's requests is open.
+    listening: OnceCell<()>,
     /// The services behind routes, which this node needs a way to.
     reached: Mutex<BTreeMap<ServiceName, Reached>>,
     /// The last routes, with what they were made from.
@@ -72,6 +80,8 @@ impl IngressManager {
             networks,
             certificates,
             current: Mutex::default(),
+            held: watch::Sender::new(Some(HeldServices::new())),
+            listening: OnceCell::new(),
             reached: Mutex::default(),
             table: Mutex::default(),
         })
@@ -111,6 +121,8 @@ impl IngressManager {
 
 /// Keeps the proxy as it is desired, until the agent stops. The proxy continues then.
 pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
+    relay::offer(&manager.context);
+    tokio::spawn(sleep::coordinate(Arc::clone(&manager)));
     let started = tokio::time::Instant::now();
     let mut checked = tokio::time::Instant::now();
     // An agent before this one may have left a proxy.
@@ -123,6 +135,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
                 manager.set_faults(Vec::new());
                 manager.certificates.set_wanted(Wanted::default());
                 manager.reach(std::iter::empty());
+                manager.held.send_replace(None);
                 is_off = true;
             }
             manager.context.notify.ingress.notified().await;
@@ -136,13 +149,19 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             }
             continue;
         }
-        let config = manager.config(settings).await;
+        // The phases are read before the tasks, so that a service that is awake again has its tasks.
+        let mut held = match manager.context.sleepers.is_empty() {
+            true => HeldServices::new(),
+            false => manager.networks.state().held(),
+        };
+        let config = manager.config(settings, &held).await;
         let due = checked.elapsed() >= CHECK_INTERVAL;
         let mut pause = CHECK_INTERVAL;
         if due || manager.current().as_deref() != Some(&config) {
             checked = tokio::time::Instant::now();
             match manager.configure(&config).await {
-                Ok(faults) => {
+                Ok(mut faults) => {
+                    faults.extend(manager.remote_faults());
                     if !faults.is_empty() {
                         pause = RETRY_INTERVAL;
                     }
@@ -155,10 +174,12 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
                     warn!("the proxy cannot be configured: {error}");
                     manager.set_faults(vec![format!("the proxy does not run: {error}")]);
                     manager.set_current(None);
+                    held.retain(|_, held| held.sleep.phase == Phase::Waking);
                     pause = RETRY_INTERVAL;
                 }
             }
         }
+        manager.held.send_replace(Some(held));
         tokio::select! {
             () = manager.context.notify.ingress.notified() => tokio::time::sleep(DEBOUNCE).await,
             () = tokio::time::sleep(pause) => {}

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use tracing::info;
+use wharfie_edge::forward::Destination;
 use wharfie_proxy::Config;
 use wharfie_proxy::control::{self, Reply, Request};
 
@@ -29,6 +30,16 @@ impl IngressManager {
 
     /// Configures the proxy, and starts it if necessary. Returns messages about ports that it cannot open.
     pub(super) async fn configure(&self, config: &Config) -> io::Result<Vec<String>> {
+        let is_relay = |target: &Destination| matches!(target, Destination::Relay(_));
+        let relays = config
+            .forwards
+            .iter()
+            .any(|f| f.to.iter().chain(&f.backup).any(is_relay));
+        if relays || !config.held.is_empty() {
+            self.listening
+                .get_or_try_init(|| async { self.listen_to_proxy() })
+                .await?;
+        }
         let socket = self.socket();
         let request = Request::Configure(Box::new(config.clone()));
         let mut reply = control::ask(&socket, &request).await.ok();

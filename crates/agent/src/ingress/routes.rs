@@ -13,12 +13,12 @@ use wharfie_api::ingress::{
     ExplainUrl, Explained, ImportedCertificate, IngressLine, IngressStatus, SetIngress,
 };
 use wharfie_cluster::Key;
-use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, read_target};
+use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
 use wharfie_core::ingress::{
     self, ADDED, INGRESS, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
 };
 
-use super::{IngressManager, connect};
+use super::{IngressManager, connect, sleep};
 use crate::context::Puts;
 use crate::handler::reply;
 use crate::json::Json;
@@ -35,6 +35,7 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
         .route("/v1/ingress/renew", post(renew))
         .route("/v1/ingress/certificates", post(import))
         .route("/v1/ingress/routes/{name}", put(add).delete(remove))
+        .route(sleep::USAGE_PATH, post(sleep::usage))
         .route("/v1/connect", get(connect::connect))
         .route("/v1/ambassadors", get(list_ambassadors))
         .route(
@@ -227,9 +228,13 @@ impl IngressManager {
             return Err(Failure::usage("an ambassador needs a port and a target"));
         }
         for to in &new.to {
-            read_target(to).map_err(Failure::usage)?;
+            check_target(to).map_err(Failure::usage)?;
         }
+        self.check_remote_nodes(new)?;
         let all = self.context.ambassadors();
+        let mut after = all.clone();
+        after.insert(name.to_owned(), new.clone());
+        check_remote(&after, name).map_err(Failure::failed)?;
         let mut others = all.iter().filter(|(n, _)| *n != name);
         if let Some((other, _)) = others.find(|(_, a)| (a.port, a.udp) == (new.port, new.udp)) {
             return Err(Failure::failed(format!(

@@ -10,8 +10,8 @@ use wharfie_core::network::{self, DefaultGateways, VipKey};
 use wharfie_edge::dns::Server;
 use wharfie_host::RunningContainer;
 use wharfie_hostnet::{
-    ContainerFirewall, Error, Firewall, Gateway, Namespace, ReplyRoutes, VethPair, Vip, Vips,
-    replace_default_gateway, veth_pairs,
+    ContainerFirewall, Error, Firewall, Gateway, Hold, Namespace, ReplyRoutes, VethPair, Vip, Vips,
+    replace_default_gateway, resume_early_connections, veth_pairs,
 };
 
 use super::container_dns::{ContainerDns, DnsCandidate};
@@ -24,6 +24,8 @@ type Attachments = BTreeMap<String, network::Attachment>;
 pub(super) struct DesiredNetns {
     /// Addresses of services, and LAN addresses.
     pub(super) vips: Vec<Vip>,
+    /// Addresses of sleeping services.
+    pub(super) holds: BTreeSet<Hold>,
     pub(super) firewall: Option<Firewall>,
     /// Gateways of hosts that may forward connections to the container.
     pub(super) reply_gateways: Vec<Gateway>,
@@ -39,6 +41,7 @@ pub(super) struct ContainerNetns {
     pub(super) namespace: Namespace,
     kernel_vips: Vips,
     vips: Vec<Vip>,
+    holds: BTreeSet<Hold>,
     firewall: Option<(ContainerFirewall, Firewall)>,
     default_gateways: Option<DefaultGateways>,
     reply_routes: Option<(ReplyRoutes, Vec<Gateway>)>,
@@ -57,6 +60,7 @@ impl ContainerNetns {
             kernel_vips: Vips::open(&namespace)?,
             namespace,
             vips: Vec::new(),
+            holds: BTreeSet::new(),
             firewall: None,
             default_gateways: None,
             reply_routes: None,
@@ -64,6 +68,11 @@ impl ContainerNetns {
             udp_flows: UdpFlows::default(),
             dns: ContainerDns::default(),
         })
+    }
+
+    /// The PID of the container.
+    pub(super) fn pid(&self) -> u32 {
+        self.container.process
     }
 
     /// Whether this is the namespace of a process.
@@ -108,8 +117,19 @@ impl ContainerNetns {
         }
         self.default_gateways = desired.default_gateways;
         self.apply_reply_routes(desired.reply_gateways, repair)?;
-        if self.vips != desired.vips || (repair && !self.kernel_vips.is_intact()?) {
+        if self.vips != desired.vips
+            || self.holds != desired.holds
+            || (repair && !self.kernel_vips.is_intact()?)
+        {
+            self.kernel_vips.hold(desired.holds.clone());
             self.kernel_vips.apply(&desired.vips)?;
+            self.holds = desired.holds;
+            let is_vip = |address| desired.vips.iter().any(|v| v.address == address);
+            if desired.vips.len() > self.vips.len()
+                && let Err(error) = resume_early_connections(&self.namespace, is_vip)
+            {
+                tracing::debug!(%error, "the first connections of a container may fail");
+            }
             let backends = desired.vips.iter().flat_map(|v| &v.backends);
             self.udp_flows.add_backends(backends.copied());
             self.vips = desired.vips;

@@ -12,6 +12,7 @@ mod faults;
 mod firewall;
 mod firewall_log;
 mod firewalled_start;
+mod holds;
 mod host;
 mod inspect;
 mod ipam;
@@ -28,6 +29,7 @@ mod timings;
 mod trace;
 mod udp_flows;
 mod underlay;
+mod usage;
 mod user_networks;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,6 +45,7 @@ use crate::context::Context;
 use encryption::Keys;
 use faults::Faults;
 use firewall_log::FirewallLog;
+pub(crate) use holds::HeldServices;
 pub(crate) use host::host_routes;
 use ipam::Addressing;
 use quarantine::Quarantine;
@@ -51,6 +54,7 @@ pub(crate) use routes::routes as api;
 pub(crate) use state::{ENGINE_STARTUP_TIMEOUT, STARTUP_POLL_INTERVAL};
 use underlay::UnderlayLink;
 pub(crate) use underlay::track_underlay;
+use usage::Meters;
 
 /// The overlay networks of this node.
 pub(crate) struct NetworkManager {
@@ -67,6 +71,8 @@ pub(crate) struct NetworkManager {
     faults: Faults,
     /// Packets that firewalls drop on this node.
     firewall_log: FirewallLog,
+    /// The use of tasks that may sleep.
+    meters: Meters,
 }
 
 impl NetworkManager {
@@ -79,6 +85,7 @@ impl NetworkManager {
             addressing: Addressing::default(),
             faults: Faults::default(),
             firewall_log: FirewallLog::default(),
+            meters: Meters::default(),
             context,
         }))
     }

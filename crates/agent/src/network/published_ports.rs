@@ -102,7 +102,7 @@ impl PublishedPorts {
                     number: port.port,
                 };
                 let all = tasks.iter().map(|a| SocketAddr::new(*a, service.target));
-                let all = all.collect();
+                let all = all.map(Into::into).collect();
                 published.forwards.insert(
                     key,
                     Targets {
@@ -181,6 +181,14 @@ impl PublishedPorts {
                 networks.insert(network.to_owned());
             }
         }
+    }
+
+    /// Whether this node publishes a port.
+    pub(super) fn contains(&self, protocol: net::Protocol, port: u16) -> bool {
+        self.publishing
+            .ports
+            .iter()
+            .any(|p| (p.protocol, p.port) == (protocol, port))
     }
 
     /// Leaves out ports that the agent could not open on this host. Returns a message for each.

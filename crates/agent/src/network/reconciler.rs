@@ -30,6 +30,7 @@ use super::faults::{CheckFaults, NO_NFTABLES, network_of_error, state_faults};
 use super::firewall::{Firewalls, compile_firewalls, kernel_firewall};
 use super::firewall_log::logged_containers;
 use super::firewalled_start::add_missing_firewalls;
+use super::holds::Holds;
 use super::overlays::NodeOverlays;
 use super::pid_lookup::PidLookup;
 use super::published_ports::{PortPublisher, PublishedPorts};
@@ -72,6 +73,7 @@ struct Reconciler {
     isolation: Option<(Isolator, Isolation)>,
     encryption: OverlayEncryption,
     ports: PortPublisher,
+    holds: Holds,
     /// Namespaces of containers, by container ID.
     containers: BTreeMap<String, ContainerNetns>,
     /// UDP port of the cluster.
@@ -102,7 +104,9 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     // Whether the store says that the kernel may contain something of ours. `None` if this is not known yet.
     let mut recorded = None;
     loop {
-        let has_work = manager.has_networks() || !manager.context.ambassadors().is_empty();
+        let has_work = manager.has_networks()
+            || !manager.context.ambassadors().is_empty()
+            || !manager.context.sleepers.is_empty();
         if reconciler.is_empty() && !has_work {
             reconciler = Reconciler {
                 cluster_port,
@@ -302,6 +306,7 @@ fn needs_configuration(
     };
     let is_affected = container.networks.keys().any(is_cluster_network)
         || firewalls.contains_key(&service_of(container))
+        || state.may_sleep(container)
         || holds_lan_address();
     let has_own_namespace = container.joined.is_empty() && has_address(container);
     container.state == State::Running && has_own_namespace && is_affected
@@ -326,6 +331,7 @@ impl Reconciler {
             && self.overlays.is_empty()
             && self.containers.is_empty()
             && self.ports.is_empty()
+            && self.holds.is_empty()
     }
 
     /// IDs of containers that need configuration, but whose namespaces are not open yet.
@@ -351,7 +357,7 @@ impl Reconciler {
     ) -> Option<(Self, bool)> {
         let (manager, desired) = (Arc::clone(manager), Arc::clone(desired));
         let work = move || {
-            let is_complete = self.apply(&desired, &running, &manager.quarantine, repair);
+            let is_complete = self.apply(&desired, &running, &manager, repair);
             let namespace = |id: &str| Some(self.containers.get(id)?.namespace.clone());
             let logged = logged_containers(&desired.state, &desired.firewalls, namespace);
             let failed = manager.firewall_log.read_from(logged);
@@ -378,9 +384,10 @@ impl Reconciler {
         &mut self,
         desired: &Desired,
         running: &BTreeMap<String, RunningContainer>,
-        quarantine: &Quarantine,
+        manager: &NetworkManager,
         repair: bool,
     ) -> bool {
+        let quarantine = &manager.quarantine;
         let Desired {
             state,
             ports,
@@ -444,6 +451,21 @@ impl Reconciler {
             failed.push(describe_error(e));
         }
         self.timings.record("publish");
+        // Holds end after the ports lead to tasks again.
+        let is_published = |protocol, port| ports.contains(protocol, port);
+        let held = self.holds.apply(
+            &manager.context,
+            state,
+            is_published,
+            &self.containers,
+            repair,
+        );
+        failed.extend(held.err().map(describe_error));
+        let metered = manager
+            .meters
+            .apply(state, &self.containers, failed.is_empty());
+        failed.extend(metered.err().map(describe_error));
+        self.timings.record("sleep");
         // Flows end last, when all rules already send new packets to other tasks.
         let live = state.live_container_addresses();
         if let Err(e) = self.ports.end_dead_flows(&redirects, &live, repair) {
@@ -568,6 +590,11 @@ impl Reconciler {
             vips.extend(redirects.iter().filter_map(|r| lan_vip(r, container)));
             let desired = DesiredNetns {
                 vips,
+                holds: state
+                    .held_addresses(container)
+                    .into_iter()
+                    .map(|(hold, _)| hold)
+                    .collect(),
                 firewall: rules.map(|rules| kernel_firewall(&container.name, rules)),
                 reply_gateways: ports.reply_gateways(state, container),
                 default_gateways: state.default_gateways(container),

@@ -18,7 +18,7 @@ use wharfie_core::report::ReportedContainer;
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Stack, State};
 
-use crate::context::{DirectorObjects, NetworkObjects, addressed};
+use crate::context::{DirectorObjects, NetworkObjects, ServiceName, Sleeper, addressed};
 use crate::network::NetworkManager;
 
 /// The node label that names the node's zone.
@@ -44,6 +44,8 @@ pub(crate) struct NetworkState {
     routed: BTreeSet<(String, String)>,
     /// The ambassadors whose ports the proxy of this node has opened. Others may belong to programs of this host.
     pub(super) ambassadors: Vec<Ambassador>,
+    /// Services that may sleep.
+    pub(crate) sleepers: BTreeMap<ServiceName, Sleeper>,
     /// How each node encrypts, by node ID, as it reports.
     pub(super) encryption: BTreeMap<String, Encryption>,
     /// Names of this host's bridges.
@@ -95,6 +97,12 @@ impl NetworkState {
         let own = &self.this_node()?.own;
         let networks = &self.objects.networks;
         network::default_gateways(stack.map(|s| &**s), container, own, networks)
+    }
+
+    /// Whether a container is a task of a service that may sleep.
+    pub(super) fn may_sleep(&self, container: &NodeContainer) -> bool {
+        let name = || (container.stack.clone(), container.service.clone());
+        !self.sleepers.is_empty() && !container.oneoff && self.sleepers.contains_key(&name())
     }
 
     /// All desired stacks.
@@ -161,6 +169,8 @@ impl NetworkManager {
 
     /// The current state of all networks.
     pub(crate) fn state(&self) -> NetworkState {
+        // The phases are read before the reports, so that a service that is awake again has its tasks.
+        let sleepers = self.context.sleepers.all();
         let members = self.context.nodes.members();
         let entries = self.context.cache.stacks();
         let me = self.context.nodes.id();
@@ -211,6 +221,7 @@ impl NetworkManager {
                 .cloned()
                 .collect(),
             encryption,
+            sleepers,
             me,
             nodes,
             stacks: entries.values().map(|e| Arc::clone(&e.stack)).collect(),

@@ -104,6 +104,7 @@ impl StackManager {
         tell: &UnboundedSender<Message>,
         cancel: watch::Receiver<bool>,
     ) -> Result<(), Vec<Fault>> {
+        self.context.wake_started(&worker.name, work.reset).await;
         let history = &mut state.controller.history;
         history.ask(work.reset);
         history.halt(work.stopped);

@@ -102,6 +102,7 @@ impl StackManager {
         let stack = controller.stack.as_deref();
         let local = stack.map(|s| self.snapshot_for(s).local_tasks(s, &controller.assignments));
         controller.local != local
+            || controller.asleep != self.context.sleepers.asleep(&controller.name)
     }
 
     /// Repairs the local tasks once. Returns the pause until the next check.
@@ -116,6 +117,7 @@ impl StackManager {
             (Duration::from_millis(settings.resync), settings.backoff)
         };
         state.waits.clear();
+        state.controller.asleep = self.context.sleepers.begin_repair(&worker.name);
         if self.context.engine().is_err() {
             return resync;
         }
@@ -372,6 +374,7 @@ impl StackManager {
             stays: None,
             tied: Vec::new(),
             pods: Vec::new(),
+            sleep: Vec::new(),
             node: String::new(),
             home: stack.home.clone(),
         });

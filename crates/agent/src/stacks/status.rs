@@ -134,6 +134,7 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
         stays: manager.networks.one_host_notice(&entry.stack),
         tied: manager.tied(name, &entry.stack),
         pods: pods(&entry, &nodes),
+        sleep: manager.context.describe_sleep(name),
         node: on
             .iter()
             .map(|n| n.name.clone())

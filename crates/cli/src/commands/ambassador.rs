@@ -1,7 +1,6 @@
 //! `wharfie ambassador`: ports that lead to a service or a server, whatever their protocol.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -9,7 +8,7 @@ use serde_json::json;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_core::ingress::ambassador::{Ambassador as Port, from_links};
-use wharfie_edge::forward::{Forwards, Port as OpenPort, Targets};
+use wharfie_edge::forward::{Destination, Forwards, Port as OpenPort, Targets};
 
 use crate::context::Context;
 use crate::control::Control;
@@ -59,7 +58,7 @@ struct Add {
     /// Forward UDP packets, not TCP connections
     #[arg(long)]
     udp: bool,
-    /// Target, as STACK/SERVICE:PORT or HOST:PORT (repeatable: clients get one after the other). With =3 behind it, it gets
+    /// Target, as STACK/SERVICE:PORT, HOST:PORT or AMBASSADOR@NODE (repeatable: clients get one after the other). With =3 behind it, it gets
     /// three times as many clients; with =0 only those that no other accepts
     #[arg(long, value_name = "TARGET", required = true)]
     to: Vec<String>,
@@ -84,7 +83,7 @@ struct Retarget {
     /// Name of the ambassador
     #[arg(value_name = "NAME")]
     name: String,
-    /// Targets, as STACK/SERVICE:PORT or HOST:PORT
+    /// Targets, as STACK/SERVICE:PORT, HOST:PORT or AMBASSADOR@NODE
     #[arg(value_name = "TARGET", required = true)]
     to: Vec<String>,
     /// Cut open connections, so that all clients come back to the new targets
@@ -209,10 +208,10 @@ async fn forward_links() -> Result<(), Failure> {
                 udp: link.udp,
                 number: link.port,
             };
-            let mut all: Vec<SocketAddr> = Vec::new();
+            let mut all = Vec::new();
             for to in &link.to {
                 match tokio::net::lookup_host(to).await {
-                    Ok(found) => all.extend(found),
+                    Ok(found) => all.extend(found.map(Destination::from)),
                     Err(e) => output::warn(&format!("{to}: {e}")),
                 }
             }

@@ -54,7 +54,7 @@ impl Status {
         }
         let mut notes: Vec<String> = stacks.iter().filter_map(|s| s.stays.clone()).collect();
         for stack in &stacks {
-            let said = stack.tied.iter().chain(&stack.pods);
+            let said = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
             notes.extend(said.map(|t| format!("stack {}: {t}", stack.name)));
         }
         let there = nodes.iter().filter(|n| n.may_answer());

@@ -68,6 +68,9 @@ pub struct Record {
     /// It was stopped as requested. If a user starts it with `docker start` afterwards, it keeps running.
     #[serde(default)]
     pub halted: bool,
+    /// It was stopped because its service was unused, and has not been started since.
+    #[serde(default)]
+    pub slept: bool,
     /// Restarts after failures, since the last request or the last successful end.
     #[serde(default)]
     pub restarts: u32,
@@ -202,6 +205,7 @@ impl TaskHistory {
             end: r.end,
             asked: r.asked,
             halted: r.halted,
+            slept: r.slept,
             restarts: r.restarts,
             ..Record::default()
         };

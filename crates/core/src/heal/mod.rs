@@ -160,6 +160,9 @@ pub fn heal(
             Operation::CreateContainer { .. } if local.is_some() && !known => {
                 Reason::new(Cause::New, NEW)
             }
+            _ if history.tasks.get(key).is_some_and(|r| r.slept) => {
+                Reason::new(Cause::New, "it wakes up")
+            }
             _ => why(operation, seen),
         };
         healing.attempts.entry(key.clone()).or_insert(reason);
@@ -302,7 +305,7 @@ pub fn troubles(stack: &Stack, history: &TaskHistory) -> Vec<Trouble> {
 fn stays_ended(stack: &Stack, task: &str, record: &Record) -> Option<String> {
     let service = stack.project.any_service(service_of(task))?;
     let policy = Policy::within(&stack.project, service);
-    if record.asked || stack.halted.contains(task) {
+    if record.asked || record.slept || stack.halted.contains(task) {
         return None;
     }
     let code = match record.end? {

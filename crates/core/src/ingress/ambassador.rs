@@ -25,8 +25,8 @@ pub struct Ambassador {
     /// Whether it is a UDP port.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub udp: bool,
-    /// Where it leads, as `stack/service:port` or `host:port`. Clients get one after the other. `=3` behind a target makes
-    /// it three times as likely, and `=0` one for clients that no other accepts.
+    /// Where it leads, as `stack/service:port`, `host:port` or `ambassador@node`. Clients get one after the other. `=3`
+    /// behind a target makes it three times as likely, and `=0` one for clients that no other accepts.
     pub to: Vec<String>,
     /// Version of the PROXY header that tells the targets the client's address; 0 for none.
     #[serde(default, skip_serializing_if = "is_zero")]
@@ -60,9 +60,13 @@ pub fn defined(project: &Project) -> BTreeMap<String, Ambassador> {
     let each = all.into_iter().flatten().filter_map(|(name, value)| {
         let definition = Definition::deserialize(value).ok()?;
         let stack = &project.name;
-        // Services of the file need no stack.
+        let is_own = |to: &str| {
+            read_remote(to).is_some_and(|(name, _)| all.is_some_and(|a| a.contains_key(name)))
+        };
+        // Services and ambassadors of the file need no stack.
         let qualify = |to: &String| match to.rsplit_once(':') {
             Some((service, _)) if project.any_service(service).is_some() => format!("{stack}/{to}"),
+            None if is_own(to) => format!("{stack}/{to}"),
             _ => to.clone(),
         };
         let ambassador = Ambassador {
@@ -122,6 +126,9 @@ pub fn check<'a>(
         }
         known.insert(name, own);
     }
+    for name in defined(&stack.project).keys() {
+        check_remote(&known, name)?;
+    }
     let proxy = settings.cloned().unwrap_or_default();
     let proxy_ports = [proxy.http, proxy.https];
     let has_proxy = is_on(stacks.iter().copied(), settings);
@@ -139,6 +146,80 @@ pub fn check<'a>(
         }
     }
     Ok(())
+}
+
+/// The ambassador and the node in a target `NAME@node`, which may have a weight.
+#[must_use]
+pub fn read_remote(text: &str) -> Option<(&str, &str)> {
+    let (name, node) = text.split('=').next()?.split_once('@')?;
+    let is_plain = |part: &str| {
+        !part.is_empty() && !part.contains(|c: char| c.is_whitespace() || "@:".contains(c))
+    };
+    (is_plain(name) && is_plain(node)).then_some((name, node))
+}
+
+/// The ambassador that a target `NAME@node` leads to.
+///
+/// # Errors
+/// It does not exist, has the other protocol, or leads to an ambassador itself, which could form a loop.
+pub fn far_end<'a>(
+    all: &'a BTreeMap<String, Ambassador>,
+    name: &str,
+    udp: bool,
+) -> Result<&'a Ambassador, String> {
+    match all.get(name) {
+        None => Err(format!("there is no ambassador {name}")),
+        Some(far) if far.udp != udp => {
+            let protocol = if far.udp { "UDP" } else { "TCP" };
+            Err(format!("ambassador {name} forwards {protocol}"))
+        }
+        Some(far) if far.to.iter().any(|to| read_remote(to).is_some()) => {
+            Err(format!("ambassador {name} leads to an ambassador itself"))
+        }
+        Some(far) => Ok(far),
+    }
+}
+
+/// Checks the targets `NAME@node` of a changed ambassador, and those that lead to it.
+///
+/// # Errors
+/// The message names a target that leads nowhere.
+pub fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result<(), String> {
+    for (name, near) in all {
+        let targets = near.to.iter().filter_map(|to| read_remote(to));
+        for (far, node) in targets.filter(|(far, _)| name == changed || *far == changed) {
+            far_end(all, far, near.udp).map_err(|why| {
+                format!("ambassador {name} could not lead to {far}@{node}: {why}")
+            })?;
+        }
+    }
+    Ok(())
+}
+
+/// The weight of a valid target.
+#[must_use]
+pub fn weight(text: &str) -> usize {
+    text.rsplit_once('=')
+        .and_then(|(_, w)| w.parse().ok())
+        .unwrap_or(1)
+        .min(MAX_WEIGHT as usize)
+}
+
+/// Checks the form of a target of any kind.
+///
+/// # Errors
+/// The message shows valid forms.
+pub fn check_target(text: &str) -> Result<(), String> {
+    if !text.contains('@') {
+        return read_target(text).map(drop);
+    }
+    let weight = text.split_once('=').map_or(Ok(1), |(_, w)| w.parse());
+    match read_remote(text).is_some() && weight.is_ok_and(|w: u32| w <= MAX_WEIGHT) {
+        true => Ok(()),
+        false => Err(format!(
+            "{text:?} is no target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
+        )),
+    }
 }
 
 /// Reads `stack/service:port` or `host:port`, with a weight behind `=`.
@@ -295,6 +376,38 @@ mod tests {
             ),
         ] {
             assert_eq!(check(&a, [&other], &none, None).unwrap_err(), why);
+        }
+    }
+
+    #[test]
+    fn an_ambassador_leads_to_one_of_its_protocol_and_no_further() {
+        let check = |to: &str, udp| {
+            check_target(to)?;
+            let near = Ambassador {
+                to: vec![to.to_owned()],
+                udp,
+                ..Ambassador::default()
+            };
+            check_remote(
+                &[
+                    ("near".to_owned(), near),
+                    ("far".to_owned(), Ambassador::default()),
+                ]
+                .into(),
+                "near",
+            )
+        };
+        assert_eq!(check("far@h2=3", false), Ok(()));
+        assert!(check("far@h2", true).is_err());
+        for wrong in [
+            "near@h2",
+            "other@h2",
+            "far@",
+            "@h2",
+            "far@h2:80",
+            "far@h2=101",
+        ] {
+            assert!(check(wrong, false).is_err(), "{wrong}");
         }
     }
 

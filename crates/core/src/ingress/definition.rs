@@ -80,7 +80,10 @@ pub fn routes(project: &Project, service: &Service) -> Vec<Route> {
         .get(KEY)
         .and_then(|x| x.get("ingress"))
         .and_then(Value::as_array);
-    let defined = defined.into_iter().flatten();
+    let defined = defined
+        .into_iter()
+        .flatten()
+        .filter(|v| super::sleep::is_route(v));
     let read = defined.filter_map(|v| serde_json::from_value::<Definition>(v.clone()).ok());
     read.flat_map(|definition| definition.routes(&name))
         .collect()

@@ -12,6 +12,7 @@ pub mod expression;
 pub mod filter;
 pub mod pattern;
 pub mod rule;
+pub mod sleep;
 pub mod table;
 pub mod traefik;
 
@@ -211,6 +212,10 @@ pub enum AccessLog {
 #[must_use]
 pub fn is_routed(service: &Service, settings: Option<&Settings>) -> bool {
     let own = service.extensions.get(KEY).and_then(|x| x.get("ingress"));
+    let own = own.filter(|x| {
+        x.as_array()
+            .is_none_or(|all| all.iter().any(sleep::is_route))
+    });
     let read = settings.map(|s| &s.labels).filter(|l| !l.is_empty());
     own.is_some() || read.is_some_and(|read| !read.is_disjoint(&label_kinds(service)))
 }

@@ -2,13 +2,16 @@
 //! before the packet leaves. So there is no proxy, a task that reaches itself takes no detour, and
 //! the backend sees the client's real address.
 
+mod early;
 mod rules;
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::nft::{Family, LiveTable, TableId};
-use super::{Error, Namespace, Protocol};
+use super::{Error, Hold, Namespace, Protocol, hold};
+
+pub use early::resume_early_connections;
 
 const TABLE: TableId<'static> = TableId {
     family: Family::Inet,
@@ -49,6 +52,7 @@ pub struct Vips {
     live: LiveTable,
     /// Makes each namespace start with a different backend.
     salt: u64,
+    holds: BTreeSet<Hold>,
 }
 
 impl Vips {
@@ -57,7 +61,13 @@ impl Vips {
         Ok(Self {
             live: LiveTable::open(namespace, TABLE)?,
             salt: namespace.id(),
+            holds: BTreeSet::new(),
         })
+    }
+
+    /// Sets the addresses at which new connections wait, from the next [`Self::apply`] on.
+    pub fn hold(&mut self, holds: BTreeSet<Hold>) {
+        self.holds = holds;
     }
 
     /// Makes exactly these addresses available, in one transaction, and repairs what other programs
@@ -71,7 +81,8 @@ impl Vips {
                 return Err(Error::Invalid(message));
             }
         }
-        let table = rules::table(vips, self.live.known(), self.salt);
+        let mut table = rules::table(vips, self.live.known(), self.salt);
+        hold::add_rules(&mut table, &self.holds);
         self.live.set(table)
     }
 

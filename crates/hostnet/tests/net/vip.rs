@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, TcpStream};
+use std::time::Duration;
 
-use wharfie_hostnet::{Error, Protocol, Vip, VipPort, Vips, forget};
+use wharfie_hostnet::{Error, Protocol, Vip, VipPort, Vips, forget, resume_early_connections};
 
 use crate::clients::{Client, ask, ask_udp, connect, serve};
 use crate::lab::{Container, Host, Lan, possible};
@@ -69,6 +70,40 @@ fn answers(
 
 fn even(each: usize) -> BTreeMap<String, usize> {
     (1..=3).map(|n| (format!("b{n}"), each)).collect()
+}
+
+#[test]
+fn a_connection_from_before_the_rules_continues() {
+    if !possible() {
+        return;
+    }
+    let Setup {
+        client, backends, ..
+    } = &setup();
+    let (space, namespace) = (&client.space, client.space.namespace());
+    let (early, other) = (vip(&[&backends[0]]), vip6(&[&backends[0]]));
+    let address = early.address;
+    let mut vips = Vips::open(&namespace).unwrap();
+    // Connections are tracked from the start, as in Docker's containers.
+    vips.apply(&[other]).unwrap();
+    space.ip(&format!("route add {address} dev eth0"));
+    // ARP must not give up first on a slow machine.
+    space.ip("ntable change name arp_cache dev eth0 mcast_probes 20");
+    let connect = || TcpStream::connect_timeout(&(address, 80).into(), Duration::from_secs(30));
+    std::thread::scope(|scope| {
+        let connecting = scope.spawn(|| space.inside(connect));
+        while !space.ip("-4 neigh").contains("INCOMPLETE") {
+            assert!(!connecting.is_finished());
+        }
+        vips.apply(&[early]).unwrap();
+        resume_early_connections(&namespace, |a| a == address).unwrap();
+        assert!(
+            !space
+                .ip(&format!("neigh show {address}"))
+                .contains("INCOMPLETE")
+        );
+        connecting.join().unwrap().unwrap();
+    });
 }
 
 #[test]

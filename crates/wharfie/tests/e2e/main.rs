@@ -31,6 +31,7 @@ mod cluster_ports;
 mod cluster_rollout;
 mod cluster_secrets;
 mod cluster_security;
+mod cluster_sleep;
 mod cluster_spread;
 mod cluster_volumes;
 mod commands;

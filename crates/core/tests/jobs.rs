@@ -310,6 +310,19 @@ services:
 }
 
 #[test]
+fn a_service_that_a_job_needs_stays_awake() {
+    let project = project(
+        "services: {db: {image: x}, dump: {image: x, depends_on: [db], x-wharfie: {schedule: '@daily'}}}",
+    );
+    let stack =
+        Stack::after_up(None, &project, &UpOptions::default(), &Observed::default()).unwrap();
+    assert_eq!(
+        wharfie_core::ingress::sleep::obstacle(&stack, "db", &BTreeMap::new()).unwrap(),
+        "job dump needs it to run"
+    );
+}
+
+#[test]
 fn services_wait_for_the_late_mounts_of_the_host() {
     let mut project = project(
         "services: {db: {image: x, volumes: ['/mnt/my nas/db:/d']}, web: {image: x, depends_on: [db]}, other: {image: x, volumes: ['/usb:/d']}}",

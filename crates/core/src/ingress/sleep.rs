@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use wharfie_compose::job;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
 
@@ -167,6 +168,15 @@ pub fn obstacle(stack: &Stack, name: &str, vips: &Vips) -> Option<String> {
     let service = project.any_service(name)?;
     if Policy::within(project, service) == Policy::HandsOff {
         return Some("it has `heal: never`".to_owned());
+    }
+    let needs_it = |job: &&Service| !job::has_job_mode(job) && job.depends_on.contains_key(name);
+    let dependent = stack
+        .jobs
+        .iter()
+        .filter_map(|s| project.any_service(s))
+        .find(needs_it);
+    if let Some(job) = job::jobs_of(dependent.unwrap_or(service)).first() {
+        return Some(format!("job {} needs it to run", job.name));
     }
     let is_fixed = |published: &str| published.parse::<u16>().is_ok_and(|p| p > 0);
     if let Some(port) = service.ports.iter().find(|p| !is_fixed(&p.published)) {

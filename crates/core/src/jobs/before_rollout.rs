@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use wharfie_compose::model::{Hook, PreStart, Project, Service};
+use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
 
 use crate::reconcile::{Refusal, UpOptions, dependents_first, selection};
 use crate::{ClusterSnapshot, Health, Intent, Stack, builds, extension, pre_start, shared};
@@ -94,6 +94,11 @@ pub fn first_step(
         .get(&project.name)
         .map(|entry| &*entry.stack);
     let is_well = |service: &str| {
+        let mut conditions = project
+            .services
+            .values()
+            .filter_map(|s| s.depends_on.get(service));
+        let is_one_shot = conditions.any(|how| how.condition == Condition::CompletedSuccessfully);
         let mut tasks = super::placement::tasks_of(snapshot, &project.name, service);
         let is_desired = before.is_some_and(|b| {
             b.active.contains(service) && !b.halted.contains(&crate::desired::task(service, 1))
@@ -102,7 +107,7 @@ pub fn first_step(
             && tasks.any(|(_, c)| {
                 c.state == crate::State::Running
                     && matches!(c.health, Health::None | Health::Healthy)
-                    || c.exit_code == Some(0)
+                    || is_one_shot && c.exit_code == Some(0)
             })
     };
     let selected = selection(project, &options.services, options.no_deps).unwrap_or_default();

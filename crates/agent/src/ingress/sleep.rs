@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::{Body, to_bytes};
-use axum::extract::{Request, State};
-use axum::http::header::CONTENT_TYPE;
+use axum::extract::State;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use wharfie_api::Node;
@@ -15,7 +13,6 @@ use wharfie_core::ingress::sleep::{Phase, SLEEP_LEVEL, Situation, Sleep, Usage, 
 use super::IngressManager;
 use crate::context::{ServiceName, Sleeper, now};
 use crate::json::Json;
-use crate::nodes::proxy::forward_request;
 
 /// The path at which a node tells the use of its tasks.
 pub(super) const USAGE_PATH: &str = "/v1/ingress/usage";
@@ -25,7 +22,6 @@ const LONGEST_INTERVAL: Duration = Duration::from_secs(10);
 /// Checks within `sleep-after`, unless the limits above apply.
 const CHECKS: u32 = 4;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
-const MAX_ANSWER_BYTES: usize = 16 << 20;
 
 /// Services, with their phases as the coordinator has them. The answer has a [`Usage`] for each.
 type Question = Vec<(ServiceName, Option<Sleep>)>;
@@ -178,20 +174,11 @@ impl IngressManager {
         if question.is_empty() {
             return None;
         }
-        let request = Request::post(USAGE_PATH).header(CONTENT_TYPE, "application/json");
-        let request = request
-            .body(Body::from(serde_json::to_vec(question).ok()?))
-            .ok()?;
-        let answer = async {
-            let response = forward_request(&self.context.nodes, node, request)
-                .await
-                .ok()?;
-            let body = to_bytes(response.into_body(), MAX_ANSWER_BYTES)
-                .await
-                .ok()?;
-            serde_json::from_slice(&body).ok()
-        };
-        tokio::time::timeout(ANSWER_TIMEOUT, answer).await.ok()?
+        let answer = self.context.nodes.ask(node, USAGE_PATH, question);
+        tokio::time::timeout(ANSWER_TIMEOUT, answer)
+            .await
+            .ok()?
+            .ok()
     }
 }
 

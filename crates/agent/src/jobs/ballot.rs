@@ -33,7 +33,7 @@ impl JobManager {
             answers.push(async move {
                 (
                     node,
-                    self.stacks.secrets.ask::<Answer>(node, PATH, ballot).await,
+                    self.context.nodes.ask::<Answer>(node, PATH, ballot).await,
                 )
             });
         }

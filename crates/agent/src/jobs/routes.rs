@@ -209,8 +209,8 @@ impl JobManager {
         // The id may be a former one of this node.
         let text = match self.context.nodes.by_id(&task.node).filter(|node| !node.me) {
             Some(node) => {
-                self.stacks
-                    .secrets
+                self.context
+                    .nodes
                     .ask(&node, OUTPUT_PATH, &(key, task))
                     .await
             }

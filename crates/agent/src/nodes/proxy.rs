@@ -5,18 +5,20 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::header::{CONNECTION, HOST, UPGRADE};
+use axum::http::header::{CONNECTION, CONTENT_TYPE, HOST, UPGRADE};
 use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
-use wharfie_api::Node;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
+use wharfie_api::{Fault, Node};
 use wharfie_host::BoxedStream;
 
-use crate::handler::{ActiveRequest, error_response};
+use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response};
 use crate::nodes::{ConnectionHandler, Nodes};
 
 /// Header of a forwarded request, with the name of the node that forwarded it. Such a request is not
@@ -194,4 +196,33 @@ async fn exchange(nodes: &Arc<Nodes>, node: &Node, request: Request) -> Result<R
         chunk
     });
     Ok(Response::from_parts(parts, Body::from_stream(chunks)))
+}
+
+impl Nodes {
+    /// Sends a request to the agent of another node.
+    pub(crate) async fn ask<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        node: &Node,
+        path: &str,
+        request: &impl Serialize,
+    ) -> Result<T, Failure> {
+        let invalid = |e: String| Failure::failed(format!("node {}: {e}", node.name));
+        let body = serde_json::to_vec(request).map_err(|e| invalid(e.to_string()))?;
+        let request = Request::post(path)
+            .header(CONTENT_TYPE, "application/json")
+            .body(Body::from(body))
+            .map_err(|e| invalid(e.to_string()))?;
+        let answer = forward_request(self, node, request).await?;
+        let worked = answer.status().is_success();
+        let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
+        let body = body.map_err(|e| invalid(e.to_string()))?;
+        if worked {
+            return serde_json::from_slice(&body).map_err(|e| invalid(e.to_string()));
+        }
+        let fault = serde_json::from_slice::<Fault>(&body);
+        Err(invalid(fault.map_or_else(
+            |_| "it runs another version of wharfie".to_owned(),
+            |fault| fault.what,
+        )))
+    }
 }

@@ -5,16 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use axum::body::Body;
-use axum::extract::Request as HttpRequest;
-use axum::http::header::CONTENT_TYPE;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
+use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
-use wharfie_api::{Fault, Node};
 use wharfie_cluster::{Key, Record, Stamp};
 use wharfie_compose::model::{SealedContent, StoredContent};
 use wharfie_core::assignment::Assignments;
@@ -25,8 +20,6 @@ use wharfie_core::{ClusterSnapshot, Stack};
 use super::SecretManager;
 use super::keys::{KEY, MoreKeys, recovery_name};
 use crate::context::{Puts, now, with_replica};
-use crate::handler::MAX_BODY_BYTES;
-use crate::nodes::proxy::forward_request;
 
 /// How long a node waits for the stack that entitles another node to a content.
 const ENTITLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -232,7 +225,10 @@ impl SecretManager {
                 continue;
             };
             let request = ShareSecrets { contents };
-            let asked = self.ask::<String>(&node, "/v1/secrets/share", &request);
+            let asked = self
+                .context
+                .nodes
+                .ask::<String>(&node, "/v1/secrets/share", &request);
             match asked.await {
                 Ok(records) => match self.merge(&records).await {
                     Ok(records) => shared.records.extend(records),
@@ -313,35 +309,11 @@ impl SecretManager {
             content: content.clone(),
             plain: STANDARD.encode(plain),
         };
-        let same = self.ask::<bool>(node, "/v1/secrets/compare", &request);
+        let same = self
+            .context
+            .nodes
+            .ask::<bool>(node, "/v1/secrets/compare", &request);
         same.await.unwrap_or(false)
-    }
-
-    /// Sends a request to the agent of another node.
-    pub(crate) async fn ask<T: DeserializeOwned>(
-        &self,
-        node: &Node,
-        path: &str,
-        request: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let invalid = |e: String| Failure::failed(format!("node {}: {e}", node.name));
-        let body = serde_json::to_vec(request).map_err(|e| invalid(e.to_string()))?;
-        let request = HttpRequest::post(path)
-            .header(CONTENT_TYPE, "application/json")
-            .body(Body::from(body))
-            .map_err(|e| invalid(e.to_string()))?;
-        let answer = forward_request(&self.context.nodes, node, request).await?;
-        let worked = answer.status().is_success();
-        let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
-        let body = body.map_err(|e| invalid(e.to_string()))?;
-        if worked {
-            return serde_json::from_slice(&body).map_err(|e| invalid(e.to_string()));
-        }
-        let fault = serde_json::from_slice::<Fault>(&body);
-        Err(invalid(fault.map_or_else(
-            |_| "it runs another version of wharfie".to_owned(),
-            |fault| fault.what,
-        )))
     }
 }
 

@@ -86,9 +86,10 @@ impl StackManager {
             let request = RotateKeys { keys: keys.clone() };
             let members = self.context.nodes.remaining().into_iter();
             for node in members.filter(|n| !n.me && n.may_answer()) {
-                let asked = self
-                    .secrets
-                    .ask::<Rotated>(&node, "/v1/secrets/rotate", &request);
+                let asked =
+                    self.context
+                        .nodes
+                        .ask::<Rotated>(&node, "/v1/secrets/rotate", &request);
                 match asked.await {
                     Ok(rotated) => count += rotated.count,
                     Err(e) => warn!("{}", e.text()),

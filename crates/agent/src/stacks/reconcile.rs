@@ -1,6 +1,6 @@
 //! The reconcile loop of a stack: coordinates the stack if this node is its coordinator, and repairs the local tasks.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
 use wharfie_core::heal::{self, Backoff, Millis, TaskHistory};
-use wharfie_core::{ClusterSnapshot, LocalTasks, Stack, needs};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs};
 use wharfie_host::{Error, Progress, WatchEvent};
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
@@ -68,7 +68,7 @@ impl StackManager {
                         give_up.send_replace(true);
                         repair.await
                     }
-                    () = tokio::time::sleep(REPAIR_TIMEOUT) => {
+                    _ = tokio::time::timeout(REPAIR_TIMEOUT, held_up(&worker, changes.clone(), place_at)) => {
                         give_up.send_replace(true);
                         repair.await
                     }
@@ -257,9 +257,15 @@ impl StackManager {
             info!(stack = worker.name, task, attempt, %reason, "repairing");
         }
         let held = state.waits.clone();
-        state.waits.extend(needs::awaited(&repair.healing));
+        let awaited = needs::awaited(&repair.healing);
+        let recorder = Recorder {
+            plan: &repair.healing.plan,
+            only_waits: (!awaited.is_empty()).then_some(&worker.only_waits),
+            working: AtomicUsize::new(0),
+            outcome: Mutex::default(),
+        };
+        state.waits.extend(awaited);
         self.show(worker, state);
-        let recorder = Recorder::default();
         let execution = Execution {
             stack: &worker.name,
             engine: &prepared.engine,
@@ -272,6 +278,7 @@ impl StackManager {
         let done = self
             .execute(execution, &repair.healing.plan, &recorder)
             .await;
+        worker.only_waits.send_replace(false);
         if !done.as_ref().is_err_and(|errors| {
             errors
                 .iter()
@@ -388,6 +395,19 @@ impl StackManager {
     }
 }
 
+/// Completes when a repair that only waits for dependencies holds up other work: another repair, or a placement.
+async fn held_up<T>(worker: &StackWorker, mut changes: watch::Receiver<T>, place_at: Instant) {
+    tokio::time::sleep(NEED_INTERVAL).await;
+    tokio::select! {
+        // The loop still has to see this signal.
+        () = worker.wake.notified() => worker.wake.notify_one(),
+        _ = changes.changed() => {}
+        () = tokio::time::sleep_until(place_at) => {}
+    }
+    let _ = worker.only_waits.subscribe().wait_for(|waits| *waits).await;
+    worker.wake.notify_one();
+}
+
 /// Notes why a stack cannot be repaired.
 fn blocked(state: &mut StackState, why: String) {
     if state.trouble.as_ref() != Some(&why) {
@@ -408,12 +428,16 @@ fn pause(state: &StackState, resync: Duration) -> Duration {
 }
 
 /// Records the result of each step of a plan.
-#[derive(Default)]
-struct Recorder {
+struct Recorder<'a> {
+    plan: &'a Plan,
+    /// Gets whether all current steps are waits.
+    only_waits: Option<&'a watch::Sender<bool>>,
+    /// Number of current steps that are not waits.
+    working: AtomicUsize,
     outcome: Mutex<Outcome>,
 }
 
-impl Recorder {
+impl Recorder<'_> {
     fn into_outcome(self) -> Outcome {
         self.outcome
             .into_inner()
@@ -421,10 +445,20 @@ impl Recorder {
     }
 }
 
-impl Progress for Recorder {
+impl Progress for Recorder<'_> {
     fn event(&self, step: usize, event: wharfie_host::Event) {
         use wharfie_host::Event::{Done, Failed, Note, Started};
         let mut outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(only_waits) = self.only_waits {
+            let operation = self.plan.steps.get(step).map(|s| &s.operation);
+            let work = usize::from(!matches!(operation, Some(Operation::Wait { .. })));
+            let working = match event {
+                Started => self.working.fetch_add(work, Ordering::SeqCst) + work,
+                Done | Failed(_) => self.working.fetch_sub(work, Ordering::SeqCst) - work,
+                Note(_) => return,
+            };
+            only_waits.send_replace(working == 0);
+        }
         match event {
             Started => drop(outcome.begun.insert(step)),
             Failed(why) => drop(outcome.failed.insert(step, failure(why))),

@@ -77,6 +77,8 @@ pub(crate) struct StackWorker {
     pub(super) engine_was_away: AtomicBool,
     /// Remaining observations, of [`RECHECKS`].
     pub(super) rechecks: AtomicU8,
+    /// Whether the current repair does nothing but wait for dependencies.
+    pub(super) only_waits: watch::Sender<bool>,
     /// Shared while a container of a job is being started. A move of volumes takes it alone.
     pub(crate) run_starts: tokio::sync::RwLock<()>,
     events: Mutex<Events>,
@@ -124,6 +126,7 @@ impl StackWorker {
             requests: watch::Sender::default(),
             engine_was_away: AtomicBool::new(false),
             rechecks: AtomicU8::new(0),
+            only_waits: watch::Sender::default(),
             run_starts: tokio::sync::RwLock::default(),
             events: Mutex::default(),
             busy,

@@ -275,6 +275,7 @@ impl Record {
             self.end = None;
             self.running = false;
             self.restarts = 0;
+            self.has_run = false;
         }
         self.has_run = container.is_running() || self.has_run && !events.resumed;
         match container.state {

@@ -30,6 +30,7 @@ services:
     command: api
     deploy: {placement: {constraints: [node.hostname == h2]}}
     #depends_on: {db: {condition: service_healthy}}
+  side: {<<: *base, entrypoint: sleep 1000, deploy: {placement: {constraints: [node.hostname == h2]}}}
   web:
     <<: *base
     command: web
@@ -82,6 +83,16 @@ fn services_come_back_in_order() {
     }
     wait_for_output(h1, "status", "api: 0 of 1 run; waits for db to be healthy");
     wait_for_log("db\n");
+    // The wait holds up no other repair. The deadline is below the minute after which any repair is planned again.
+    h2.host
+        .engine()
+        .api("DELETE", "/containers/tiers-side-1?force=1", None)
+        .unwrap();
+    wharfie_lab::eventually(std::time::Duration::from_secs(45), || {
+        ensure!(h2.names().iter().any(|name| name == "tiers-side-1"));
+        Ok(())
+    })
+    .unwrap();
     h1.write("out/ready", "");
     wait_for_output(h1, "status", "out/device");
     h1.write("out/device", "");

@@ -168,6 +168,15 @@ fn jobs_run_and_keep_their_results() {
         );
         Ok(())
     });
+    let broken =
+        "  broken: {<<: *base, command: 'false', x-wharfie: {notify: 'http://127.0.0.1:9000'}}";
+    h1.write("compose.yaml", &format!("{JOBS}{broken}"));
+    h1.ok("up -d");
+    let notice = receive(&webhook);
+    assert_eq!(
+        [&notice["event"], &notice["subject"]],
+        ["service-failed", "cron/broken"]
+    );
     h1.ok("stop");
     h1.ok("job ls").says(["stopped"]);
     h1.ok("down");

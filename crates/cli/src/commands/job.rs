@@ -330,8 +330,8 @@ pub(super) fn describe_plan(project: &Project) {
     for (name, service) in &project.services {
         if let Some(command) = before_rollout::command(project, service) {
             say(&format!(
-                "A new revision of {name} runs `{}` first",
-                command.join(" ")
+                "A new revision of {name} first runs {}",
+                json!(command)
             ));
         }
         for settings in job::jobs_of(service) {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use wharfie_api::failure::Failure;
+use wharfie_compose::job::{is_job, jobs_of};
 use wharfie_core::State;
 
 use super::pick::{self, Selection};
@@ -13,7 +14,7 @@ use crate::context::Context;
 use crate::control::{Container, ContainerEvent, Control, LogOptions};
 use crate::follow::{FollowEvent, LogFollower};
 use crate::output::logs::{LogStyle, StdioPrinter};
-use crate::output::{style, when};
+use crate::output::{style, warn, when};
 use crate::signals::Interrupts;
 
 /// Shows the output of the containers of a project.
@@ -76,6 +77,17 @@ impl Logs {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let (control, selection) = pick::select(context, &self.services).await?;
         let containers = self.containers(&control, &selection).await?;
+        let project = selection.target().and_then(|target| target.project());
+        let services = selection
+            .services
+            .iter()
+            .filter_map(|name| project?.any_service(name));
+        for job in services.filter(|service| is_job(service)).flat_map(jobs_of) {
+            warn(&format!(
+                "{0} is a job: `wharfie job logs {0}` shows its output",
+                job.name
+            ));
+        }
         let style = LogStyle {
             prefix: !self.no_log_prefix,
             colour: !self.no_color && style::stdout_has_colour(),

@@ -102,6 +102,8 @@ struct World {
     assigned: BTreeSet<Millis>,
     /// Instants that some coordinator has reported as not run.
     reported: BTreeSet<Millis>,
+    /// Instants that a coordinator has replaced by the run of a later one, as `missed: once` says.
+    replaced: BTreeSet<Millis>,
     /// Whether a node with a wrong clock was without any other that could tell it so.
     was_misled: bool,
 }
@@ -144,6 +146,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
         completed: BTreeSet::new(),
         assigned: BTreeSet::new(),
         reported: BTreeSet::new(),
+        replaced: BTreeSet::new(),
         was_misled: false,
         mutation,
         random,
@@ -234,7 +237,8 @@ impl World {
             {
                 let version = self.nodes[m].stored.clone();
                 let node = &mut self.nodes[n];
-                node.is_overwritten |= node.merge(&version.1) && node.stored.0.1 == n;
+                node.is_overwritten |= node.merge(&version.1)
+                    && (node.stored.0.1 == n || version.1.waits_for(&n.to_string()));
                 node.stored = version;
             }
         }
@@ -329,6 +333,8 @@ impl World {
         for (at, run) in &ledger.runs {
             if !run.tasks.is_empty() {
                 self.assigned.insert(*at);
+            } else if run.state() == RunState::Missed {
+                self.replaced.insert(*at);
             }
             if matches!(run.state(), RunState::Missed | RunState::Skipped) {
                 // One entry stands for all missed instants since the former cursor.
@@ -379,6 +385,8 @@ impl World {
                 self.completed.contains(&at),
             );
             let is_healthy = !self.has_faults || at >= HEALED + 4 * PERIOD_MS;
+            // An assignment may be lost with its coordinator, and the next one may find a later instant due.
+            let is_made_up = self.replaced.contains(&at) && self.completed.last() > Some(&at);
             let broken = match () {
                 () if starts > 1 && !repeats => "at most once",
                 // A job that runs without a majority has to trust the clock of a node that is cut off.
@@ -386,7 +394,9 @@ impl World {
                 () if is_healthy && (starts != 1 || !is_completed) => {
                     "exactly once in a healthy cluster"
                 }
-                () if repeats && self.assigned.contains(&at) && !is_completed => "at least once",
+                () if repeats && self.assigned.contains(&at) && !is_completed && !is_made_up => {
+                    "at least once"
+                }
                 () if !is_completed && !self.reported.contains(&at) => "completed or reported",
                 () => continue,
             };

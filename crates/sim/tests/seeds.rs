@@ -27,7 +27,9 @@ fn runs_with_the_same_seed_are_equal() {
 
 #[test]
 fn jobs_keep_their_promises() {
-    for seed in 0..300 {
+    // In 1212 the end of a run is overwritten, and the node that wrote it crashes. In 4039 a lost task is
+    // reported to a coordinator that does not know of it.
+    for seed in (0..300).chain([1212, 4039]) {
         wharfie_sim::jobs::run(seed, None)
             .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }

@@ -54,7 +54,7 @@ struct State {
     ledgers: Ledgers,
     /// Jobs whose last stored ledger this node has written.
     written: BTreeSet<String>,
-    /// Jobs whose stored ledger lacks facts that this node has written.
+    /// Jobs whose stored ledger lacks facts that this node has to write again.
     overwritten: BTreeSet<String>,
     /// Jobs that may have runs or ends to deal with. The others are not looked at.
     busy: BTreeSet<String>,
@@ -151,14 +151,16 @@ impl JobManager {
                     .collect::<Result<Vec<_>, _>>()
             });
             let records = read.await?;
-            let mut state = self.state();
+            let (me, mut state) = (self.context.nodes.id(), self.state());
             for (key, record) in changed.into_iter().zip(records) {
                 let was_own = state.written.remove(&key);
                 match record
                     .and_then(|r| r.value)
                     .map(serde_json::from_value::<Ledger>)
                 {
-                    Some(Ok(ledger)) if state.merge(&key, &ledger) && was_own => {
+                    Some(Ok(ledger))
+                        if state.merge(&key, &ledger) && (was_own || ledger.waits_for(&me)) =>
+                    {
                         state.overwritten.insert(key);
                     }
                     Some(Ok(_)) => {}

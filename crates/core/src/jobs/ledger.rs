@@ -235,6 +235,16 @@ impl Ledger {
             .map(|(at, run)| (*at, run))
     }
 
+    /// Whether a task on a node has not ended. If that node knows a version with more facts, it has to write them: it
+    /// reports no end that it has seen in a ledger, and the writer of that version may have crashed.
+    #[must_use]
+    pub fn waits_for(&self, node: &str) -> bool {
+        self.runs
+            .values()
+            .flat_map(Run::open_tasks)
+            .any(|task| task.node == node)
+    }
+
     /// The newest run, unless it is older than an instant.
     #[must_use]
     pub fn latest_since(&self, since: Millis) -> Option<&Run> {

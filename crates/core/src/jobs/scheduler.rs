@@ -336,8 +336,12 @@ fn record_ends(job: &Job, ledger: &mut Ledger, mut ends: Vec<Reported>, around: 
         let Some(run) = ledger.runs.get_mut(&task.at) else {
             continue;
         };
-        let is_lost =
-            outcome.state == RunState::Missed && run.open_tasks().any(|open| *open == task);
+        // The report may arrive before the ledger in which another coordinator has assigned the task.
+        let has_ended = run
+            .tasks
+            .iter()
+            .any(|(id, end)| *id == task && end.is_some());
+        let is_lost = outcome.state == RunState::Missed && !has_ended;
         if is_lost && job.repeats() && run.cancellation().is_none() {
             // The task stays open until a node can repeat it.
             let Ok(nodes) = around.place(job) else {

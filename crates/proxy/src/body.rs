@@ -160,6 +160,8 @@ pub(crate) struct Http1Sink<'w, W> {
     waiting: Vec<u8>,
     /// Whether the size of each part is sent with it.
     chunked: bool,
+    /// Sends the end of the body together with that of the connection. Returns the number of bytes that it has sent.
+    pub(crate) try_send_last: Option<fn(&W, &[u8]) -> usize>,
 }
 
 impl<'w, W: AsyncWrite + Unpin + Send> Http1Sink<'w, W> {
@@ -168,6 +170,7 @@ impl<'w, W: AsyncWrite + Unpin + Send> Http1Sink<'w, W> {
             io,
             waiting: head,
             chunked,
+            try_send_last: None,
         }
     }
 }
@@ -211,6 +214,9 @@ impl<W: AsyncWrite + Unpin + Send> Sink for Http1Sink<'_, W> {
                 }
             }
             self.waiting.extend_from_slice(b"\r\n");
+        }
+        if let Some(send) = self.try_send_last.filter(|_| !self.waiting.is_empty()) {
+            self.waiting.drain(..send(self.io, &self.waiting));
         }
         self.flush().await
     }

@@ -5,12 +5,14 @@ mod http2;
 pub(crate) mod http3;
 mod joined;
 mod settings;
+mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::AsyncRead;
 
+use self::writer::Writer;
 use crate::exchange::Peer;
 use crate::head::ResponseHead;
 use crate::reader::Reader;
@@ -51,7 +53,7 @@ pub(crate) async fn serve<R, W>(
 ) -> Option<W>
 where
     R: AsyncRead + Unpin + Send + 'static,
-    W: AsyncWrite + Unpin + Send + 'static,
+    W: Writer + 'static,
 {
     let mut reader = Reader::new(reader);
     let is_http2 = match http2 {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::{HEAD_TIMEOUT, IDLE_TIMEOUT, alternative};
+use super::{HEAD_TIMEOUT, IDLE_TIMEOUT, Writer, alternative};
 use crate::body::{Http1Sink, LEFTOVER_TIMEOUT, MAX_LEFTOVER_BYTES, skip};
 use crate::exchange::{self, Ended, Peer, Responder, Switched};
 use crate::fields::Kind;
@@ -62,7 +62,7 @@ fn write_head(out: &mut Vec<u8>, head: &ResponseHead, changes: &[(&str, &str)]) 
     }
 }
 
-impl<'c, W: AsyncWrite + Unpin + Send> Responder for Http1Responder<'c, W> {
+impl<'c, W: Writer> Responder for Http1Responder<'c, W> {
     type Body = Http1Sink<'c, W>;
 
     fn poll_gone(&mut self, _: &mut Context<'_>) -> Poll<()> {
@@ -106,7 +106,11 @@ impl<'c, W: AsyncWrite + Unpin + Send> Responder for Http1Responder<'c, W> {
             _ => {}
         }
         out.extend_from_slice(b"\r\n");
-        Ok(Http1Sink::new(self.writer, out, chunked))
+        let mut sink = Http1Sink::new(self.writer, out, chunked);
+        if !*self.keep_alive {
+            sink.try_send_last = Some(W::try_send_last);
+        }
+        Ok(sink)
     }
 }
 
@@ -119,7 +123,7 @@ pub(super) async fn serve<R, W>(
 ) -> Option<W>
 where
     R: AsyncRead + Unpin + Send,
-    W: AsyncWrite + Unpin + Send,
+    W: Writer,
 {
     let mut closing = shared.closing();
     loop {

@@ -1,0 +1,7 @@
+//! Who may do what. All decisions are pure: the agent stores the objects and asks [`Owners::check`].
+
+mod policy;
+
+pub use policy::{
+    Action, Caller, Denied, OWNER_LABEL, Object, Owners, Ownership, Principal, Role, TEAM_PREFIX,
+};

@@ -105,6 +105,7 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .with_state(Arc::clone(&agent))
         .merge(images::routes(&agent.images))
         .merge(secrets::routes(&agent.stacks.secrets))
+        .merge(crate::identity::routes(&agent.stacks.secrets.identity))
         .merge(stacks::routes(&agent.stacks))
         .merge(crate::jobs::routes(&agent.jobs))
         .merge(templates::routes(&agent.context))

@@ -23,6 +23,7 @@ mod guards;
 mod handler;
 mod http;
 mod http_client;
+mod identity;
 mod images;
 mod ingress;
 mod jobs;
@@ -155,6 +156,7 @@ impl Agent {
         proxy::offer_agent(&context.nodes, http::router(Arc::clone(&agent)));
         tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
         tokio::spawn(Arc::clone(&agent.jobs).run());
+        tokio::spawn(Arc::clone(&secrets.identity).run());
         tokio::spawn(secrets::run(secrets));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
@@ -210,6 +212,14 @@ impl Agent {
         note("stable-after", new.backoff.stable != old.backoff.stable);
         note("history", new.history != old.history);
         note("idle-exit", new.idle_exit != old.idle_exit);
+        note(
+            "traces-endpoint",
+            new.traces_endpoint != old.traces_endpoint,
+        );
+        note(
+            "identity-issuer",
+            new.identity_issuer != old.identity_issuer,
+        );
         note("network-pool", new.network.pools != old.network.pools);
         note("network-prefix", new.network.prefix != old.network.prefix);
         note(

@@ -15,6 +15,7 @@ pub mod nodes;
 pub mod secrets;
 pub mod settings;
 pub mod template;
+pub mod usage;
 mod volumes;
 
 pub use client::Client;

@@ -28,6 +28,7 @@ mod emit;
 mod environment;
 mod fault;
 mod firewall;
+pub mod identity;
 mod ingress;
 pub mod job;
 mod load;

@@ -4,6 +4,7 @@
 //! syntaxes and convert scalars. [`crate::merge`] uses it to merge two trees.
 
 use crate::firewall;
+use crate::identity;
 use crate::ingress;
 use crate::node::Node;
 use crate::short;
@@ -794,7 +795,7 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 19] = [
+static X_WHARFIE: [Field; 20] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
@@ -802,6 +803,7 @@ static X_WHARFIE: [Field; 19] = [
     f("before-rollout", Command).merge(Merge::Replace),
     f("firewall", Shape::Object(&FIREWALL)),
     f("heal", Choice(&["auto", "always", "never"])),
+    f("identity", Shape::Object(&IDENTITY)),
     f("ingress", OneOrMany(&Short(short::ingress, &INGRESS))),
     f(
         "job-labels",
@@ -869,6 +871,32 @@ static WAIT_FOR: Object = closed(
         f("device", HOST_PATHS),
         f("mount", HOST_PATHS),
         f("path", HOST_PATHS),
+    ],
+);
+
+static IDENTITY: Object = closed(
+    "identity",
+    &[
+        f(
+            "audience",
+            OneOrMany(&Matching(
+                identity::is_audience,
+                "a name or URL of at most 256 characters, without spaces",
+            )),
+        )
+        .merge(Merge::Replace)
+        .required(),
+        f(
+            "lifetime",
+            Matching(
+                |text| identity::lifetime(text).is_some(),
+                "a duration from 10s to 24h",
+            ),
+        ),
+        f(
+            "path",
+            Matching(identity::is_path, "the absolute path of a file"),
+        ),
     ],
 );
 

@@ -102,13 +102,13 @@ fn read<'a>(extensions: &'a Extensions, setting: &str) -> Option<&'a Value> {
     extensions.get(KEY)?.get(setting)
 }
 
-/// Removes all settings except one.
-pub(crate) fn keep_only(extensions: &mut Extensions, setting: &str) {
-    let kept = read(extensions, setting).cloned();
-    extensions.remove(KEY);
-    if let Some(value) = kept {
-        let settings = Value::Object([(setting.to_owned(), value)].into_iter().collect());
-        extensions.insert(KEY.to_owned(), settings);
+/// Removes all settings except these.
+pub(crate) fn keep_only(extensions: &mut Extensions, settings: &[&str]) {
+    if let Some(Value::Object(mut kept)) = extensions.remove(KEY) {
+        kept.retain(|name, _| settings.contains(&name.as_str()));
+        if !kept.is_empty() {
+            extensions.insert(KEY.to_owned(), Value::Object(kept));
+        }
     }
 }
 

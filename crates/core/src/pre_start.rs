@@ -100,7 +100,7 @@ pub(crate) fn as_service(
         ..Deploy::default()
     });
     let mut extensions = service.extensions.clone();
-    extension::keep_only(&mut extensions, "firewall");
+    extension::keep_only(&mut extensions, &["firewall", crate::identity::SETTING]);
     Service {
         name: name.to_owned(),
         image: match step.image.is_empty() {

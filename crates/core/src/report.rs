@@ -13,6 +13,7 @@ use crate::labels;
 use crate::network::encrypt::Encryption;
 use crate::network::{Attachment, Mac, cidr};
 use crate::observed::{Container, Health, PortBinding, State};
+use crate::scrape::Scrape;
 
 /// Observed state of one node. Only the node itself reports it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -114,6 +115,10 @@ pub struct Report {
     /// Stack files, dom0 and the boot hook.
     #[serde(skip_serializing_if = "BootReport::is_empty")]
     pub boot: BootReport,
+    /// Public key that verifies the tokens of the node's tasks: an uncompressed point of P-256 in base64url. Empty from
+    /// older versions.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub identity_key: String,
 }
 
 /// [`Report::level`] of agents that identify images by id: rebuilding an image under the same name
@@ -253,6 +258,9 @@ pub struct ReportedContainer {
     /// Whether the container is about to stop. It gets no new connections then.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub dying: bool,
+    /// Its labels for Prometheus, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scrape: Option<Box<Scrape>>,
 }
 
 impl From<Container> for ReportedContainer {
@@ -260,6 +268,7 @@ impl From<Container> for ReportedContainer {
         let label = |key: &str| c.labels.get(key).cloned().unwrap_or_default();
         let (project, revision) = (label(labels::PROJECT), label(labels::REVISION));
         let address = label(director::ADDRESS_LABEL);
+        let scrape = Scrape::of(&c).map(Box::new);
         let mut ports = c.ports;
         // The Engine lists ports in any order.
         ports.sort();
@@ -281,6 +290,7 @@ impl From<Container> for ReportedContainer {
             ports,
             address,
             dying: false,
+            scrape,
         }
     }
 }

@@ -101,6 +101,11 @@ pub fn revision(project: &Project, service: &Service) -> String {
         let key = "started by".to_owned();
         whole.labels.insert(key, "agent".to_owned());
     }
+    if let Some(identity) = crate::identity::of(project, service) {
+        // The containers have a mount for the token, and keep its settings.
+        let settings = serde_json::to_string(&identity).unwrap_or_default();
+        whole.labels.insert("identity token".to_owned(), settings);
+    }
     // A pod is rolled out as one unit, so a changed sidecar changes its owner's revision.
     for (name, sidecar) in pod::sidecars(project, &service.name) {
         let key = format!("pod {name}");

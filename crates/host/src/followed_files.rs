@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
+use wharfie_core::identity::Grant;
 use wharfie_core::labels;
 use wharfie_core::secrets::Slot;
 use zeroize::Zeroizing;
@@ -49,6 +50,28 @@ pub struct StoredFile {
 impl fmt::Debug for StoredFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "StoredFile({:?}, {:?})", self.object, self.version)
+    }
+}
+
+/// Signs the first token of a container. The error says why there is none.
+pub type TokenIssuer = dyn Fn(&Grant) -> Result<StoredFile, String> + Send + Sync;
+
+/// The file with the token of a container. Like a secret, all users of the container may read it.
+pub(crate) fn token_file(grant: &Grant, issuer: Option<&TokenIssuer>) -> Injected {
+    let content = match issuer.map(|issue| issue(grant)) {
+        Some(Ok(token)) => Content::Stored(token),
+        Some(Err(why)) => Content::Missing(why),
+        None => Content::Missing(format!(
+            "service {} has an identity, which only an agent can give: run the command without --host and DOCKER_HOST",
+            grant.service
+        )),
+    };
+    Injected {
+        target: grant.identity.path.clone(),
+        content,
+        uid: Some(0),
+        gid: Some(0),
+        mode: 0o444,
     }
 }
 
@@ -159,6 +182,16 @@ pub struct FollowedFile {
     name: String,
 }
 
+impl FollowedFile {
+    /// Reads the content that the container sees.
+    ///
+    /// # Errors
+    /// The container is gone.
+    pub fn read(&self) -> std::io::Result<Vec<u8>> {
+        fs::read(self.dir.join(&self.name))
+    }
+}
+
 /// Files for a container that does not exist yet. They are kept until this is dropped.
 #[derive(Debug)]
 pub struct PreparedFiles {
@@ -176,6 +209,7 @@ impl Engine {
         &self,
         (project, service, container): (&Project, &str, &str),
         contents: &StoredContents,
+        tokens: &TokenIssuer,
     ) -> Result<Option<(Vec<(String, String)>, PreparedFiles)>, Error> {
         let service = project.any_service(service);
         let service = service.ok_or_else(|| Error::Local("no such service".to_owned()))?;
@@ -196,6 +230,8 @@ impl Engine {
         let request = translate::request(&spec, container, self.api());
         let mut files = request.injected;
         files.retain(|f| matches!(f.content, Content::Stored(_) | Content::Missing(_)));
+        let grant = Grant::new(project, service, None, container);
+        files.extend(grant.map(|grant| token_file(&grant, Some(tokens))));
         let owner = FileOwner::of(container, request.body.labels.as_ref());
         let Some(stored) = self.store_in_memory(owner, &files).await? else {
             return Ok(None);

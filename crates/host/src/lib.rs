@@ -61,7 +61,9 @@ pub use execute::{
     ContainerDrainer, ContainerStarter, CreatedContainer, Event, ExecuteContext, NetworkAssigner,
     Progress, RemoteContainerLookup,
 };
-pub use followed_files::{ContentSource, FollowedFile, PreparedFiles, StoredContents, StoredFile};
+pub use followed_files::{
+    ContentSource, FollowedFile, PreparedFiles, StoredContents, StoredFile, TokenIssuer,
+};
 pub use image::RemovedImages;
 pub use listing::{ImageDetails, VolumeDetails};
 pub use network::LocalNetwork;

@@ -18,6 +18,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
 use tokio::net::{UnixListener, UnixStream};
 
 use crate::config::{Config, Listen};
+use crate::counters::RouteCounts;
 use crate::server::Server;
 
 /// Time for a request of an agent.
@@ -57,6 +58,8 @@ pub struct Reply {
     pub listeners: Vec<Listen>,
     /// The configuration in use, after [`Request::TakeOver`].
     pub config: Option<Box<Config>>,
+    /// The requests of each route, after [`Request::Status`].
+    pub routes: Vec<RouteCounts>,
 }
 
 /// Sends a request to a proxy.
@@ -198,7 +201,10 @@ async fn answer(stream: UnixStream, server: &mut Server, version: &str) -> io::R
             reply.failed_forwards = failed.collect();
             Next::Continue
         }
-        Request::Status => Next::Continue,
+        Request::Status => {
+            reply.routes = server.counts();
+            Next::Continue
+        }
         Request::TakeOver => {
             let (listeners, sockets): (Vec<_>, Vec<_>) = server.sockets().unzip();
             pass_on(&stream, &sockets)?;

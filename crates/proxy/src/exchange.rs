@@ -24,6 +24,7 @@ use wharfie_core::ingress::{Protocol, RequestView};
 use crate::access_log::Line;
 use crate::body::{Body, Limited, Patience, RelayError, Sink};
 use crate::compress::Compressing;
+use crate::counters::RouteCounters;
 use crate::fields::{Fields, Kind};
 use crate::head::{Length, Refusal, RequestHead, ResponseHead};
 use crate::route::{ActiveRoute, Answer, Asked, Changes, host_of};
@@ -233,28 +234,33 @@ pub(crate) async fn serve<B: Body, R: Responder>(
     responder: R,
 ) -> Ended {
     normalize_target(&mut head);
-    let started = state.logs().then(Instant::now);
+    let started = Instant::now();
     let origin = Origin::new(state, peer, &head.fields);
-    let (ended, status, bytes) = route(state, &head, &origin, body, responder).await;
-    if let Some(started) = started {
+    let mut counters = &*state.unrouted;
+    let (ended, status, bytes) = route(state, &head, &origin, body, responder, &mut counters).await;
+    let duration = started.elapsed();
+    counters.count(status, bytes, duration);
+    if state.logs() {
         state.log(&Line {
             client: origin.client,
             head: &head,
             tls: origin.tls,
             status,
             bytes,
-            duration: started.elapsed(),
+            duration,
         });
     }
     ended
 }
 
-async fn route<B: Body, R: Responder>(
-    state: &Arc<State>,
+/// Answers a request, and points `counters` to those of its route.
+async fn route<'s, B: Body, R: Responder>(
+    state: &'s Arc<State>,
     head: &RequestHead,
     origin: &Origin<'_>,
     body: &mut B,
     responder: R,
+    counters: &mut &'s RouteCounters,
 ) -> (Ended, u16, u64) {
     let (path, query) = head.target.split_once('?').unwrap_or((&head.target, ""));
     let path = &*merge_slashes(path);
@@ -274,6 +280,7 @@ async fn route<B: Body, R: Responder>(
         )
         .await;
     };
+    *counters = &route.counters;
     let asked = Asked {
         method: head.method.as_str(),
         tls: origin.tls,

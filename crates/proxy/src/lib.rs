@@ -14,6 +14,7 @@ mod client;
 mod compress;
 mod config;
 pub mod control;
+mod counters;
 mod exchange;
 mod fields;
 mod framing;
@@ -34,4 +35,5 @@ mod tls;
 mod upstream;
 
 pub use config::{Certificate, Config, Forward, Listen};
+pub use counters::RouteCounts;
 pub use server::Server;

@@ -12,6 +12,7 @@ use wharfie_core::ingress::{Filter, Protocol, Route};
 use wharfie_edge::client_of;
 
 use crate::auth;
+use crate::counters::RouteCounters;
 use crate::service::Service;
 
 /// Clients whose requests are counted for a rate limit.
@@ -23,6 +24,7 @@ pub(crate) struct ActiveRoute {
     /// The services, with the sum of the weights up to each of them.
     targets: Vec<(usize, Arc<Service>, Protocol)>,
     turn: AtomicUsize,
+    pub(crate) counters: Arc<RouteCounters>,
     /// Pages for errors.
     pub(crate) pages: Vec<Pages>,
     /// The state of the rate limits, by client.
@@ -173,6 +175,7 @@ impl ActiveRoute {
             route,
             targets,
             turn: AtomicUsize::new(0),
+            counters: Arc::default(),
             pages,
             buckets: Mutex::new(buckets.unwrap_or_default()),
         }

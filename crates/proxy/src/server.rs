@@ -312,6 +312,14 @@ impl Server {
         self.context.open.load(SeqCst)
     }
 
+    /// The requests that each route has answered.
+    #[must_use]
+    pub fn counts(&self) -> Vec<crate::RouteCounts> {
+        let state = self.context.shared.state();
+        let routes = state.counters.iter().map(|(name, of)| of.read(name));
+        routes.chain([state.unrouted.read("")]).collect()
+    }
+
     /// Accepts nothing more, and returns when the open connections have ended.
     pub async fn close(&mut self) {
         self.listeners.clear();

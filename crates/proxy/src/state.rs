@@ -10,6 +10,7 @@ use wharfie_edge::relay::Relay;
 
 use crate::access_log::{AccessLogger, Line};
 use crate::config::Config;
+use crate::counters::RouteCounters;
 use crate::route::ActiveRoute;
 use crate::router::Router;
 use crate::service::{Backends, Service};
@@ -23,6 +24,9 @@ pub(crate) struct State {
     backends: Backends,
     /// A service may have several routes, all with its name.
     by_name: HashMap<String, Vec<Arc<ActiveRoute>>>,
+    /// Counters by the names of routes, and those of requests without a route.
+    pub(crate) counters: BTreeMap<String, Arc<RouteCounters>>,
+    pub(crate) unrouted: Arc<RouteCounters>,
     log: Option<Arc<AccessLogger>>,
     /// UDP ports that are forwarded.
     forwarded: HashSet<u16>,
@@ -44,10 +48,17 @@ impl State {
             .collect();
         let used: HashSet<&SocketAddr> = config.services.values().flatten().collect();
         backends.retain(|address, _| used.contains(address));
+        let mut counters = BTreeMap::new();
         let routes = config.routes.iter().map(|route| {
+            let counted = former.and_then(|f| f.counters.get(&route.name));
+            let counted = counters
+                .entry(route.name.clone())
+                .or_insert_with(|| counted.cloned().unwrap_or_default());
             let similar = former.and_then(|f| f.by_name.get(&route.name));
             let former = similar.into_iter().flatten().find(|f| f.serves_same(route));
-            Arc::new(ActiveRoute::new(route.clone(), &services, former))
+            let mut active = ActiveRoute::new(route.clone(), &services, former);
+            active.counters = Arc::clone(counted);
+            Arc::new(active)
         });
         let routes: Vec<Arc<ActiveRoute>> = routes.collect();
         let mut by_name: HashMap<String, Vec<Arc<ActiveRoute>>> = HashMap::new();
@@ -69,6 +80,8 @@ impl State {
             settings: config.settings.clone(),
             certificates: Certificates::new(&config.certificates),
             by_name,
+            counters,
+            unrouted: former.map(|f| Arc::clone(&f.unrouted)).unwrap_or_default(),
             router: Router::new(routes),
             backends,
             log,

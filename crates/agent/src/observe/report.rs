@@ -8,7 +8,8 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::report::{JOBS_LEVEL, Report, ReportedContainer, ReportedImage};
+use wharfie_core::identity::IDENTITY_LEVEL;
+use wharfie_core::report::{Report, ReportedContainer, ReportedImage};
 use wharfie_host::Engine;
 
 use super::Observer;
@@ -194,6 +195,7 @@ async fn observe_loop(
         new.encryption = Some(observer.networks.own_encryption());
         new.network_faults = observer.networks.network_faults();
         new.boot = observer.boot.report();
+        new.identity_key = observer.stacks.secrets.identity.public_key();
         new.zones = observer.zone.served_zones();
         new.taken = observer.lan.taken_addresses();
         new.vacant = observer.lan.vacant_addresses();
@@ -282,7 +284,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: JOBS_LEVEL,
+        level: IDENTITY_LEVEL,
         containers: containers
             .into_iter()
             .map(ReportedContainer::from)

@@ -27,6 +27,7 @@ use wharfie_api::failure::Failure;
 use wharfie_core::secrets::Kind;
 
 use crate::context::Context;
+use crate::identity::IdentityManager;
 use files::FileWatch;
 use share::Readable;
 
@@ -44,6 +45,8 @@ const IDLE: Duration = Duration::from_secs(24 * 60 * 60);
 /// The secrets and configs of the cluster.
 pub(crate) struct SecretManager {
     context: Arc<Context>,
+    /// Tokens of tasks, which reach containers in the same way.
+    pub(crate) identity: Arc<IdentityManager>,
     /// Signalled when a secret, a config, or a stack that uses one may have changed.
     changed: Notify,
     /// Number of these signals.
@@ -63,6 +66,7 @@ impl SecretManager {
     /// Creates the manager, and reads the store.
     pub(crate) fn open_store(context: Arc<Context>) -> Result<Arc<Self>, Failure> {
         let manager = Self {
+            identity: IdentityManager::new(Arc::clone(&context)),
             context,
             changed: Notify::new(),
             changes: AtomicU64::new(0),

@@ -47,7 +47,8 @@ impl SecretManager {
         let contents = self.contents(Some(&project), &plan).await;
         let engine = self.context.engine().map_err(Failure::from)?;
         let of = (&project, wanted.service.as_str(), wanted.container.as_str());
-        let Some((files, kept)) = engine.prepare_files(of, &contents).await? else {
+        let tokens = self.identity.token_issuer();
+        let Some((files, kept)) = engine.prepare_files(of, &contents, &tokens).await? else {
             return Err(Failure::failed(
                 "secrets of the cluster cannot be given to this container: its Engine maps users, or the agent does not run as root",
             ));

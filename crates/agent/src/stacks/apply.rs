@@ -208,6 +208,7 @@ impl StackManager {
         let addresses = self.networks.address_assigner(project);
         let start = self.networks.quarantined_starter(engine, project);
         let contents = self.secrets.contents(project, plan).await;
+        let tokens = self.secrets.identity.token_issuer();
         let context = Arc::clone(&self.context);
         let leave = move |id: &str| context.drain_container(id);
         let context = ExecuteContext {
@@ -220,6 +221,7 @@ impl StackManager {
             addresses: Some(&addresses),
             leave: if drains { Some(&leave) } else { None },
             contents: Some(&contents),
+            tokens: Some(&tokens),
             start: Some(&start),
         };
         engine.execute(&context, plan, progress).await

@@ -58,7 +58,8 @@ pub(super) async fn act(
     if let Some(Err(failure)) = on {
         return error_response(StatusCode::BAD_REQUEST, failure);
     }
-    if let Err(failure) = manager.check_job_support(&asked) {
+    let supported = manager.check_job_support(&asked);
+    if let Err(failure) = supported.and_then(|()| manager.secrets.identity.check_support(&asked)) {
         return error_response(StatusCode::CONFLICT, failure);
     }
     let active_request = ActiveRequest::new(&manager.context.active_requests);

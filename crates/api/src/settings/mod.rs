@@ -149,6 +149,16 @@ pub struct Given {
     #[arg(long, value_name = "DURATION")]
     pub network_key_lifetime: Option<String>,
 
+    /// URL of an OpenTelemetry collector that receives traces by OTLP/HTTP
+    /// [default: $OTEL_EXPORTER_OTLP_ENDPOINT, or none]
+    #[arg(long, value_name = "URL")]
+    pub traces_endpoint: Option<String>,
+
+    /// URL of the API that the tokens of tasks name as their issuer; the same on all nodes
+    /// [default: none, the issuer is "wharfie"]
+    #[arg(long, value_name = "URL")]
+    pub identity_issuer: Option<String>,
+
     /// Port, or ADDRESS:PORT, on which to accept DockerMod requests; a port alone is
     /// reachable from this host only [default: none]
     #[arg(long, value_name = "ADDRESS")]
@@ -222,6 +232,10 @@ pub struct Settings {
     pub idle_exit: Option<u64>,
     /// Address that accepts DockerMod requests.
     pub dockermod_listen: Option<SocketAddr>,
+    /// URL of the collector of traces, without a slash at its end.
+    pub traces_endpoint: Option<String>,
+    /// URL of the issuer of tasks' tokens, without a slash at its end.
+    pub identity_issuer: Option<String>,
     /// Settings of stack files and dom0.
     pub boot: BootSettings,
     /// Cluster settings.
@@ -322,6 +336,8 @@ impl Given {
             cluster_failure_timeout: self
                 .cluster_failure_timeout
                 .or(other.cluster_failure_timeout),
+            traces_endpoint: self.traces_endpoint.or(other.traces_endpoint),
+            identity_issuer: self.identity_issuer.or(other.identity_issuer),
             network_pool: self.network_pool.or(other.network_pool),
             network_prefix: self.network_prefix.or(other.network_prefix),
             network_address: self.network_address.or(other.network_address),
@@ -352,6 +368,8 @@ impl Given {
         Ok(Settings {
             network: NetworkSettings::resolve(&self)?,
             cluster,
+            traces_endpoint: base_url("traces-endpoint", self.traces_endpoint.as_deref())?,
+            identity_issuer: base_url("identity-issuer", self.identity_issuer.as_deref())?,
             boot: BootSettings::default(),
             dockermod_listen,
             dockermod_token: self.dockermod_token.clone(),
@@ -401,6 +419,22 @@ impl Given {
         }
         Ok(Some(address))
     }
+}
+
+/// Checks a setting with a URL to which paths are appended. An empty one counts as unset.
+fn base_url(key: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
+    let Some(text) = text.filter(|text| !text.is_empty()) else {
+        return Ok(None);
+    };
+    let url = text.parse::<hyper::Uri>().ok();
+    let is_http = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
+    if !is_http || text.contains(['?', '#', '@']) {
+        return Err(
+            Failure::usage(format!("{key}: it is not a URL without user and query"))
+                .help("write it as in https://host.example.org:4318"),
+        );
+    }
+    Ok(Some(text.trim_end_matches('/').to_owned()))
 }
 
 /// Parses a duration in the syntax of Compose files, such as `1m30s`, into milliseconds.

@@ -559,6 +559,7 @@ impl Control {
             addresses: None,
             leave: None,
             contents: None,
+            tokens: None,
             start: None,
         };
         let reporter = Reporter::new(plan.clone(), execution, progress);

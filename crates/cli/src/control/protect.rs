@@ -26,8 +26,8 @@ impl Control {
         Ok(())
     }
 
-    /// Has the agent prepare the external secrets and configs of a service for a container: paths in the container, and
-    /// on its host.
+    /// Has the agent prepare the external secrets and configs and the identity token of a service for a container: paths
+    /// in the container, and on its host.
     pub(crate) async fn files_for(
         &self,
         project: &Project,
@@ -37,7 +37,8 @@ impl Control {
         let mut project = project.clone();
         let definition = project.any_service(service);
         let mut used = definition.into_iter().flat_map(|s| used(&project, s));
-        if !used.any(|(_, _, object)| object.external) {
+        let identity = definition.and_then(|s| wharfie_core::identity::of(&project, s));
+        if identity.is_none() && !used.any(|(_, _, object)| object.external) {
             return Ok(Vec::new());
         }
         drop(used);

@@ -6,10 +6,11 @@ use std::fmt::Write as _;
 use bollard::models::{ContainerCreateResponse, NetworkConnectRequest};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainerOptionsBuilder};
 use wharfie_compose::model::{Condition, Project, Service};
+use wharfie_core::identity::Grant;
 use wharfie_core::labels;
 
 use super::Executor;
-use crate::followed_files::FileOwner;
+use crate::followed_files::{FileOwner, token_file};
 use crate::secrets::StoredFiles;
 use crate::translate::{self, ContainerSpec, NetworkAssignment};
 use crate::{Engine, Error, inject};
@@ -148,10 +149,19 @@ impl Executor<'_> {
         if build.is_some() {
             request.body.image = build;
         }
+        let grant = Grant::new(project, service, (!spec.oneoff).then_some(number), name);
+        let token = grant.map(|grant| token_file(&grant, self.context.tokens));
+        let has_token = token.is_some();
+        request.injected.extend(token);
         let kept = self
             .engine
             .store_files_in_memory(name, &mut request)
             .await?;
+        if has_token && kept.is_none() {
+            return Err(Error::Local(format!(
+                "{name} cannot get its identity token, which has to be in memory: run the agent as root on the Engine's host"
+            )));
+        }
         let made = self
             .create_from_request(request, service, name, initial_name, replaces)
             .await;

@@ -19,7 +19,7 @@ use wharfie_core::{Container, Observed, Operation, Plan, Step, pod};
 
 use crate::build::BuildFlags;
 use crate::compiled_here;
-use crate::followed_files::StoredContents;
+use crate::followed_files::{StoredContents, TokenIssuer};
 use crate::translate::{ContainerRef, NetworkAssignment};
 use crate::{Engine, Error};
 pub use containers::CreatedContainer;
@@ -67,6 +67,8 @@ pub struct ExecuteContext<'a> {
     pub leave: Option<&'a ContainerDrainer>,
     /// Contents of secrets and configs that the agent keeps.
     pub contents: Option<&'a StoredContents>,
+    /// Signs the tokens of services with an identity.
+    pub tokens: Option<&'a TokenIssuer>,
     /// Starts the containers that need more than a plain start.
     pub start: Option<&'a ContainerStarter>,
 }

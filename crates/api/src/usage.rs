@@ -1,0 +1,66 @@
+//! `GET /v1/usage`: the resources that nodes and containers use. Counters only grow: a rate is the difference of two
+//! answers.
+
+use serde::{Deserialize, Serialize};
+
+/// One node.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeUsage {
+    /// Name.
+    pub name: String,
+    /// Why there are no figures, if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// When the figures were read, in milliseconds since 1970 on the node's clock.
+    pub time: i64,
+    /// Number of processors.
+    pub cpus: u32,
+    /// Load averages of 1, 5 and 15 minutes.
+    pub load: [f64; 3],
+    /// Usage of the whole host.
+    pub host: Counters,
+    /// Its running containers.
+    pub containers: Vec<ContainerUsage>,
+}
+
+/// One running container.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ContainerUsage {
+    /// Id.
+    pub id: String,
+    /// Name.
+    pub name: String,
+    /// Stack; empty if it has none.
+    pub stack: String,
+    /// Service; empty if it has none.
+    pub service: String,
+    /// The user who created it, if it belongs to no stack.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Number of threads.
+    pub threads: u64,
+    /// Its usage.
+    pub usage: Counters,
+}
+
+/// Usage of a host or a container.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Counters {
+    /// Processor time since it started, in nanoseconds.
+    pub cpu_nanoseconds: u64,
+    /// Memory in use, without caches that are inactive.
+    pub memory_bytes: u64,
+    /// The most memory that it can use; 0 for a container without a limit.
+    pub memory_limit_bytes: u64,
+    /// Received from the network.
+    pub received_bytes: u64,
+    /// Sent to the network.
+    pub sent_bytes: u64,
+    /// Read from block devices.
+    pub read_bytes: u64,
+    /// Written to block devices.
+    pub written_bytes: u64,
+}

@@ -7,6 +7,8 @@ use crate::units::parse_duration;
 
 /// The shortest `sleep-after`, in nanoseconds.
 const MIN_SLEEP_AFTER_NS: i64 = 1_000_000_000;
+/// The shortest period of a rate limit, in nanoseconds.
+const MIN_RATE_PERIOD_NS: i64 = 1_000_000;
 
 /// Whether a text is a host name, or `*.` and a host name.
 pub(crate) fn is_host(text: &str) -> bool {
@@ -142,6 +144,13 @@ pub(crate) fn check_stack(project: &Project, fault: &mut dyn FnMut(String, Strin
                 fault(
                     format!("services.{name}.x-wharfie.ingress[{i}].sleep-after"),
                     message.to_owned(),
+                );
+            }
+            let per = route.pointer("/rate-limit/per").and_then(Value::as_str);
+            if per.is_some_and(|per| parse_duration(per).is_ok_and(|ns| ns < MIN_RATE_PERIOD_NS)) {
+                fault(
+                    format!("services.{name}.x-wharfie.ingress[{i}].rate-limit.per"),
+                    "`per` must be at least 1ms".to_owned(),
                 );
             }
             if let Some(pages) = route.get("error-pages") {

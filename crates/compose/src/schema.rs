@@ -920,10 +920,13 @@ static INGRESS: Object = closed(
                 "a host name such as shop.example.org or *.example.org",
             )),
         ),
+        f("max-body", Shape::NaturalSize),
         f("method", OneOrMany(&Text)),
         f("path", OneOrMany(&PATH)),
         f("port", Int(1, 65_535)),
         f("protocol", Choice(&["http", "h2c"])),
+        f("proxy-protocol", Choice(&["v1", "v2"])),
+        f("rate-limit", Shape::Object(&RATE_LIMIT)),
         f(
             "redirect",
             Matching(ingress::is_redirect, "`https` or a URL"),
@@ -947,6 +950,15 @@ static INGRESS: Object = closed(
 );
 
 static PATH: Shape = Matching(ingress::is_path, "a path that begins with /");
+
+static RATE_LIMIT: Object = closed(
+    "a rate limit",
+    &[
+        f("burst", Int(1, 1_000_000_000)),
+        f("per", Duration),
+        f("requests", Int(1, 1_000_000_000)).required(),
+    ],
+);
 
 static ERROR_PAGES: Object = closed(
     "pages for errors",

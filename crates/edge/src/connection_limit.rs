@@ -53,10 +53,19 @@ impl ConnectionLimiter {
 
     /// Takes a permit for a connection from `address`. Returns `None` if a limit is reached.
     pub fn take(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
+        self.take_within(address, self.per_client)
+    }
+
+    /// The same with another limit for this client.
+    pub fn take_within(
+        self: &Arc<Self>,
+        address: IpAddr,
+        per_client: usize,
+    ) -> Option<ConnectionPermit> {
         let client = client_of(address);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let own = open.by_client.get(&client).copied().unwrap_or(0);
-        if open.count >= self.total || own >= self.per_client {
+        if open.count >= self.total || own >= per_client {
             return None;
         }
         open.count += 1;

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,7 +39,7 @@ pub(crate) const MAX_UDP_PACKET_BYTES: usize = 65_535;
 const MAX_QUEUED_PACKETS: usize = 64;
 
 /// A port of the host.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Port {
     /// Whether it is a UDP port. Otherwise it is a TCP port.
     pub udp: bool,
@@ -110,9 +111,15 @@ pub enum ClientHeader {
 
 impl ClientHeader {
     /// The header for a connection from one address to another one.
-    fn bytes(self, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
+    #[must_use]
+    pub fn bytes(self, from: SocketAddr, to: SocketAddr) -> Vec<u8> {
         let (source, target) = (from.ip().to_canonical(), to.ip().to_canonical());
         let is_v4 = source.is_ipv4() && target.is_ipv4();
+        // Both addresses must be of one family.
+        let [source, target] = [source, target].map(|ip| match ip {
+            IpAddr::V4(ip) if !is_v4 => ip.to_ipv6_mapped().into(),
+            ip => ip,
+        });
         match self {
             Self::None => Vec::new(),
             Self::V1 => {
@@ -124,8 +131,7 @@ impl ClientHeader {
                 let mut addresses = Vec::new();
                 for ip in [source, target] {
                     match ip {
-                        IpAddr::V4(ip) if is_v4 => addresses.extend(ip.octets()),
-                        IpAddr::V4(ip) => addresses.extend(ip.to_ipv6_mapped().octets()),
+                        IpAddr::V4(ip) => addresses.extend(ip.octets()),
                         IpAddr::V6(ip) => addresses.extend(ip.octets()),
                     }
                 }
@@ -174,11 +180,16 @@ impl Targets {
 #[derive(Default)]
 pub struct Forwards {
     open: BTreeMap<Port, Forward>,
+    /// Sockets of another process, until the next [`Self::set`].
+    inherited: BTreeMap<Port, OwnedFd>,
+    /// Each TCP connection and each listener holds a reference.
+    users: Arc<()>,
 }
 
 struct Forward {
     targets: watch::Sender<Arc<Targets>>,
     listener: JoinHandle<()>,
+    socket: OwnedFd,
 }
 
 impl Drop for Forward {
@@ -188,11 +199,34 @@ impl Drop for Forward {
 }
 
 impl Forwards {
+    /// Starts with the sockets of another process. [`Self::set`] uses them instead of opening their ports.
+    #[must_use]
+    pub fn inheriting(sockets: BTreeMap<Port, OwnedFd>) -> Self {
+        Self {
+            inherited: sockets,
+            ..Self::default()
+        }
+    }
+
+    /// The sockets, for a process that takes over.
+    pub fn sockets(&self) -> impl Iterator<Item = (Port, BorrowedFd<'_>)> {
+        self.open
+            .iter()
+            .map(|(port, open)| (*port, open.socket.as_fd()))
+    }
+
+    /// Whether a TCP port is open, or a connection that came through one.
+    #[must_use]
+    pub fn is_in_use(&self) -> bool {
+        Arc::strong_count(&self.users) > 1
+    }
+
     /// Forwards exactly the `desired` ports. Returns the ports that could not be opened, usually
     /// because another program uses them. Established connections continue. New connections to a
     /// port without targets are closed at once.
     pub fn set(&mut self, desired: &BTreeMap<Port, Targets>) -> BTreeMap<Port, io::Error> {
         self.open.retain(|port, _| desired.contains_key(port));
+        let mut inherited = std::mem::take(&mut self.inherited);
         let mut failed = BTreeMap::new();
         for (port, targets) in desired {
             if let Some(open) = self.open.get(port) {
@@ -205,7 +239,10 @@ impl Forwards {
                 });
                 continue;
             }
-            match Forward::open(*port, targets) {
+            let socket = inherited
+                .remove(port)
+                .map_or_else(|| bind(*port).map(OwnedFd::from), Ok);
+            match socket.and_then(|socket| Forward::open(*port, socket, targets, &self.users)) {
                 Ok(forward) => drop(self.open.insert(*port, forward)),
                 Err(error) => drop(failed.insert(*port, error)),
             }
@@ -215,17 +252,20 @@ impl Forwards {
 }
 
 impl Forward {
-    fn open(port: Port, targets: &Targets) -> io::Result<Self> {
+    fn open(port: Port, socket: OwnedFd, targets: &Targets, users: &Arc<()>) -> io::Result<Self> {
         let (targets, known) = watch::channel(Arc::new(targets.clone()));
-        let socket = bind(port)?;
         let listener = if port.udp {
-            let socket = UdpSocket::from_std(socket.into())?;
+            let socket = UdpSocket::from_std(socket.try_clone()?.into())?;
             tokio::spawn(relay_packets(Arc::new(socket), known))
         } else {
-            let listener = TcpListener::from_std(socket.into())?;
-            tokio::spawn(relay_connections(listener, known))
+            let listener = TcpListener::from_std(socket.try_clone()?.into())?;
+            tokio::spawn(relay_connections(listener, known, Arc::clone(users)))
         };
-        Ok(Self { targets, listener })
+        Ok(Self {
+            targets,
+            listener,
+            socket,
+        })
     }
 }
 
@@ -253,7 +293,11 @@ fn bind(port: Port) -> io::Result<Socket> {
     })
 }
 
-async fn relay_connections(listener: TcpListener, targets: watch::Receiver<Arc<Targets>>) {
+async fn relay_connections(
+    listener: TcpListener,
+    targets: watch::Receiver<Arc<Targets>>,
+    users: Arc<()>,
+) {
     let mut turn = 0_usize;
     let permits = Arc::new(Semaphore::new(MAX_CONNECTIONS));
     loop {
@@ -272,6 +316,7 @@ async fn relay_connections(listener: TcpListener, targets: watch::Receiver<Arc<T
         let known = Arc::clone(&current.borrow_and_update());
         let order = known.order(from.ip(), turn);
         turn = turn.wrapping_add(1);
+        let user = Arc::clone(&users);
         tokio::spawn(async move {
             let other = current.wait_for(|new| new.generation != known.generation);
             tokio::select! {
@@ -279,7 +324,7 @@ async fn relay_connections(listener: TcpListener, targets: watch::Receiver<Arc<T
                 // After the listener has gone, the connection continues.
                 Ok(_) = other => {}
             }
-            drop(permit);
+            drop((permit, user));
         });
     }
 }
@@ -458,189 +503,4 @@ async fn relay_answers(task_socket: Arc<UdpSocket>, socket: Arc<UdpSocket>, clie
 }
 
 #[cfg(test)]
-mod tests {
-    use tokio::io::AsyncReadExt;
-
-    use super::*;
-
-    /// Starts a server that sends `name` to each client. Returns its address.
-    async fn serve(name: &'static str) -> SocketAddr {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = listener.local_addr().unwrap();
-        tokio::spawn(async move {
-            while let Ok((mut client, _)) = listener.accept().await {
-                client.write_all(name.as_bytes()).await.unwrap();
-            }
-        });
-        address
-    }
-
-    async fn free(udp: bool) -> Port {
-        let port = if udp {
-            UdpSocket::bind("[::]:0").await.unwrap().local_addr()
-        } else {
-            TcpListener::bind("[::]:0").await.unwrap().local_addr()
-        };
-        let number = port.unwrap().port();
-        Port { udp, number }
-    }
-
-    fn to(all: &[SocketAddr]) -> Targets {
-        Targets {
-            all: all.iter().copied().map(Destination::from).collect(),
-            ..Targets::default()
-        }
-    }
-
-    async fn ask(port: Port) -> String {
-        let mut stream = TcpStream::connect(("127.0.0.1", port.number))
-            .await
-            .unwrap();
-        let mut said = String::new();
-        stream.read_to_string(&mut said).await.unwrap();
-        said
-    }
-
-    #[tokio::test]
-    async fn clients_are_distributed_round_robin_over_reachable_targets() {
-        let (one, two) = (serve("one").await, serve("two").await);
-        let gone = SocketAddr::from(([127, 0, 0, 1], free(false).await.number));
-        let port = free(false).await;
-        let mut forwards = Forwards::default();
-        let failed = forwards.set(&BTreeMap::from([(port, to(&[one, gone, two]))]));
-        assert!(failed.is_empty(), "{failed:?}");
-        let mut said = Vec::new();
-        for _ in 0..6 {
-            said.push(ask(port).await);
-        }
-        assert!(said.contains(&"one".to_owned()) && said.contains(&"two".to_owned()));
-        forwards.set(&BTreeMap::from([(port, to(&[two]))]));
-        assert_eq!(ask(port).await, "two");
-        forwards.set(&BTreeMap::from([(port, to(&[]))]));
-        assert_eq!(ask(port).await, "", "closed at once");
-    }
-
-    #[test]
-    fn affinity_keeps_a_client_on_its_target_while_that_exists() {
-        let target = |n: u8| Destination::Address(([10, 0, 0, n], 80).into());
-        let mut targets = Targets {
-            all: (1..=5).map(target).collect(),
-            affinity: true,
-            ..Targets::default()
-        };
-        let first = |targets: &Targets, client: u8, turn| {
-            let client = IpAddr::from([192, 0, 2, client]);
-            targets.order(client, turn)[0].clone()
-        };
-        let before: Vec<Destination> = (0..100).map(|c| first(&targets, c, 0)).collect();
-        targets.all.retain(|t| *t != target(3));
-        for (client, old) in (0..100).zip(&before) {
-            let new = first(&targets, client, 7);
-            assert!(new == *old || *old == target(3));
-        }
-        assert!((1..=5).all(|n| before.contains(&target(n))));
-    }
-
-    #[test]
-    fn weights_and_backups_decide_who_is_next() {
-        let target = |n: u8| Destination::Address(([10, 0, 0, n], 80).into());
-        let targets = Targets {
-            all: vec![target(1), target(1), target(1), target(2)],
-            backup: vec![target(3)],
-            ..Targets::default()
-        };
-        let client = IpAddr::from([192, 0, 2, 1]);
-        let orders = (0..4).map(|turn| targets.order(client, turn));
-        let firsts = orders.map(|order| {
-            assert_eq!((order.len(), &order[2]), (3, &target(3)));
-            order[0].clone()
-        });
-        assert_eq!(firsts.filter(|t| *t == target(1)).count(), 3);
-    }
-
-    #[test]
-    fn targets_learn_the_address_of_clients() {
-        let v4 = SocketAddr::from(([192, 0, 2, 1], 1_000));
-        let mapped: SocketAddr = "[::ffff:192.0.2.2]:80".parse().unwrap();
-        let v6: SocketAddr = "[2001:db8::1]:80".parse().unwrap();
-        assert_eq!(
-            ClientHeader::V1.bytes(v4, mapped),
-            b"PROXY TCP4 192.0.2.1 192.0.2.2 1000 80\r\n"
-        );
-        let binary = ClientHeader::V2.bytes(v4, mapped);
-        assert_eq!(binary[12..16], [0x21, 0x11, 0, 12]);
-        assert_eq!(binary[16..], [192, 0, 2, 1, 192, 0, 2, 2, 3, 232, 0, 80]);
-        assert_eq!(ClientHeader::V2.bytes(v4, v6)[12..16], [0x21, 0x21, 0, 36]);
-        assert!(ClientHeader::None.bytes(v4, v6).is_empty());
-    }
-
-    #[tokio::test]
-    async fn connections_are_cut_if_asked() {
-        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = free(false).await;
-        let mut targets = to(&[silent.local_addr().unwrap()]);
-        let mut forwards = Forwards::default();
-        forwards.set(&BTreeMap::from([(port, targets.clone())]));
-        let mut client = TcpStream::connect(("127.0.0.1", port.number))
-            .await
-            .unwrap();
-        let (mut task, _) = silent.accept().await.unwrap();
-        // New targets alone leave it open.
-        targets.backup = vec![Destination::Address(([127, 0, 0, 1], 9).into())];
-        forwards.set(&BTreeMap::from([(port, targets.clone())]));
-        task.write_all(b"x").await.unwrap();
-        assert_eq!(client.read_u8().await.unwrap(), b'x');
-        targets.generation = 1;
-        forwards.set(&BTreeMap::from([(port, targets)]));
-        assert_eq!(client.read(&mut [0]).await.unwrap(), 0);
-    }
-
-    #[tokio::test]
-    async fn a_port_in_use_is_reported() {
-        let other = TcpListener::bind("0.0.0.0:0").await.unwrap();
-        let number = other.local_addr().unwrap().port();
-        let port = Port { udp: false, number };
-        let mut forwards = Forwards::default();
-        let desired = BTreeMap::from([(port, to(&[]))]);
-        let failed = forwards.set(&desired);
-        assert_eq!(failed[&port].kind(), io::ErrorKind::AddrInUse);
-        drop(other);
-        assert!(forwards.set(&desired).is_empty());
-    }
-
-    #[tokio::test]
-    async fn udp_packets_are_relayed_in_both_directions() {
-        let echo = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        let target = echo.local_addr().unwrap();
-        tokio::spawn(async move {
-            let mut packet = [0; 100];
-            while let Ok((length, from)) = echo.recv_from(&mut packet).await {
-                echo.send_to(&packet[..length], from).await.unwrap();
-            }
-        });
-        let port = free(true).await;
-        let mut forwards = Forwards::default();
-        assert!(
-            forwards
-                .set(&BTreeMap::from([(port, to(&[target]))]))
-                .is_empty()
-        );
-        let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        client.connect(("127.0.0.1", port.number)).await.unwrap();
-        for word in ["one", "two"] {
-            client.send(word.as_bytes()).await.unwrap();
-            let mut packet = [0; 100];
-            let length = client.recv(&mut packet).await.unwrap();
-            assert_eq!(&packet[..length], word.as_bytes());
-        }
-        // Another program can have the port as soon as it is not forwarded.
-        forwards.set(&BTreeMap::new());
-        let bound = async {
-            while UdpSocket::bind(("::", port.number)).await.is_err() {
-                tokio::task::yield_now().await;
-            }
-        };
-        let deadline = UDP_SESSION_TIMEOUT / 2;
-        tokio::time::timeout(deadline, bound).await.unwrap();
-    }
-}
+mod tests;

@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::SetOnce;
-use wharfie_core::ingress::{Protocol, RequestView};
+use wharfie_core::ingress::{Protocol, RequestView, Sticky};
 
 use crate::access_log::Line;
 use crate::body::{Body, Limited, Patience, RelayError, Sink};
@@ -214,6 +214,7 @@ pub(crate) fn http1_head(state: &State, peer: &Peer, head: &mut RequestHead) -> 
         filters: Vec::new(),
         targets: Vec::new(),
         sticky: None,
+        certified: Vec::new(),
     };
     let request = Request {
         head,
@@ -380,7 +381,7 @@ struct Request<'r> {
 impl Request<'_> {
     /// The value of the cookie for sticky sessions.
     fn cookie(&self) -> Option<&str> {
-        let name = self.route.route.sticky.as_ref()?;
+        let name = &self.route.route.sticky.as_ref()?.name;
         let cookies = self.head.fields.of(Kind::Cookie);
         let cookies = cookies.filter_map(|c| std::str::from_utf8(c).ok());
         let mut pairs = cookies
@@ -414,8 +415,8 @@ impl Request<'_> {
                 break;
             };
             let new_cookie = match &self.route.route.sticky {
-                Some(name) if cookie != Some(&backend.cookie) => {
-                    Some(format!("{name}={}; Path=/; HttpOnly", backend.cookie))
+                Some(Sticky { name, attributes }) if cookie != Some(&backend.cookie) => {
+                    Some(format!("{name}={}{attributes}", backend.cookie))
                 }
                 _ => None,
             };

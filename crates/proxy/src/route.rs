@@ -375,6 +375,7 @@ mod tests {
             filters,
             targets: Vec::new(),
             sticky: None,
+            certified: Vec::new(),
         };
         let route = ActiveRoute::new(route, &HashMap::new(), None);
         let asked = Asked {

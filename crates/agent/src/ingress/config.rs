@@ -269,7 +269,9 @@ fn index_page() -> Route {
             port: None,
             protocol: Protocol::Http,
             weight: None,
+            ..Target::default()
         }],
         sticky: None,
+        certified: Vec::new(),
     }
 }

@@ -254,6 +254,7 @@ pub fn read_target(text: &str) -> Result<Target, String> {
         port: is_service.then_some(port),
         protocol: Protocol::Http,
         weight,
+        ..Target::default()
     })
 }
 

@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::{CERTIFICATE, Route, Tls};
 use crate::heal::Millis;
 
+/// Begins the names of the secrets with certificates from files.
+pub const FROM_FILES: &str = "certificate.file:";
+
 const HOUR_MS: Millis = 3_600_000;
 const WEEK_MS: Millis = 7 * 24 * HOUR_MS;
 /// Pauses after failed orders. Let's Encrypt allows 5 failures per name and hour, and both halves of a partitioned
@@ -49,6 +52,16 @@ pub struct Acme {
     /// Certificates that the authority's own server is verified with, in PEM format. Empty for those of the system.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub roots: String,
+}
+
+/// A certificate in files. Their node stores it for all nodes, and again when the files change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateFiles {
+    /// Id of the node. Empty in a request, for the node that gets it.
+    pub node: String,
+    /// Absolute paths of PEM files. Together they hold the certificate, its issuers and its key.
+    pub paths: Vec<String>,
 }
 
 /// The kind of authority that issues a certificate.
@@ -116,23 +129,33 @@ pub fn order_name(name: &str) -> String {
     format!("{CERTIFICATE}order:{name}")
 }
 
+/// Name of the secret with the certificate in files, by their position in the settings.
+#[must_use]
+pub fn file_secret_name(position: usize) -> String {
+    format!("{FROM_FILES}{position}")
+}
+
+/// Whether a certificate can have a name. An address has no name that a client could ask for.
+pub(super) fn is_name(host: &str) -> bool {
+    let plain = |label: &str| {
+        let inner = label
+            .bytes()
+            .all(|b| b.is_ascii_alphanumeric() || b == b'-');
+        inner && !label.is_empty() && label.len() < 64
+    };
+    let host = host.strip_prefix("*.").unwrap_or(host);
+    host.len() < 254 && host.split('.').all(plain) && host.parse::<std::net::IpAddr>().is_err()
+}
+
 /// The names that clients use over HTTPS. A name with `*.` stands for those below it.
 #[must_use]
 pub fn names(routes: &[Route]) -> BTreeSet<String> {
     let secure = routes.iter().filter(|r| r.tls != Tls::Never);
-    let hosts = secure.filter_map(|r| r.rule.hosts()).flatten();
-    let is_name = |host: &&str| {
-        let plain = |label: &str| {
-            let inner = label
-                .bytes()
-                .all(|b| b.is_ascii_alphanumeric() || b == b'-');
-            inner && !label.is_empty() && label.len() < 64
-        };
-        let host = host.strip_prefix("*.").unwrap_or(host);
-        // An address has no name that a client could ask for.
-        host.len() < 254 && host.split('.').all(plain) && host.parse::<std::net::IpAddr>().is_err()
-    };
-    hosts.filter(is_name).map(str::to_owned).collect()
+    let hosts = secure.flat_map(|route| {
+        let further = route.certified.iter().map(String::as_str);
+        route.rule.hosts().into_iter().flatten().chain(further)
+    });
+    hosts.filter(|h| is_name(h)).map(str::to_owned).collect()
 }
 
 /// Returns the kind of authority that issues the certificate for a name. `None` for a public name if no ACME authority is

@@ -2,8 +2,22 @@
 
 use std::collections::BTreeMap;
 
+use super::certificates::is_name;
 use super::definition::Definition;
-use super::{Ignored, Protocol, Route, Tls};
+use super::{Ignored, Protocol, Route, Settings, Tls};
+
+/// Variables of nginx-proxy and its ACME companion that have no effect.
+const UNSUPPORTED: [&str; 9] = [
+    "CERT_NAME",
+    "HSTS",
+    "LETSENCRYPT_EMAIL",
+    "LETSENCRYPT_KEYSIZE",
+    "LETSENCRYPT_SINGLE_DOMAIN_CERTS",
+    "LETSENCRYPT_TEST",
+    "SSL_POLICY",
+    "VIRTUAL_HOST_MULTIPORTS",
+    "VIRTUAL_ROOT",
+];
 
 fn list(text: &str) -> Vec<String> {
     let parts = text.split([',', ' ']).map(str::trim);
@@ -15,6 +29,7 @@ fn list(text: &str) -> Vec<String> {
 pub fn nginx_proxy(
     service: &str,
     environment: &BTreeMap<String, Option<String>>,
+    cluster: &Settings,
 ) -> (Vec<Route>, Vec<Ignored>) {
     let variable = |name: &str| environment.get(name)?.as_deref().filter(|v| !v.is_empty());
     let Some(hosts) = variable("VIRTUAL_HOST") else {
@@ -45,9 +60,42 @@ pub fn nginx_proxy(
         ignore("VIRTUAL_PROTO", "the proxy speaks http and grpc with tasks");
         return (Vec::new(), ignored);
     }
+    for name in UNSUPPORTED.into_iter().filter(|n| variable(n).is_some()) {
+        ignore(name, "it is not supported");
+    }
+    let port = variable("VIRTUAL_PORT").map(|p| p.trim().parse::<u16>().ok());
+    if port == Some(None) {
+        ignore("VIRTUAL_PORT", "it is not a port");
+    }
+    let certified = list(
+        &variable("LETSENCRYPT_HOST")
+            .unwrap_or_default()
+            .to_ascii_lowercase(),
+    );
+    let (certified, invalid): (Vec<String>, _) = certified.into_iter().partition(|h| is_name(h));
+    for name in invalid {
+        ignore("LETSENCRYPT_HOST", &format!("{name:?} is no host name"));
+    }
+    let has_authority = cluster.acme.is_some();
+    if !certified.is_empty() && !has_authority {
+        ignore("LETSENCRYPT_HOST", Ignored::NO_AUTHORITY);
+    }
+    // nginx-proxy redirects to HTTPS if it has a certificate.
+    let (tls, redirects) = match variable("HTTPS_METHOD") {
+        None => (Tls::Any, has_authority && !certified.is_empty()),
+        Some("redirect") => (Tls::Any, true),
+        Some("noredirect") => (Tls::Any, false),
+        Some("nohttp") => (Tls::Only, false),
+        Some("nohttps") => (Tls::Never, false),
+        Some(_) => {
+            ignore("HTTPS_METHOD", "its value is not valid");
+            (Tls::Any, false)
+        }
+    };
+    let is_asked = variable("HTTPS_METHOD").is_some();
     let path = variable("VIRTUAL_PATH").map(|p| p.trim_end_matches('/'));
     let destination = variable("VIRTUAL_DEST");
-    let definition = Definition {
+    let mut definition = Definition {
         // `.example.org` stands for the name itself and all below it.
         host: hosts
             .iter()
@@ -61,7 +109,8 @@ pub fn nginx_proxy(
             .map(str::to_owned)
             .into_iter()
             .collect(),
-        port: variable("VIRTUAL_PORT").and_then(|p| p.trim().parse().ok()),
+        port: port.flatten(),
+        tls,
         protocol: if protocol == "grpc" {
             Protocol::H2c
         } else {
@@ -71,10 +120,18 @@ pub fn nginx_proxy(
         replace_prefix: destination.map(str::to_owned).filter(|d| d != "/"),
         ..Definition::default()
     };
-    if hosts.is_empty() {
-        return (Vec::new(), ignored);
+    let mut routes = Vec::new();
+    for host in std::mem::take(&mut definition.host) {
+        let is_secure = is_asked || certified.contains(&host.to_ascii_lowercase());
+        let redirects = redirects && is_secure && cluster.https != 0;
+        definition.redirect = redirects.then(|| "https".to_owned());
+        definition.host = vec![host];
+        routes.extend(definition.routes(service));
     }
-    (definition.routes(service), ignored)
+    if let Some(first) = routes.first_mut() {
+        first.certified = certified;
+    }
+    (routes, ignored)
 }
 
 /// The routes of a service with the labels `caddy` and `caddy.reverse_proxy`.
@@ -110,6 +167,13 @@ pub fn caddy(service: &str, labels: &BTreeMap<String, String>) -> (Vec<Route>, V
                 what: label.clone(),
                 why: why.to_owned(),
             }));
+        }
+        if is_known && !labels.contains_key(&format!("{prefix}reverse_proxy")) {
+            ignored.push(Ignored {
+                service: service.to_owned(),
+                what: site.clone(),
+                why: format!("there is no route without {prefix}reverse_proxy"),
+            });
         }
         let Some(port) = upstream.filter(|_| is_known) else {
             continue;
@@ -167,7 +231,11 @@ mod tests {
         let read = |set: &[(&str, &str)]| {
             let set = set.iter();
             let set = set.map(|(k, v)| ((*k).to_owned(), Some((*v).to_owned())));
-            nginx_proxy("shop/web", &set.collect())
+            let cluster = Settings {
+                acme: Some(super::super::Acme::default()),
+                ..Settings::default()
+            };
+            nginx_proxy("shop/web", &set.collect(), &cluster)
         };
         let (routes, _) = read(&[
             ("VIRTUAL_HOST", "a.org, .b.org"),
@@ -189,6 +257,15 @@ mod tests {
         assert_eq!(routes[0].targets[0].port, Some(3000));
         assert_eq!(read(&[("VIRTUAL_PORT", "3000")]).0.len(), 0);
         assert_eq!(read(&[("VIRTUAL_HOST", "~^a")]).1.len(), 1);
+        let (routes, ignored) = read(&[
+            ("VIRTUAL_HOST", "a.org,b.org"),
+            ("LETSENCRYPT_HOST", "a.org,www.a.org"),
+            ("LETSENCRYPT_EMAIL", "it@a.org"),
+        ]);
+        assert!(super::super::certificates::names(&routes).contains("www.a.org"));
+        let redirects = routes.iter().map(|r| !r.filters.is_empty());
+        assert_eq!(redirects.collect::<Vec<_>>(), [true, false]);
+        assert_eq!(ignored[0].what, "LETSENCRYPT_EMAIL");
         let internal = read(&[("VIRTUAL_HOST", "a.org"), ("NETWORK_ACCESS", "internal")]);
         assert_eq!((internal.0.len(), internal.1.len()), (0, 1));
     }

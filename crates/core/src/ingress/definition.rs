@@ -7,10 +7,11 @@ use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::Value;
 use wharfie_compose::model::{Project, Service};
+use wharfie_compose::units::parse_duration;
 
 use super::filter::{BasicAuth, Compress, ErrorPages, Filter, StatusRange};
 use super::rule::Rule;
-use super::{Protocol, Route, Target, Tls};
+use super::{Protocol, ProxyProtocol, Route, Sticky, Target, Tls};
 use crate::extension::KEY;
 
 /// Name of the cookie for sticky sessions.
@@ -43,6 +44,37 @@ pub(super) struct Definition {
     pub(super) weight: Option<u32>,
     pub(super) sticky: bool,
     pub(super) tls: Tls,
+    pub(super) max_body: Option<u64>,
+    pub(super) rate_limit: Option<Rate>,
+    pub(super) proxy_protocol: Option<ProxyProtocol>,
+}
+
+/// The requests that one client may send.
+#[derive(Debug, Deserialize)]
+pub(super) struct Rate {
+    requests: u32,
+    per: Option<String>,
+    burst: Option<u32>,
+}
+
+impl Rate {
+    fn filter(&self) -> Filter {
+        let period_ms = self.per.as_deref().and_then(milliseconds);
+        Filter::RateLimit {
+            average: self.requests,
+            period_ms: period_ms.unwrap_or(1_000).max(1),
+            burst: self.burst.unwrap_or(self.requests),
+        }
+    }
+}
+
+/// Milliseconds in a duration such as `1m` or `30s`. A number alone counts as seconds.
+pub(super) fn milliseconds(text: &str) -> Option<u64> {
+    let text = text.trim();
+    if let Ok(seconds) = text.parse::<u64>() {
+        return seconds.checked_mul(1_000);
+    }
+    u64::try_from(parse_duration(text).ok()? / 1_000_000).ok()
 }
 
 /// Pages for errors. `service` is another one of the stack.
@@ -65,6 +97,7 @@ impl Pages {
                 port: self.port,
                 protocol: Protocol::Http,
                 weight: None,
+                ..Target::default()
             },
             path: self.path.clone(),
         })
@@ -168,6 +201,8 @@ impl Definition {
             port: self.port,
             protocol: self.protocol,
             weight: self.weight,
+            proxy_protocol: self.proxy_protocol,
+            health: None,
         };
         let only_redirects = self.redirect.as_ref().is_some_and(|to| to != "https");
         Route {
@@ -184,7 +219,8 @@ impl Definition {
             } else {
                 vec![target]
             },
-            sticky: self.sticky.then(|| COOKIE.to_owned()),
+            sticky: self.sticky.then(|| Sticky::named(COOKIE)),
+            certified: Vec::new(),
         }
     }
 
@@ -198,6 +234,13 @@ impl Definition {
         if !self.allow.is_empty() {
             filters.push(Filter::Allow(ranges));
         }
+        // Before the users, so that it also limits attempts to guess a password.
+        filters.extend(self.rate_limit.as_ref().map(Rate::filter));
+        filters.extend(
+            self.max_body
+                .filter(|bytes| *bytes > 0)
+                .map(Filter::MaxBody),
+        );
         if !self.users.is_empty() {
             filters.push(Filter::BasicAuth(BasicAuth {
                 users: self.users.clone(),
@@ -247,6 +290,24 @@ pub fn range(text: &str) -> Option<IpNet> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn clients_can_be_limited() {
+        let defined = serde_json::json!({
+            "max-body": 2_048,
+            "rate-limit": {"requests": 5, "per": "1m"},
+            "proxy-protocol": "v2",
+        });
+        let definition: Definition = serde_json::from_value(defined).unwrap();
+        let route = definition.routes("shop/web").remove(0);
+        let rate = Filter::RateLimit {
+            average: 5,
+            period_ms: 60_000,
+            burst: 5,
+        };
+        assert_eq!(route.filters, [rate, Filter::MaxBody(2_048)]);
+        assert_eq!(route.targets[0].proxy_protocol, Some(ProxyProtocol::V2));
+    }
 
     #[test]
     fn responses_can_be_changed() {

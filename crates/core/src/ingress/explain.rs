@@ -114,6 +114,7 @@ mod tests {
             filters: Vec::new(),
             targets: Vec::<Target>::new(),
             sticky: None,
+            certified: Vec::new(),
         }
     }
 

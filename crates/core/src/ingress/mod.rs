@@ -10,6 +10,7 @@ pub mod definition;
 pub mod explain;
 pub mod expression;
 pub mod filter;
+pub mod limits;
 pub mod pattern;
 pub mod rule;
 pub mod sleep;
@@ -23,9 +24,10 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Service;
 
-pub use certificates::Acme;
+pub use certificates::{Acme, CertificateFiles};
 pub use explain::explain;
 pub use filter::Filter;
+pub use limits::Limits;
 pub use pattern::Pattern;
 pub use rule::{Headers, RequestView, Rule};
 pub use table::{Table, check, describe, port_owner, publisher, table};
@@ -59,9 +61,32 @@ pub struct Route {
     pub filters: Vec<Filter>,
     /// The services behind it. Empty if the filters answer all requests.
     pub targets: Vec<Target>,
-    /// Name of the cookie that leads a client to the same task again.
+    /// The cookie that leads a client to the same task again.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub sticky: Option<String>,
+    pub sticky: Option<Sticky>,
+    /// Names that get a certificate, beside the hosts in the rule.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certified: Vec<String>,
+}
+
+/// A cookie that leads a client to the same task again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sticky {
+    /// Its name.
+    pub name: String,
+    /// What follows its value in `Set-Cookie`, such as `; Path=/; Secure`.
+    pub attributes: String,
+}
+
+impl Sticky {
+    /// A cookie for all paths, which scripts cannot read.
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            attributes: "; Path=/; HttpOnly".to_owned(),
+        }
+    }
 }
 
 impl Route {
@@ -89,7 +114,7 @@ pub enum Tls {
 }
 
 /// A service behind a route.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Target {
     /// The service, as `stack/service`, or an address outside of the cluster, as `host:port`.
     pub service: String,
@@ -102,6 +127,59 @@ pub struct Target {
     /// Share of the requests, relative to the other targets. Unset if it does not share them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
+    /// Version of the PROXY header that begins each connection to a task.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proxy_protocol: Option<ProxyProtocol>,
+    /// A request with which each proxy checks the tasks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub health: Option<Box<HealthCheck>>,
+}
+
+/// Version of HAProxy's PROXY protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ProxyProtocol {
+    /// A line of text.
+    V1,
+    /// Binary.
+    V2,
+}
+
+/// A request that a task has to answer well, or it gets no others.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealthCheck {
+    /// Method.
+    pub method: String,
+    /// Path and query.
+    pub path: String,
+    /// Port. Unset for that of the route.
+    pub port: Option<u16>,
+    /// Value of `Host`. Unset for the address of the task.
+    pub host: Option<String>,
+    /// Further headers.
+    pub headers: Vec<(String, String)>,
+    /// The status of a healthy task. Unset for any from 200 to 399.
+    pub status: Option<u16>,
+    /// Pause between two checks, in milliseconds.
+    pub interval_ms: u64,
+    /// Time for the answer, in milliseconds.
+    pub timeout_ms: u64,
+}
+
+impl Default for HealthCheck {
+    fn default() -> Self {
+        Self {
+            method: "GET".to_owned(),
+            path: "/".to_owned(),
+            port: None,
+            host: None,
+            headers: Vec::new(),
+            status: None,
+            interval_ms: 30_000,
+            timeout_ms: 5_000,
+        }
+    }
 }
 
 /// Protocol between the proxy and tasks.
@@ -152,6 +230,15 @@ pub struct Settings {
     /// Authority that certifies public names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acme: Option<Acme>,
+    /// Whether Traefik's labels count without `traefik.enable=true`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub exposed_by_default: bool,
+    /// Limits for clients.
+    #[serde(skip_serializing_if = "is_default")]
+    pub limits: Limits,
+    /// Certificates in files of nodes.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub certificate_files: Vec<CertificateFiles>,
 }
 
 impl Default for Settings {
@@ -164,6 +251,9 @@ impl Default for Settings {
             proxy_protocol: Vec::new(),
             access_log: AccessLog::Off,
             acme: None,
+            exposed_by_default: false,
+            limits: Limits::default(),
+            certificate_files: Vec::new(),
         }
     }
 }
@@ -266,6 +356,12 @@ pub struct Ignored {
     pub what: String,
     /// Why.
     pub why: String,
+}
+
+impl Ignored {
+    /// The reason for a label that asks for a certificate, if the cluster has no public authority.
+    const NO_AUTHORITY: &str =
+        "no public authority is set: `wharfie ingress init --acme MAIL` orders certificates";
 }
 
 impl fmt::Display for Ignored {

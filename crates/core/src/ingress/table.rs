@@ -62,7 +62,7 @@ pub fn table<'a>(
             ignored.extend(unused);
         };
         if settings.labels.contains(&LabelKind::NginxProxy) {
-            add(classic::nginx_proxy(&name, &service.environment));
+            add(classic::nginx_proxy(&name, &service.environment, settings));
         }
         if settings.labels.contains(&LabelKind::Caddy) {
             add(classic::caddy(&name, &labels(service)));
@@ -77,7 +77,7 @@ pub fn table<'a>(
         labels,
     });
     let labelled: Vec<Labelled> = labelled.collect();
-    let (new, unused) = traefik::routes(&labelled);
+    let (new, unused) = traefik::routes(&labelled, settings);
     routes.extend(new);
     ignored.extend(unused);
     routes.extend(added);
@@ -248,8 +248,10 @@ mod tests {
                 port: None,
                 protocol: Protocol::Http,
                 weight,
+                ..Target::default()
             }],
             sticky: None,
+            certified: Vec::new(),
         }
     }
 

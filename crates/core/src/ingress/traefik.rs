@@ -3,13 +3,15 @@
 //! A router whose rule or middleware is not understood gets no route: it might protect what it leads to.
 
 mod middleware;
+mod service;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use super::certificates::is_name;
 use super::definition::LABEL_PRIORITY;
 use super::expression;
 use super::filter::Filter;
-use super::{Ignored, Protocol, Route, Rule, Target, Tls};
+use super::{Ignored, Route, Rule, Sticky, Target, Tls};
 
 /// Begins all of Traefik's labels.
 const PREFIX: &str = "traefik.";
@@ -52,14 +54,19 @@ struct Labels<'a> {
     services: BTreeMap<Place, Settings<'a>>,
     middlewares: BTreeMap<Place, Settings<'a>>,
     ignored: Vec<Ignored>,
+    /// Whether a public authority issues certificates.
+    has_authority: bool,
 }
 
 /// The routes of services with labels, and the labels that have no effect.
 #[must_use]
-pub fn routes(services: &[Labelled<'_>]) -> (Vec<Route>, Vec<Ignored>) {
-    let mut labels = Labels::default();
+pub fn routes(services: &[Labelled<'_>], cluster: &super::Settings) -> (Vec<Route>, Vec<Ignored>) {
+    let mut labels = Labels {
+        has_authority: cluster.acme.is_some(),
+        ..Labels::default()
+    };
     for service in services {
-        labels.read(service);
+        labels.read(service, cluster.exposed_by_default);
     }
     let mut routes = Vec::new();
     for ((owner, router), settings) in std::mem::take(&mut labels.routers) {
@@ -68,7 +75,19 @@ pub fn routes(services: &[Labelled<'_>]) -> (Vec<Route>, Vec<Ignored>) {
             Err((label, why)) => labels.ignore(&owner, &label, &why),
         }
     }
+    // Several routers may use the same service or middleware.
+    let mut named = BTreeSet::new();
+    labels.ignored.retain(|i| named.insert(i.clone()));
     (routes, labels.ignored)
+}
+
+/// A boolean, as Go reads it.
+fn flag(value: &str) -> Option<bool> {
+    match value.trim().to_ascii_lowercase().as_str() {
+        "true" | "t" | "1" => Some(true),
+        "false" | "f" | "0" => Some(false),
+        _ => None,
+    }
 }
 
 /// The name without its provider, as in `auth@docker`. `None` if another provider has it.
@@ -89,7 +108,7 @@ impl<'a> Labels<'a> {
         });
     }
 
-    fn read(&mut self, service: &Labelled<'a>) {
+    fn read(&mut self, service: &Labelled<'a>, exposed_by_default: bool) {
         let owner = service.name();
         let labels = service.labels.iter();
         let own: Vec<(String, &str, &str)> = labels
@@ -100,9 +119,24 @@ impl<'a> Labels<'a> {
             })
             .collect();
         let enabled = own.iter().find(|(key, ..)| key == "enable");
-        let enabled = enabled.map(|(.., value)| value.trim().eq_ignore_ascii_case("true"));
-        if enabled == Some(false) || own.is_empty() {
+        let enabled = match enabled.map(|(_, label, value)| (label, flag(value))) {
+            Some((label, None)) => {
+                return self.ignore(
+                    &owner,
+                    label,
+                    "it is neither true nor false, so there is no route",
+                );
+            }
+            Some((_, enabled)) => enabled,
+            None => None,
+        };
+        let Some((_, first, _)) = own.first().filter(|_| enabled != Some(false)) else {
             return;
+        };
+        if enabled.is_none() && !exposed_by_default {
+            let why = "the service has no route without `traefik.enable=true`: add that label, or run \
+                       `wharfie ingress init --exposed-by-default true`";
+            return self.ignore(&owner, first, why);
         }
         for (key, label, value) in own {
             let mut parts = key.splitn(4, '.');
@@ -130,7 +164,8 @@ impl<'a> Labels<'a> {
             settings.insert(parts[3].to_owned(), Setting { value, label });
         }
         let has_router = self.routers.keys().any(|(of, _)| *of == owner);
-        if enabled == Some(true) && !has_router {
+        let has_service = self.services.keys().any(|(of, _)| *of == owner);
+        if (enabled == Some(true) || has_service) && !has_router {
             // As with Traefik's default rule.
             let place = (owner, format!("{}-{}", service.service, service.stack));
             self.routers.insert(place, Settings::new());
@@ -171,7 +206,6 @@ impl<'a> Labels<'a> {
         let middlewares = take("middlewares");
         let service = take("service");
         settings.remove("rulesyntax");
-        // Certificates are found by host, so only the option itself counts.
         let tls: Vec<(String, Setting<'a>)> = settings
             .extract_if(.., |name, _| name.starts_with("tls"))
             .collect();
@@ -180,6 +214,7 @@ impl<'a> Labels<'a> {
             let why = "it may ask for client certificates, which is not supported";
             return Err((set.label.to_owned(), why.to_owned()));
         }
+        let certified = self.certified(owner, &tls);
         let tls = tls
             .iter()
             .any(|(_, s)| !s.value.eq_ignore_ascii_case("false"));
@@ -202,7 +237,39 @@ impl<'a> Labels<'a> {
             filters,
             targets,
             sticky,
+            certified,
         })
+    }
+
+    /// The names in a router's `tls.domains`.
+    fn certified(&mut self, owner: &str, tls: &[(String, Setting<'a>)]) -> Vec<String> {
+        let mut names = Vec::new();
+        for (option, set) in tls {
+            let of_domain = option.strip_prefix("tls.domains[");
+            match (option.as_str(), of_domain.and_then(|o| o.split_once("]."))) {
+                ("tls.certresolver", _) if !self.has_authority => {
+                    self.ignore(owner, set.label, Ignored::NO_AUTHORITY);
+                }
+                ("tls" | "tls.options" | "tls.certresolver", _) => {}
+                (_, Some((_, part))) if part == "main" || part.starts_with("sans") => {
+                    for name in set
+                        .value
+                        .split(',')
+                        .map(str::trim)
+                        .filter(|n| !n.is_empty())
+                    {
+                        match is_name(name) {
+                            true => names.push(name.to_ascii_lowercase()),
+                            false => {
+                                self.ignore(owner, set.label, &format!("{name:?} is no host name"))
+                            }
+                        }
+                    }
+                }
+                _ => self.ignore(owner, set.label, "it is not supported"),
+            }
+        }
+        names
     }
 
     /// Which requests a router serves, by the entry points that most installations have.
@@ -244,7 +311,7 @@ impl<'a> Labels<'a> {
         &mut self,
         owner: &str,
         named: Option<Setting<'a>>,
-    ) -> Result<(Vec<Target>, Option<String>), (String, String)> {
+    ) -> Result<(Vec<Target>, Option<Sticky>), (String, String)> {
         let place = match &named {
             Some(set) => {
                 let failed = |why: String| (set.label.to_owned(), why);
@@ -278,46 +345,13 @@ impl<'a> Labels<'a> {
                 first
             }
         };
-        let mut target = Target {
-            service: place.as_ref().map_or(owner, |(of, _)| of).to_owned(),
-            port: None,
-            protocol: Protocol::Http,
-            weight: None,
-        };
-        let mut sticky = None;
-        let mut ignored = Vec::new();
+        let name = place.as_ref().map_or(owner, |(of, _)| of);
         let settings = place.as_ref().and_then(|place| self.services.get(place));
-        for (name, set) in settings.into_iter().flatten() {
-            let is_on = !set.value.eq_ignore_ascii_case("false");
-            match name.strip_prefix("loadbalancer.").unwrap_or(name) {
-                "server.port" => {
-                    let port = set.value.trim().parse().ok().filter(|p| *p != 0);
-                    let wrong = || (set.label.to_owned(), "it is not a port".to_owned());
-                    target.port = Some(port.ok_or_else(wrong)?);
-                }
-                "server.scheme" => match set.value.trim() {
-                    "http" => {}
-                    "h2c" => target.protocol = Protocol::H2c,
-                    other => {
-                        let why = format!("the proxy speaks http and h2c with tasks, not {other}");
-                        return Err((set.label.to_owned(), why));
-                    }
-                },
-                "sticky" | "sticky.cookie" if is_on => {
-                    sticky.get_or_insert_with(|| "_wharfie".to_owned());
-                }
-                "sticky.cookie.name" => sticky = Some(set.value.to_owned()),
-                // The agent knows which tasks are healthy. Responses are never held back.
-                name if name.starts_with("healthcheck.") || name.starts_with("sticky.") => {}
-                "passhostheader" if is_on => {}
-                "swarm" | "responseforwarding.flushinterval" => {}
-                _ => ignored.push(set.label),
-            }
+        let read = service::read(name, settings.into_iter().flatten())?;
+        for (label, why) in read.ignored {
+            self.ignore(name, label, why);
         }
-        for label in ignored {
-            self.ignore(owner, label, "it is not supported");
-        }
-        Ok((vec![target], sticky))
+        Ok((vec![read.target], read.sticky))
     }
 
     /// The filters of a middleware.

@@ -58,8 +58,10 @@ fn config(task: &TcpListener, protocol: Protocol) -> Config {
             port: None,
             protocol,
             weight: None,
+            ..Target::default()
         }],
         sticky: None,
+        certified: Vec::new(),
     };
     Config {
         routes: vec![route],

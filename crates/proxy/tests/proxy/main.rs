@@ -425,7 +425,7 @@ async fn certificate_authorities_get_answers_to_their_challenges() {
 async fn sticky_clients_return_to_their_task() {
     let tasks = [Task::start(say("one")).await, Task::start(say("two")).await];
     let mut config = config(&[("/", &[&tasks[0], &tasks[1]])]);
-    config.routes[0].sticky = Some("task".to_owned());
+    config.routes[0].sticky = Some(wharfie_core::ingress::Sticky::named("task"));
     let proxy = Proxy::start(&config);
     let first = get(&proxy, "/").await;
     let cookie = first

@@ -75,6 +75,7 @@ fn answer_route(token: &str, answer: &str) -> Route {
         }],
         targets: Vec::new(),
         sticky: None,
+        certified: Vec::new(),
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 
 use super::super::Target;
-use super::super::definition::range;
+use super::super::definition::{milliseconds, range};
 use super::super::filter::{BasicAuth, Compress, ErrorPages, Filter, StatusRange};
 use super::super::pattern::Pattern;
 
@@ -17,16 +17,6 @@ pub(super) struct Options<'a> {
 
 fn is_on(value: &str) -> bool {
     value.trim().eq_ignore_ascii_case("true")
-}
-
-/// Milliseconds in a duration such as `1m` or `30s`. A number alone counts as seconds.
-fn milliseconds(text: &str) -> Option<u64> {
-    let text = text.trim();
-    if let Ok(seconds) = text.parse::<u64>() {
-        return seconds.checked_mul(1_000);
-    }
-    let nanoseconds = wharfie_compose::units::parse_duration(text).ok()?;
-    u64::try_from(nanoseconds / 1_000_000).ok()
 }
 
 impl<'a> Options<'a> {

@@ -1,7 +1,17 @@
 use super::super::filter::Compress;
 use super::*;
+use crate::ingress;
 
 fn read(labels: &[(&str, &str)]) -> (Vec<Route>, Vec<String>) {
+    let cluster = ingress::Settings {
+        exposed_by_default: true,
+        acme: Some(ingress::Acme::default()),
+        ..ingress::Settings::default()
+    };
+    read_in(&cluster, labels)
+}
+
+fn read_in(cluster: &ingress::Settings, labels: &[(&str, &str)]) -> (Vec<Route>, Vec<String>) {
     let labels = labels.iter();
     let labels = labels
         .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
@@ -11,7 +21,7 @@ fn read(labels: &[(&str, &str)]) -> (Vec<Route>, Vec<String>) {
         service: "web_app",
         labels: &labels,
     };
-    let (routes, ignored) = routes(&[one]);
+    let (routes, ignored) = routes(&[one], cluster);
     (routes, ignored.iter().map(ToString::to_string).collect())
 }
 
@@ -199,4 +209,87 @@ fn labels_without_effect_are_named() {
         ("traefik.tcp.routers.db.rule", "HostSNI(`*`)"),
     ]);
     assert_eq!((routes.len(), ignored.len()), (1, 3), "{ignored:?}");
+}
+
+#[test]
+fn a_service_is_exposed_only_if_it_says_so() {
+    let rule = ("traefik.http.routers.web.rule", "Host(`a.org`)");
+    let cluster = ingress::Settings::default();
+    let (routes, ignored) = read_in(&cluster, &[rule]);
+    assert_eq!(routes.len(), 0);
+    assert!(ignored[0].contains("traefik.enable=true"), "{ignored:?}");
+    for (value, expected) in [
+        ("True", (1, 0)),
+        ("1", (1, 0)),
+        ("false", (0, 0)),
+        ("yes", (0, 1)),
+    ] {
+        let (routes, ignored) = read_in(&cluster, &[rule, ("traefik.enable", value)]);
+        assert_eq!((routes.len(), ignored.len()), expected, "{value}");
+    }
+    assert_eq!(read(&[rule]).0.len(), 1);
+}
+
+#[test]
+fn domains_get_certificates() {
+    let labels = [
+        ("traefik.enable", "true"),
+        ("traefik.http.routers.web.rule", "Host(`shop.a.org`)"),
+        ("traefik.http.routers.web.tls.certresolver", "le"),
+        ("traefik.http.routers.web.tls.domains[0].main", "A.org"),
+        (
+            "traefik.http.routers.web.tls.domains[0].sans",
+            "*.a.org, b c",
+        ),
+    ];
+    let (routes, ignored) = read(&labels);
+    let names = Vec::from_iter(ingress::certificates::names(&routes));
+    assert_eq!(names, ["*.a.org", "a.org", "shop.a.org"]);
+    assert_eq!(ignored.len(), 1, "{ignored:?}");
+    let (_, ignored) = read_in(&ingress::Settings::default(), &labels);
+    assert!(ignored[0].contains("--acme"), "{ignored:?}");
+}
+
+/// Reads options of a service's load balancer.
+fn balancer(options: &[(&str, &str)]) -> (Route, Vec<String>) {
+    let label = |option| format!("traefik.http.services.web.loadbalancer.{option}");
+    let labels: Vec<_> = options
+        .iter()
+        .map(|(o, value)| (label(o), *value))
+        .collect();
+    let labels: Vec<_> = labels
+        .iter()
+        .map(|(l, value)| (l.as_str(), *value))
+        .collect();
+    let (mut routes, ignored) = read(&labels);
+    (routes.remove(0), ignored)
+}
+
+#[test]
+fn cookies_have_their_attributes() {
+    let (route, ignored) = balancer(&[
+        ("sticky.cookie.name", "task"),
+        ("sticky.cookie.secure", "true"),
+        ("sticky.cookie.httpOnly", "false"),
+        ("sticky.cookie.sameSite", "strict"),
+        ("sticky.cookie.domain", "a.org; Secure"),
+    ]);
+    let cookie = route.sticky.unwrap();
+    assert_eq!(cookie.name, "task");
+    assert_eq!(cookie.attributes, "; Path=/; SameSite=Strict; Secure");
+    assert_eq!(ignored.len(), 1, "{ignored:?}");
+}
+
+#[test]
+fn health_checks_are_read_or_named() {
+    let (route, ignored) = balancer(&[
+        ("healthcheck.path", "/well"),
+        ("healthcheck.interval", "2s"),
+        ("healthcheck.headers.X-A", "b\r\nX-C: d"),
+    ]);
+    let check = route.targets[0].health.as_ref().unwrap();
+    assert_eq!((check.path.as_str(), check.interval_ms), ("/well", 2_000));
+    assert_eq!((check.headers.len(), ignored.len()), (0, 1));
+    let (route, ignored) = balancer(&[("healthcheck.path", "/"), ("healthcheck.mode", "grpc")]);
+    assert_eq!((&route.targets[0].health, ignored.len()), (&None, 2));
 }

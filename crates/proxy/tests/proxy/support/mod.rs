@@ -198,8 +198,10 @@ pub(crate) fn route(path: &str, service: &str) -> Route {
             port: None,
             protocol: Protocol::Http,
             weight: None,
+            ..Target::default()
         }],
         sticky: None,
+        certified: Vec::new(),
     }
 }
 

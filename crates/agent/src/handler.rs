@@ -92,7 +92,7 @@ where
 {
     let (tell, told) = unbounded_channel();
     let (cancel, cancelled) = watch::channel(false);
-    tokio::spawn(work(tell, cancelled));
+    tokio::spawn(crate::traces::inherit(work(tell, cancelled)));
     let ends = Ends(cancel);
     let lines = UnboundedReceiverStream::new(told).map(move |message: M| {
         let _ends = &ends;

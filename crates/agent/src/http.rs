@@ -108,12 +108,17 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(crate::identity::routes(&agent.stacks.secrets.identity))
         .merge(stacks::routes(&agent.stacks))
         .merge(crate::jobs::routes(&agent.jobs))
+        .merge(crate::metrics::routes(&agent.metrics))
         .merge(templates::routes(&agent.context))
         .merge(volumes::routes(&agent.volumes))
         .merge(network::api(&agent.networks))
         .merge(zone::api(&agent.zone))
         .merge(lan::api(&agent.lan))
         .merge(ingress::api(&agent.ingress))
+        .layer(axum::middleware::from_fn_with_state(
+            Arc::clone(&agent.context.tracer),
+            crate::metrics::trace_request,
+        ))
         .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(axum::middleware::map_request(limit_body_pauses))
 }

@@ -5,12 +5,14 @@
 //! ```text
 //! http, members, dockermod    what clients ask for
 //! observe    the Engine's events and the node's report      volumes    moves of local volumes
+//! metrics    metrics, discovery of targets, export of traces
 //! jobs       schedules, runs and notifications
 //! stacks     requests, reconcile loops, placement, rollouts
-//! ingress ─▶ secrets, zone, network      the HTTP proxy and its certificates
+//! ingress ─▶ secrets, zone, network      the HTTP proxy and its certificates      secrets ─▶ identity    tokens of tasks
 //! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images      boot    stack files, dom0
 //! context    store, settings, nodes, Engine, cached state, notifications
 //! nodes      the other nodes, and streams to them      handler, json    parts of HTTP handlers      detached    other processes
+//! traces     spans
 //! ```
 
 mod accept;
@@ -32,6 +34,7 @@ mod kinds;
 mod lan;
 mod log;
 mod members;
+mod metrics;
 mod network;
 mod nodes;
 mod observe;
@@ -42,6 +45,7 @@ mod templates;
 pub mod testing;
 #[cfg(test)]
 mod tests;
+mod traces;
 mod volume_ties;
 mod volumes;
 mod zone;
@@ -68,6 +72,7 @@ use crate::images::ImageManager;
 use crate::ingress::{CertificateManager, IngressManager};
 use crate::jobs::JobManager;
 use crate::lan::LanManager;
+use crate::metrics::MetricsManager;
 use crate::network::NetworkManager;
 use crate::nodes::peers::{ClusterPeers, IncomingConnections};
 use crate::nodes::{Nodes, Peers, proxy};
@@ -94,6 +99,7 @@ pub(crate) struct Agent {
     stacks: Arc<StackManager>,
     jobs: Arc<JobManager>,
     volumes: Arc<VolumeManager>,
+    metrics: Arc<MetricsManager>,
     log: log::Log,
     /// The cluster. Tests may connect agents in another way.
     cluster: Option<Arc<Cluster>>,
@@ -132,9 +138,11 @@ impl Agent {
         let ingress = IngressManager::new(Arc::clone(&networks), Arc::clone(&certificates));
         let parts = (Arc::clone(&networks), Arc::clone(&images));
         let stacks = StackManager::start(Arc::clone(&lan), parts, Arc::clone(&secrets))?;
+        let jobs = JobManager::open(Arc::clone(&stacks))?;
         let agent = Arc::new(Self {
             start,
-            jobs: JobManager::open(Arc::clone(&stacks))?,
+            metrics: MetricsManager::new(&stacks, &jobs, &zone, &ingress),
+            jobs,
             volumes: VolumeManager::new(Arc::clone(&stacks)),
             context: Arc::clone(&context),
             networks: Arc::clone(&networks),
@@ -158,6 +166,7 @@ impl Agent {
         tokio::spawn(Arc::clone(&agent.jobs).run());
         tokio::spawn(Arc::clone(&secrets.identity).run());
         tokio::spawn(secrets::run(secrets));
+        tokio::spawn(metrics::export_traces(Arc::clone(&context)));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
         tokio::spawn(network::track_underlay(Arc::clone(&networks)));
@@ -376,7 +385,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let drained = async {
         context.close();
         lan::extend_for_shutdown(&agent.lan).await;
-        observe::leave(&context).await;
+        tokio::join!(observe::leave(&context), metrics::flush_traces(&context));
         tokio::join!(served, agent.dockermod.close(), cluster.stop())
     };
     let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, drained).await;

@@ -721,6 +721,16 @@ fn mistakes_in_jobs_have_their_place() {
             ":6:",
             "two jobs are called `a`",
         ),
+        (
+            "x-wharfie:\n      identity: {lifetime: 1m}",
+            ":6:",
+            "audience",
+        ),
+        (
+            "x-wharfie:\n      identity: {audience: vault, lifetime: 25h}",
+            ":6:",
+            "from 10s to 24h",
+        ),
         ("x-wharfie:\n      notify: ops@example.org", ":6:", "a URL"),
         (
             "x-wharfie:\n      wait-for: {mount: data}",

@@ -28,6 +28,7 @@ use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_host::Engine;
 
 use crate::nodes::Nodes;
+use crate::traces::Tracer;
 
 pub(crate) use cache::StateCache;
 pub(crate) use director::{DirectorObjects, is_of_director};
@@ -62,6 +63,8 @@ pub(crate) struct Context {
     pub(crate) reached: ReachedServices,
     /// Services that may sleep.
     pub(crate) sleepers: Sleepers,
+    /// Spans for the collector of traces.
+    pub(crate) tracer: Arc<Tracer>,
     /// Number of requests in progress. The agent does not stop by itself while there are any.
     pub(crate) active_requests: Arc<AtomicUsize>,
     /// The agent is shutting down and makes no more decisions. Its links are closing, so it would see the other nodes
@@ -110,6 +113,7 @@ impl Context {
             busy: BusyStacks::default(),
             reached: ReachedServices::default(),
             sleepers: Sleepers::default(),
+            tracer: Arc::default(),
             active_requests: Arc::default(),
             closing: AtomicBool::new(false),
             unwritable: AtomicBool::new(false),

@@ -6,6 +6,7 @@
 mod key;
 mod routes;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -41,6 +42,8 @@ pub(crate) struct IdentityManager {
     key: Mutex<Option<(String, Arc<SigningKey>)>>,
     /// When the next token is due, in seconds since 1970.
     due: watch::Sender<Option<i64>>,
+    /// Whether a new container has got a token since the last renewal.
+    has_new_tokens: AtomicBool,
 }
 
 fn now_seconds() -> i64 {
@@ -53,6 +56,7 @@ impl IdentityManager {
             context,
             key: Mutex::default(),
             due: watch::Sender::default(),
+            has_new_tokens: AtomicBool::new(false),
         })
     }
 
@@ -131,6 +135,7 @@ impl IdentityManager {
     ) -> impl Fn(&Grant) -> Result<StoredFile, String> + Send + Sync + use<> {
         let manager = Arc::clone(self);
         move |grant| {
+            manager.has_new_tokens.store(true, Ordering::SeqCst);
             Ok(StoredFile {
                 content: manager.sign(grant, &manager.issuer())?,
                 object: OBJECT.to_owned(),
@@ -203,10 +208,10 @@ impl IdentityManager {
         loop {
             let current = engines.borrow_and_update().clone();
             engine = current.and_then(Result::ok).or(engine);
-            // A time that has not come is kept: its token may be on its way into a file.
-            let pending = self.due.send_replace(None).filter(|at| *at > now_seconds());
-            if let Some(at) = pending {
-                self.renew_at(at);
+            self.due.send_replace(None);
+            if self.has_new_tokens.swap(false, Ordering::SeqCst) {
+                // One of them may still be on its way into a file.
+                self.renew_at(now_seconds() + RETRY_S);
             }
             if let Some(engine) = &engine {
                 self.renew_all(engine).await;

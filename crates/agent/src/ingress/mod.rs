@@ -97,6 +97,11 @@ impl IngressManager {
         *current.unwrap_or_else(PoisonError::into_inner) = config.map(Arc::new);
     }
 
+    /// The names that have certificates, each with the time at which the one in use expires.
+    pub(crate) async fn certificate_expiries(&self) -> BTreeMap<String, i64> {
+        self.certificates.stored().await.expiries()
+    }
+
     /// All routes of the cluster.
     fn table(&self, settings: &Settings) -> Arc<Table> {
         let stacks = self.context.cache.stacks();

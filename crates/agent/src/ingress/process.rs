@@ -28,6 +28,11 @@ impl IngressManager {
             .with_extension("proxy")
     }
 
+    /// Asks the proxy for its counters.
+    pub(crate) async fn proxy_status(&self) -> io::Result<Reply> {
+        control::ask(&self.socket(), &Request::Status).await
+    }
+
     /// Configures the proxy, and starts it if necessary. Returns messages about ports that it cannot open.
     pub(super) async fn configure(&self, config: &Config) -> io::Result<Vec<String>> {
         let is_relay = |target: &Destination| matches!(target, Destination::Relay(_));

@@ -3,6 +3,7 @@
 mod attempt;
 mod ballot;
 mod coordinate;
+mod figures;
 mod journal;
 mod notify;
 mod routes;
@@ -25,6 +26,7 @@ use crate::context::cache::stack_of;
 use crate::context::{Context, now, with_replica};
 use crate::stacks::StackManager;
 
+pub(crate) use figures::JobFigures;
 pub(crate) use routes::routes;
 
 /// Longest sleep while there are jobs. Timers do not notice that the clock was set.

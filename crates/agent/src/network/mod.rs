@@ -34,11 +34,12 @@ mod user_networks;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use wharfie_api::failure::Failure;
 use wharfie_core::Stack;
 use wharfie_core::network::NodeAddresses;
+use wharfie_edge::dns;
 
 use crate::context::Context;
 
@@ -73,6 +74,8 @@ pub(crate) struct NetworkManager {
     firewall_log: FirewallLog,
     /// The use of tasks that may sleep.
     meters: Meters,
+    /// The DNS server for containers, once the reconciler has started it.
+    dns_server: OnceLock<Arc<dns::Server>>,
 }
 
 impl NetworkManager {
@@ -86,8 +89,15 @@ impl NetworkManager {
             faults: Faults::default(),
             firewall_log: FirewallLog::default(),
             meters: Meters::default(),
+            dns_server: OnceLock::new(),
             context,
         }))
+    }
+
+    /// The counters of the DNS server for containers.
+    pub(crate) fn dns_counters(&self) -> Vec<(&'static str, u64)> {
+        let server = self.dns_server.get();
+        server.map(|s| s.metrics().all()).unwrap_or_default()
     }
 }
 

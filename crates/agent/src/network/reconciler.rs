@@ -92,6 +92,7 @@ struct Reconciler {
 pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let (catalog, catalogs) = watch::channel(Arc::new(Catalog::default()));
     let dns_server = Arc::new(dns::Server::new(dns::Settings::default(), catalogs));
+    manager.dns_server.get_or_init(|| Arc::clone(&dns_server));
     let cluster_port = manager.context.settings.borrow().cluster.listen.port();
     let mut reconciler = Reconciler {
         cluster_port,

@@ -187,6 +187,7 @@ async fn exchange(nodes: &Arc<Nodes>, node: &Node, request: Request) -> Result<R
     let by = HeaderValue::from_str(&nodes.me().name);
     let by = by.unwrap_or_else(|_| HeaderValue::from_static("another"));
     parts.headers.insert(FORWARDED_BY, by);
+    crate::traces::propagate(&mut parts.headers);
     let answer = sender.send_request(Request::from_parts(parts, body)).await;
     let (parts, body) = answer.map_err(connection_lost)?.into_parts();
     let chunks = Body::new(body).into_data_stream();

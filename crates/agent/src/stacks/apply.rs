@@ -14,6 +14,7 @@ use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
 use crate::context::NetworkObjects;
+use crate::traces::TracedPlan;
 
 /// A change on one node, as input of [`StackManager::prepare`].
 pub(crate) struct Target<'a> {
@@ -224,7 +225,12 @@ impl StackManager {
             tokens: Some(&tokens),
             start: Some(&start),
         };
-        engine.execute(&context, plan, progress).await
+        let mut traced = TracedPlan::begin(&self.context.tracer, stack, plan, progress);
+        let done = engine.execute(&context, plan, &traced).await;
+        if let Some(error) = done.as_ref().err().and_then(|errors| errors.first()) {
+            traced.span.fail(&error.to_string());
+        }
+        done
     }
 
     /// Returns a function that finds a container of another node by its name, as last reported.

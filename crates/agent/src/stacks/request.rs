@@ -110,6 +110,12 @@ impl StackManager {
         mut cancel: watch::Receiver<bool>,
     ) {
         let since = now();
+        let word = match &request.what {
+            What::Intent(intent) => intent.word(),
+            What::Undo { .. } => "undo",
+        };
+        let mut span = self.context.tracer.begin(&format!("stack {word}"));
+        span.set("wharfie.stack", name.as_str());
         let done = async {
             let request = self
                 .run_before_rollout(&name, request, &tell, cancel.clone())
@@ -117,7 +123,7 @@ impl StackManager {
             self.carry_out_request(&name, (request, None), &tell, cancel.clone())
                 .await
         };
-        let followed = match done.await {
+        let followed = match span.around(Box::pin(done)).await {
             Ok(done) => {
                 let of = (since, &done.goals);
                 let rollouts = self.follow_rollouts(&name, of, &tell, &mut cancel);
@@ -129,7 +135,10 @@ impl StackManager {
             Ok(Done {
                 revision, durable, ..
             }) => Message::Done { revision, durable },
-            Err(failures) => Message::Failed { failures },
+            Err(failures) => {
+                span.fail(failures.first().map_or("cancelled", |fault| &fault.what));
+                Message::Failed { failures }
+            }
         };
         // The client may be gone.
         let _ = tell.send(last);

@@ -49,6 +49,8 @@ pub(crate) struct ZoneManager {
     host_addresses: HostAddresses,
     /// The zones that this node serves now, for the other parts of the agent.
     current: Mutex<Option<Arc<CurrentZones>>>,
+    /// The server, while there is a zone.
+    server: watch::Sender<std::sync::Weak<Server>>,
 }
 
 impl ZoneManager {
@@ -59,7 +61,14 @@ impl ZoneManager {
             networks,
             host_addresses: HostAddresses::default(),
             current: Mutex::default(),
+            server: watch::Sender::default(),
         })
+    }
+
+    /// The counters of the server; none without a zone.
+    pub(crate) fn counters(&self) -> Vec<(&'static str, u64)> {
+        let server = self.server.borrow().upgrade();
+        server.map(|s| s.metrics().all()).unwrap_or_default()
     }
 }
 
@@ -101,7 +110,7 @@ struct ParsedRecords {
 
 /// The DNS server of this node, with the zones that it serves.
 struct ZoneServer {
-    server: Server,
+    server: Arc<Server>,
     sender: watch::Sender<Arc<Zones>>,
     inputs: Option<ZoneInputs>,
     access: Option<AccessSettings>,
@@ -169,6 +178,7 @@ pub(crate) async fn reconcile(manager: Arc<ZoneManager>) {
                     Some(server) => server,
                     None => server.insert(ZoneServer::new(manager.read_versions().await)),
                 };
+                manager.server.send_replace(Arc::downgrade(&server.server));
                 let now = server
                     .update(&manager, &objects, settings, params, answers)
                     .await;
@@ -199,7 +209,7 @@ impl ZoneServer {
     fn new(versions: StoredVersions) -> Self {
         let (sender, receiver) = watch::channel(Arc::default());
         Self {
-            server: Server::new(Settings::default(), receiver),
+            server: Arc::new(Server::new(Settings::default(), receiver)),
             sender,
             inputs: None,
             access: None,

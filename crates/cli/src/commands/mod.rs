@@ -66,6 +66,7 @@ pub(crate) mod stop;
 pub(crate) mod template;
 pub(crate) mod token;
 pub(crate) mod top;
+mod top_cluster;
 pub(crate) mod tunnel;
 pub(crate) mod undo;
 pub(crate) mod uninstall;

@@ -132,6 +132,11 @@ pub(crate) async fn select(
     Ok((control, selection))
 }
 
+/// Whether a command has failed because there is no compose file.
+pub(super) fn lacks_files(failure: &Failure) -> bool {
+    failure.text().contains("no compose file found")
+}
+
 /// Finds a container by name, id or id prefix.
 fn find_container<'c>(all: &'c [Container], name: &str) -> Result<Option<&'c Container>, Failure> {
     let called: Vec<&Container> = all.iter().filter(|c| c.name == name).collect();
@@ -210,7 +215,7 @@ fn unknown_name(target: Result<Target, Failure>, name: &str) -> Failure {
     let what = format!("no such service or container: {name}");
     match target {
         // Without a project, the name can only refer to a container.
-        Err(failure) if failure.text().contains("no compose file found") => {
+        Err(failure) if lacks_files(&failure) => {
             Failure::usage(format!("no such container: {name}")).help(format!(
                 "to name services, a project is needed, but {}; `wharfie ps -A` lists all containers",
                 failure.text().trim_end_matches('.')

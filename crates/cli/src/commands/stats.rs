@@ -370,7 +370,7 @@ impl<'a> Live<'a> {
 
 /// Escape sequences that draw a text over the previous one, from the upper left corner. The text is
 /// cut to the terminal's size, because lines that wrap or scroll would never be overwritten.
-fn draw_frame(text: &str, (width, height): (u16, u16), first: bool) -> String {
+pub(super) fn draw_frame(text: &str, (width, height): (u16, u16), first: bool) -> String {
     let mut drawn = String::from(if first {
         "\u{1b}[2J\u{1b}[H"
     } else {

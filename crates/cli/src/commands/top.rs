@@ -5,14 +5,29 @@ use futures_util::future::try_join_all;
 use wharfie_api::failure::Failure;
 
 use super::pick;
+use super::top_cluster::{self, Sort};
 use crate::context::Context;
-use crate::output;
 use crate::output::table::Table;
+use crate::output::{self, Listing};
 
-/// Shows the processes of running containers.
+/// Shows the processes of running containers, or the load of the cluster.
+///
+/// With --cluster, and where there is no project, it shows all nodes, and their containers by
+/// usage. On a terminal that is updated in place until Ctrl-C.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  wharfie top web")]
+#[command(
+    after_help = "Examples:\n  wharfie top web               the processes of a service\n  wharfie top -A                the cluster, live\n  wharfie top -A --format json  the cluster, once"
+)]
 pub(crate) struct Top {
+    /// Show the usage of all nodes and containers
+    #[arg(short = 'A', long, conflicts_with = "services")]
+    cluster: bool,
+    /// Output format; implies --cluster [default: table]
+    #[arg(long, value_enum, conflicts_with = "services")]
+    format: Option<Listing>,
+    /// Order of the containers; implies --cluster [default: cpu]
+    #[arg(long, value_enum, conflicts_with = "services")]
+    sort: Option<Sort>,
     /// Services, or containers by name or id [default: all of the project]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
@@ -20,7 +35,20 @@ pub(crate) struct Top {
 
 impl Top {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (control, selection) = pick::select(context, &self.services).await?;
+        let (format, sort) = (self.format.unwrap_or(Listing::Table), self.sort);
+        let cluster = top_cluster::run(context, format, sort.unwrap_or_default());
+        if self.cluster || self.format.is_some() || sort.is_some() {
+            return cluster.await;
+        }
+        let (control, selection) = match pick::select(context, &self.services).await {
+            Err(failure) if self.services.is_empty() && pick::lacks_files(&failure) => {
+                return match cluster.await {
+                    Err(Failure::NoAgent) => Err(failure),
+                    shown => shown,
+                };
+            }
+            selected => selected?,
+        };
         let mut containers = selection.containers(&control).await?;
         containers.retain(|c| c.is_running());
         let tops = containers.iter().map(|c| {

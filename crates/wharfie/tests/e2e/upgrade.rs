@@ -150,6 +150,13 @@ fn nodes_are_upgraded_one_by_one() {
         );
         new.fails(1, "-p early -f job.yaml up -d")
             .says(["h1", "do not know jobs"]);
+        new.write(
+            "identity.yaml",
+            "services: {app: {image: busybox, x-wharfie: {identity: {audience: vault}}}}",
+        );
+        new.fails(1, "-p early -f identity.yaml up -d")
+            .says(["h1", "cannot give tokens"]);
+        new.ok("top -A").says(["the agent of h1 has no metrics"]);
         let plain = "the secrets of stack upgraded are stored unencrypted";
         cluster.node(upgraded).ok("status").says([plain]);
     }

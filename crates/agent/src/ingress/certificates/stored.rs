@@ -89,6 +89,16 @@ impl Stored {
         self.certificates.push(certificate);
     }
 
+    /// The names in all certificates, each with the end of the one that clients get.
+    pub(crate) fn expiries(&self) -> BTreeMap<String, Millis> {
+        let each = self.by_name.iter().filter_map(|(name, positions)| {
+            let all = positions.iter().map(|i| &self.certificates[*i]);
+            let used = self.find(name).or_else(|| all.max_by_key(|c| c.until))?;
+            Some((name.clone(), used.until))
+        });
+        each.collect()
+    }
+
     /// The certificate that clients get for a name.
     pub(super) fn find(&self, name: &str) -> Option<&StoredCertificate> {
         self.best(name, |_| true)

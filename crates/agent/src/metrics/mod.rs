@@ -1,0 +1,64 @@
+//! Metrics for Prometheus, its discovery of targets, the figures of `wharfie top`, and the export of traces. Nothing is
+//! read while nobody asks.
+
+mod containers;
+mod discovery;
+mod export;
+mod own;
+mod scrape;
+mod usage;
+mod view;
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::get;
+
+use crate::context::Context;
+use crate::ingress::IngressManager;
+use crate::jobs::JobManager;
+use crate::stacks::StackManager;
+use crate::zone::ZoneManager;
+use containers::ContainerReader;
+
+pub(crate) use export::{export_traces, flush_traces, trace_request};
+
+/// The parts of the agent that have metrics.
+pub(crate) struct MetricsManager {
+    context: Arc<Context>,
+    stacks: Arc<StackManager>,
+    jobs: Arc<JobManager>,
+    zone: Arc<ZoneManager>,
+    ingress: Arc<IngressManager>,
+    containers: Arc<ContainerReader>,
+    /// When the agent started, in milliseconds since 1970.
+    started: i64,
+}
+
+impl MetricsManager {
+    pub(crate) fn new(
+        stacks: &Arc<StackManager>,
+        jobs: &Arc<JobManager>,
+        zone: &Arc<ZoneManager>,
+        ingress: &Arc<IngressManager>,
+    ) -> Arc<Self> {
+        Arc::new(Self {
+            context: Arc::clone(&stacks.context),
+            containers: ContainerReader::new(Arc::clone(&stacks.context)),
+            stacks: Arc::clone(stacks),
+            jobs: Arc::clone(jobs),
+            zone: Arc::clone(zone),
+            ingress: Arc::clone(ingress),
+            started: crate::context::now(),
+        })
+    }
+}
+
+/// The routes.
+pub(crate) fn routes(manager: &Arc<MetricsManager>) -> Router {
+    Router::new()
+        .route("/metrics", get(scrape::metrics))
+        .route("/sd", get(discovery::targets))
+        .route(usage::PATH, get(usage::usage))
+        .with_state(Arc::clone(manager))
+}

@@ -1,0 +1,128 @@
+//! `GET /v1/usage`: the figures of `wharfie top`, from all nodes.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use axum::extract::{Query, Request, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use futures_util::future::join_all;
+use wharfie_access::OWNER_LABEL;
+use wharfie_api::Node;
+use wharfie_api::failure::Failure;
+use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
+use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
+use wharfie_core::labels;
+use wharfie_metrics::Sample;
+
+use super::MetricsManager;
+use super::scrape::{OfNode, too_old};
+use super::view::View;
+use crate::handler::{MAX_BODY_BYTES, error_response};
+use crate::json::Json;
+use crate::nodes::proxy::{FORWARDED_BY, forward_request};
+
+pub(super) const PATH: &str = "/v1/usage";
+
+pub(super) async fn usage(
+    State(manager): State<Arc<MetricsManager>>,
+    Query(query): Query<OfNode>,
+    request: Request,
+) -> Response {
+    let (parts, all) = (request.into_parts().0, &manager.context.nodes);
+    let nodes = match query.node.map(|name| all.find(&name)) {
+        _ if parts.headers.contains_key(FORWARDED_BY) => vec![all.me()],
+        Some(Err(failure)) => return error_response(StatusCode::NOT_FOUND, failure),
+        Some(Ok(node)) => vec![node],
+        None => all.remaining(),
+    };
+    let mut usage = join_all(nodes.iter().map(|node| manager.usage_of(node))).await;
+    let view = View::of(&manager.context, &parts);
+    for node in &mut usage {
+        node.containers
+            .retain(|c| view.sees_container(&c.stack, c.owner.as_deref()));
+    }
+    usage.sort_by(|a, b| a.name.cmp(&b.name));
+    Json(usage).into_response()
+}
+
+fn counters(sample: &Sample) -> Counters {
+    let usage = &sample.usage;
+    let network = |i: usize| {
+        let each = usage.interfaces.iter().map(|one| one.bytes[i]);
+        each.fold(0, u64::saturating_add)
+    };
+    // A device such as a logical volume passes its requests on to another one, so a sum would count them twice.
+    let disks = |i: usize| usage.disks.iter().map(move |disk| disk.bytes[i]);
+    let disk = |i: usize| match sample.container.id.is_empty() {
+        true => disks(i).fold(0, u64::saturating_add),
+        false => disks(i).max().unwrap_or(0),
+    };
+    Counters {
+        cpu_nanoseconds: usage.cpu.map_or(0, |cpu| cpu.total),
+        memory_bytes: usage.memory.map_or(0, |memory| memory.working_set()),
+        memory_limit_bytes: sample.limits.memory_bytes.unwrap_or(0),
+        received_bytes: network(0),
+        sent_bytes: network(1),
+        read_bytes: disk(0),
+        written_bytes: disk(1),
+    }
+}
+
+fn container(sample: &Sample) -> ContainerUsage {
+    let label = |name: &str| sample.container.labels.get(name).cloned();
+    ContainerUsage {
+        id: sample.container.id.clone(),
+        name: sample.container.name.clone(),
+        stack: label(labels::PROJECT).unwrap_or_default(),
+        service: label(labels::SERVICE).unwrap_or_default(),
+        owner: label(OWNER_LABEL),
+        threads: sample.usage.threads.unwrap_or(0),
+        usage: counters(sample),
+    }
+}
+
+impl MetricsManager {
+    async fn usage_of(&self, node: &Node) -> NodeUsage {
+        let usage = match node.me {
+            true => Ok(self.own_usage().await),
+            false => tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.ask_usage(node))
+                .await
+                .unwrap_or_else(|_| Err(Failure::failed("it does not answer"))),
+        };
+        NodeUsage {
+            name: node.name.clone(),
+            ..usage.unwrap_or_else(|failure| NodeUsage {
+                error: Some(failure.text()),
+                ..NodeUsage::default()
+            })
+        }
+    }
+
+    async fn own_usage(&self) -> NodeUsage {
+        let reading = self.containers.read().await.reading;
+        NodeUsage {
+            time: reading.time,
+            cpus: reading.machine.cpus.try_into().unwrap_or(u32::MAX),
+            load: reading.load,
+            host: counters(&reading.host),
+            containers: reading.containers.iter().map(container).collect(),
+            ..NodeUsage::default()
+        }
+    }
+
+    async fn ask_usage(&self, node: &Node) -> Result<NodeUsage, Failure> {
+        let mut request = Request::new(Body::empty());
+        *request.uri_mut() = axum::http::Uri::from_static(PATH);
+        let answer = forward_request(&self.context.nodes, node, request).await?;
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Err(too_old(node));
+        }
+        let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
+        let usage = body.ok().and_then(|body| {
+            let mut nodes: Vec<NodeUsage> = serde_json::from_slice(&body).ok()?;
+            nodes.pop()
+        });
+        usage.ok_or_else(|| Failure::failed("its answer cannot be read"))
+    }
+}

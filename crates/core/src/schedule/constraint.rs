@@ -117,6 +117,14 @@ impl Constraint {
     }
 }
 
+/// Whether a node meets a constraint such as `node.labels.zone == a`.
+///
+/// # Errors
+/// The constraint is invalid.
+pub fn meets_constraint(node: &Node, constraint: &str) -> Result<bool, String> {
+    Ok(Constraint::parse(constraint)?.is_met_by(node))
+}
+
 /// Whether a node has a platform (`linux`, `linux/arm64`, `linux/arm/v7`). Unknown values match.
 fn matches_platform(platform: &str, node: &Node) -> bool {
     let mut parts = platform.split('/');

@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 
 pub use allowed::allowed_nodes;
 pub use cluster::Cluster;
+pub use constraint::meets_constraint;
 pub use hash::coordinator;
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;

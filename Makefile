@@ -59,6 +59,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-ingress
 	@scripts/bench-dns
 	@scripts/bench-jobs
+	@scripts/bench-api
 
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static

@@ -118,7 +118,7 @@ async fn accept_next<T, F: Future<Output = io::Result<T>>>(
 /// Longest time that a connection to the agent's socket may be idle between two requests.
 pub(crate) const LOCAL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connections to the agent's socket at a time. Further clients wait. Upgraded connections do not count.
-const MAX_LOCAL_CONNECTIONS: usize = 1024;
+const MAX_LOCAL_CONNECTIONS: usize = 4096;
 
 /// Serves the agent's socket until `end`. Returns when active requests are done.
 pub(crate) async fn serve_local(

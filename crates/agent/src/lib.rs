@@ -17,6 +17,7 @@ mod accept;
 mod boot;
 mod context;
 mod detached;
+mod docker;
 mod dockermod;
 mod forward;
 mod guards;
@@ -99,6 +100,8 @@ pub(crate) struct Agent {
     cluster: Option<Arc<Cluster>>,
     /// Listener for DockerMod's protocol.
     dockermod: DockermodListener,
+    /// Socket for Docker's API.
+    docker_socket: docker::DockerSocket,
     /// Signalled when a client stops the agent.
     end: Notify,
     /// Held while the settings are reloaded.
@@ -146,6 +149,7 @@ impl Agent {
             log,
             cluster,
             dockermod,
+            docker_socket: docker::DockerSocket::default(),
             end: Notify::new(),
             reloading: Mutex::default(),
         });
@@ -251,6 +255,7 @@ impl Agent {
             new.cluster != old.cluster,
         );
         note("socket-group", new.socket_group != old.socket_group);
+        self.docker_socket.reload(&old, &new)?;
         if new.socket_group != old.socket_group {
             http::set_group(&new.socket, new.socket_group.as_deref())?;
         }
@@ -339,6 +344,8 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let followed = Arc::clone(&stacks);
     tokio::spawn(stacks::follow(Arc::clone(&cluster), events, followed));
     streams.attach(&context.nodes);
+    let docker = docker::router(&context);
+    agent.docker_socket.open(&settings, docker).await;
     info!(
         version = env!("CARGO_PKG_VERSION"),
         stacks = stacks.workers().len(),
@@ -371,6 +378,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     };
     info!(reason, "agent stops; containers keep running");
     // Remove the socket first, so that new clients start another agent.
+    agent.docker_socket.close();
     let _ = std::fs::remove_file(&socket);
     over.notify_one();
     let drained = async {

@@ -51,7 +51,7 @@ impl Request {
     }
 
     /// Sends the request and reads the response to the end of the connection.
-    pub(crate) fn send(&self, mut stream: impl Read + Write, host: &str) -> Result<Response> {
+    pub fn send(&self, mut stream: impl Read + Write, host: &str) -> Result<Response> {
         let what = || format!("{} {}", self.method, self.target);
         let sent = stream
             .write_all(&self.head(host))

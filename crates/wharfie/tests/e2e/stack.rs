@@ -170,7 +170,8 @@ impl Stack {
         self.spawn(&self.program, &args.list())
     }
 
-    fn spawn(&self, program: &str, args: &[&str]) -> RunningCommand<'_> {
+    /// Starts any program on the host in the background.
+    pub(crate) fn spawn(&self, program: &str, args: &[&str]) -> RunningCommand<'_> {
         let number = COUNTER.fetch_add(1, Ordering::Relaxed);
         let (stdout, stderr) = (
             self.root.join(format!("{number}.out")),

@@ -1,0 +1,10 @@
+//! The handlers of the routes.
+
+pub(crate) mod containers;
+pub(crate) mod create;
+pub(crate) mod events;
+pub(crate) mod images;
+pub(crate) mod lists;
+pub(crate) mod prune;
+pub(crate) mod resources;
+pub(crate) mod system;

@@ -1,0 +1,75 @@
+//! Removes the values of variables from answers, for users who may only look.
+
+use serde_json::Value;
+
+use crate::text;
+
+/// What stands in place of a value.
+const HIDDEN: &str = "<hidden>";
+
+fn entries<'a>(value: &'a mut Value, pointer: &str) -> impl Iterator<Item = &'a mut Value> {
+    value
+        .pointer_mut(pointer)
+        .and_then(Value::as_array_mut)
+        .into_iter()
+        .flatten()
+}
+
+fn variables(value: &mut Value, pointer: &str) {
+    for variable in entries(value, pointer) {
+        if let Some((name, _)) = text(variable).split_once('=') {
+            *variable = format!("{name}={HIDDEN}").into();
+        }
+    }
+}
+
+/// Options of drivers hold passwords and tokens.
+fn options(value: &mut Value, pointer: &str) {
+    let options = value.pointer_mut(pointer).and_then(Value::as_object_mut);
+    options
+        .into_iter()
+        .flatten()
+        .for_each(|(_, option)| *option = HIDDEN.into());
+}
+
+pub(crate) fn container(container: &mut Value) {
+    variables(container, "/Config/Env");
+    options(container, "/HostConfig/LogConfig/Config");
+    for mount in entries(container, "/HostConfig/Mounts") {
+        options(mount, "/VolumeOptions/DriverConfig/Options");
+    }
+}
+
+pub(crate) fn volume(volume: &mut Value) {
+    options(volume, "/Options");
+}
+
+pub(crate) fn exec(exec: &mut Value) {
+    entries(exec, "/ProcessConfig/arguments").for_each(|argument| *argument = HIDDEN.into());
+}
+
+pub(crate) fn image(image: &mut Value) {
+    variables(image, "/Config/Env");
+    variables(image, "/ContainerConfig/Env");
+    // The last step of the build, which may be an `ENV`.
+    for steps in [
+        "/ContainerConfig/Cmd",
+        "/ContainerConfig/OnBuild",
+        "/Config/OnBuild",
+    ] {
+        entries(image, steps).for_each(|step| *step = HIDDEN.into());
+    }
+}
+
+/// The steps of a build show its variables and arguments.
+pub(crate) fn history(history: &mut Value) {
+    entries(history, "").for_each(|step| crate::set(step, "CreatedBy", HIDDEN));
+}
+
+/// An event of an exec instance has the command after its action.
+pub(crate) fn action(action: &str) -> Option<String> {
+    let (verb, _) = action
+        .split_once(':')
+        .filter(|_| action.starts_with("exec_"))?;
+    Some(format!("{verb}: {HIDDEN}"))
+}

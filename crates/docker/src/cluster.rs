@@ -1,0 +1,77 @@
+//! What the gateway needs from the agent.
+
+use std::sync::Arc;
+
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use wharfie_access::{Caller, Denied, Owners, Principal};
+use wharfie_core::report::Report;
+use wharfie_core::schedule;
+
+/// A connection to an Engine's socket.
+pub trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+/// Request extension: the request is only about the Engine of the node with this id.
+#[derive(Debug, Clone)]
+pub struct OnNode(pub String);
+
+/// A node of the cluster.
+#[derive(Debug, Clone, Default)]
+pub struct Node {
+    /// Its id.
+    pub id: String,
+    /// Its name.
+    pub name: String,
+    /// Whether it is the node that serves the request.
+    pub me: bool,
+    /// Why it gets no requests, as in `node h2 is away`. `None` if it may answer.
+    pub away: Option<String>,
+    /// By how many milliseconds its clock is ahead.
+    pub skew: i64,
+    /// Its last report.
+    pub report: Option<Arc<Report>>,
+}
+
+/// The cluster behind the gateway.
+pub trait Cluster: Send + Sync + 'static {
+    /// All nodes: first this one, then the others by name.
+    fn nodes(&self) -> Vec<Node>;
+
+    /// The nodes as placement reads them.
+    fn places(&self) -> Vec<schedule::Node>;
+
+    /// Connects to the Engine of a node. The error says why that is not possible.
+    fn connect<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Box<dyn Connection>, String>>;
+
+    /// Copies an image from one node to another.
+    fn copy_image<'a>(
+        &'a self,
+        image: &'a str,
+        from: &'a Node,
+        to: &'a Node,
+    ) -> BoxFuture<'a, Result<(), String>>;
+
+    /// Whether the networks of this name on the nodes are one overlay network.
+    fn is_overlay(&self, network: &str) -> bool;
+
+    /// The images that stacks name, each with its stack.
+    fn stack_images(&self) -> Vec<(String, String)>;
+
+    /// Counts a request as active until the returned value is dropped.
+    fn active_request(&self) -> Box<dyn Send + Sync>;
+
+    /// The owners of stacks.
+    fn owners(&self) -> Arc<Owners>;
+
+    /// Makes a user the owner of a stack's name if it is unused. Succeeds too if the user owns it already.
+    fn claim_stack<'a>(
+        &'a self,
+        who: &'a Principal,
+        stack: &'a str,
+    ) -> BoxFuture<'a, Result<(), Denied>>;
+
+    /// Adds a line to the audit trail.
+    fn audit(&self, caller: &Caller, action: &str, object: &str, status: u16);
+}

@@ -1,5 +1,7 @@
 //! Who may do what. All decisions are pure: the agent stores the objects and asks [`Owners::check`].
 
+pub mod confine;
+pub mod directory;
 mod policy;
 
 pub use policy::{

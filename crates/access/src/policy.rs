@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Label of a container, network or volume outside of any stack: the user who created it.
@@ -14,7 +15,9 @@ const PROJECT_LABEL: &str = "com.docker.compose.project";
 pub const TEAM_PREFIX: &str = "team:";
 
 /// What a user may do at most. Each role includes those before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(
+    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Reads lists, logs and metrics, but no values of variables and no files.
@@ -51,7 +54,7 @@ impl std::str::FromStr for Role {
 }
 
 /// An authenticated user, or the client of a restricted socket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Principal {
     /// Name, as the audit trail shows it.
     pub name: String,
@@ -82,7 +85,9 @@ impl Principal {
         self.role == Role::Admin && self.stacks.is_none()
     }
 
-    fn is(&self, owner: &str) -> bool {
+    /// Whether an owner is this principal, or one of its teams.
+    #[must_use]
+    pub fn is(&self, owner: &str) -> bool {
         match owner.strip_prefix(TEAM_PREFIX) {
             Some(team) => self.teams.contains(team),
             None => owner == self.name,
@@ -132,7 +137,7 @@ impl<'a> Object<'a> {
 }
 
 /// The owner of a stack.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Ownership {
     /// A user, or a team after [`TEAM_PREFIX`]. Empty if only admins change the stack.
@@ -200,5 +205,91 @@ impl Owners {
     #[must_use]
     pub fn sees(&self, who: &Principal, object: Object<'_>) -> bool {
         self.check(who, Action::See, object).is_ok()
+    }
+
+    /// Whether a principal has lost a right on a stack that had an owner `before`.
+    #[must_use]
+    pub fn restricts(&self, before: &Self, who: &Principal) -> bool {
+        before.0.keys().any(|stack| {
+            [Action::See, Action::Change].into_iter().any(|action| {
+                let allows =
+                    |owners: &Self| owners.check(who, action, Object::Stack(stack)).is_ok();
+                allows(before) && !allows(self)
+            })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owners(entries: &[(&str, &str, bool)]) -> Owners {
+        let entry = |(stack, owner, public): &(&str, &str, bool)| {
+            let (owner, public) = ((*owner).to_owned(), *public);
+            ((*stack).to_owned(), Ownership { owner, public })
+        };
+        Owners(entries.iter().map(entry).collect())
+    }
+
+    /// One letter for each of see, reveal and change: allowed (`y`), forbidden (`n`) or hidden (`-`).
+    fn rights(owners: &Owners, who: &Principal, object: Object<'_>) -> String {
+        let letter = |action| match owners.check(who, action, object) {
+            Ok(()) => 'y',
+            Err(Denied::Forbidden(_)) => 'n',
+            Err(Denied::Hidden) => '-',
+        };
+        [Action::See, Action::Reveal, Action::Change]
+            .map(letter)
+            .iter()
+            .collect()
+    }
+
+    #[test]
+    fn each_role_has_its_rights() {
+        let owners = owners(&[
+            ("own", "ada", false),
+            ("ours", "team:web", false),
+            ("open", "bob", true),
+            ("closed", "bob", false),
+            ("namesake", "team:ada", false),
+        ]);
+        let ada = |role| Principal {
+            teams: ["web".to_owned()].into(),
+            ..Principal::new("ada", role)
+        };
+        let socket = Principal {
+            stacks: Some(["closed".to_owned()].into()),
+            ..Principal::new("ada", Role::Operator)
+        };
+        let all = [
+            ada(Role::Viewer),
+            ada(Role::Operator),
+            ada(Role::Admin),
+            socket,
+        ];
+        for (object, expected) in [
+            (Object::Cluster, ["ynn", "ynn", "yyy", "ynn"]),
+            (Object::Stack("own"), ["ynn", "yyy", "yyy", "---"]),
+            (Object::Stack("ours"), ["ynn", "yyy", "yyy", "---"]),
+            (Object::Stack("open"), ["ynn", "ynn", "yyy", "---"]),
+            (Object::Stack("closed"), ["---", "---", "yyy", "yyy"]),
+            (Object::Stack("namesake"), ["---", "---", "yyy", "---"]),
+            (Object::Stack("of-root"), ["ynn", "ynn", "yyy", "---"]),
+            (Object::Loose(Some("ada")), ["ynn", "yyy", "yyy", "---"]),
+            (Object::Loose(Some("bob")), ["---", "---", "yyy", "---"]),
+            (Object::Loose(None), ["ynn", "ynn", "yyy", "---"]),
+        ] {
+            let found = all.each_ref().map(|who| rights(&owners, who, object));
+            assert_eq!(found, expected, "{object:?}");
+        }
+    }
+
+    #[test]
+    fn only_lost_rights_count_as_a_restriction() {
+        let ada = Principal::new("ada", Role::Operator);
+        let before = owners(&[("shop", "ada", false)]);
+        assert!(owners(&[("shop", "bob", true)]).restricts(&before, &ada));
+        assert!(!owners(&[("shop", "ada", true), ("new", "bob", false)]).restricts(&before, &ada));
     }
 }

@@ -9,10 +9,13 @@ use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use hyper_util::service::TowerToHyperService;
-use tokio::net::{TcpListener, UnixListener};
+use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, warn};
+use wharfie_access::{Caller, Principal, Role};
 use wharfie_edge::ConnectionLimiter;
+
+use crate::handler::{Origin, with_extensions};
 
 /// Pause after a connection could not be accepted, for example because the process has no free file
 /// descriptors.
@@ -90,7 +93,7 @@ impl LimitedServer {
 }
 
 /// Accepts the next connection as soon as the limits allow it. Returns none when the server stops.
-async fn accept_next<T, F: Future<Output = io::Result<T>>>(
+pub(crate) async fn accept_next<T, F: Future<Output = io::Result<T>>>(
     name: &str,
     permits: &Arc<Semaphore>,
     end: &Notify,
@@ -120,6 +123,19 @@ pub(crate) const LOCAL_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Connections to the agent's socket at a time. Further clients wait. Upgraded connections do not count.
 const MAX_LOCAL_CONNECTIONS: usize = 4096;
 
+/// The account at the other end of a socket. The permissions of the socket have admitted it, as an admin.
+fn local_caller(stream: &UnixStream) -> Caller {
+    let name = match stream.peer_cred().map(|peer| peer.uid()) {
+        Ok(0) => "root".to_owned(),
+        Ok(uid) => format!("uid:{uid}"),
+        Err(_) => "uid:unknown".to_owned(),
+    };
+    Caller {
+        principal: Arc::new(Principal::new(name, Role::Admin)),
+        source: "socket".into(),
+    }
+}
+
 /// Serves the agent's socket until `end`. Returns when active requests are done.
 pub(crate) async fn serve_local(
     listener: UnixListener,
@@ -133,7 +149,7 @@ pub(crate) async fn serve_local(
     http.timer(TokioTimer::new()).header_read_timeout(idle);
     let accept = || listener.accept();
     while let Some((permit, (stream, _))) = accept_next("socket", &permits, &end, accept).await {
-        let service = TowerToHyperService::new(router.clone());
+        let service = with_extensions(router.clone(), (local_caller(&stream), Origin::Socket));
         let connection = http.serve_connection(TokioIo::new(stream), service);
         let mut ended = ended.clone();
         tokio::spawn(async move {
@@ -163,7 +179,7 @@ mod tests {
 
     use axum::routing::get;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpStream, UnixStream};
+    use tokio::net::TcpStream;
 
     use super::*;
 

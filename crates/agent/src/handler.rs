@@ -4,16 +4,22 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use axum::Router;
 use axum::body::{Body, Bytes};
-use axum::http::StatusCode;
 use axum::http::header::CONTENT_TYPE;
+use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
+use http_body_util::LengthLimitError;
+use hyper::body::Incoming;
+use hyper::service::{Service, service_fn};
+use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+use wharfie_access::Caller;
 use wharfie_api::Fault;
 use wharfie_api::failure::Failure;
 
@@ -21,6 +27,34 @@ use crate::json::Json;
 
 /// Largest request body, in bytes. It must hold a whole project.
 pub(crate) const MAX_BODY_BYTES: usize = 16 << 20;
+
+/// Where a request comes from. Listeners attach it, like the [`Caller`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// The agent's own socket.
+    Socket,
+    /// Another node.
+    Node,
+    /// A listener at which users log in.
+    User,
+}
+
+/// The revision that the `If-Match` of a request has matched.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct IfRevision(pub(crate) Option<u64>);
+
+/// Serves routes with a caller and another extension on each request.
+pub(crate) fn with_extensions(
+    router: Router,
+    (caller, other): (Caller, impl Clone + Send + Sync + 'static),
+) -> impl Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> {
+    let router = TowerToHyperService::new(router);
+    service_fn(move |mut request: Request<Incoming>| {
+        request.extensions_mut().insert(caller.clone());
+        request.extensions_mut().insert(other.clone());
+        router.call(request)
+    })
+}
 
 /// Counts an active request. The agent does not stop by itself while there are any.
 pub(crate) struct ActiveRequest(Arc<AtomicUsize>);
@@ -38,13 +72,28 @@ impl Drop for ActiveRequest {
     }
 }
 
+/// Reads the body of a request. The error is the response.
+pub(crate) async fn read_body(body: Body) -> Result<Bytes, Response> {
+    axum::body::to_bytes(body, MAX_BODY_BYTES)
+        .await
+        .map_err(|e| {
+            let (status, why) = match e.into_inner() {
+                e if e.is::<LengthLimitError>() => (
+                    StatusCode::PAYLOAD_TOO_LARGE,
+                    "the limit is 16 MiB".to_owned(),
+                ),
+                e => (StatusCode::BAD_REQUEST, e.to_string()),
+            };
+            error_response(
+                status,
+                Failure::usage(format!("the request cannot be read: {why}")),
+            )
+        })
+}
+
 /// Reads the JSON body of a request. The error is the response.
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Response> {
-    let body = axum::body::to_bytes(body, MAX_BODY_BYTES).await;
-    let body = body.map_err(|e| {
-        let failure = Failure::usage(format!("the request cannot be read: {e}"));
-        error_response(StatusCode::PAYLOAD_TOO_LARGE, failure)
-    })?;
+    let body = read_body(body).await?;
     serde_json::from_slice(&body).map_err(|e| {
         let failure = Failure::usage(format!("the request is not valid: {e}")).help(
             "the command and the agent should have the same version: `wharfie version` shows both",
@@ -65,7 +114,10 @@ pub(crate) fn reply<T: Serialize>(result: Result<T, Failure>) -> Response {
         Err(failure) => {
             let status = match failure {
                 Failure::Usage(_) => StatusCode::BAD_REQUEST,
-                _ => StatusCode::INTERNAL_SERVER_ERROR,
+                Failure::NoEngine(_) => StatusCode::SERVICE_UNAVAILABLE,
+                Failure::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,
+                // The request is valid, but the state of the cluster does not allow it.
+                _ => StatusCode::CONFLICT,
             };
             error_response(status, failure)
         }

@@ -1,4 +1,4 @@
-//! The agent's API: HTTP over a Unix socket. Its permissions decide who may use it.
+//! The agent's socket, and the routes of its API. The permissions of the socket decide who may use it.
 
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
@@ -19,7 +19,7 @@ use wharfie_api::nodes::{AGENT, ENGINE};
 use wharfie_api::secrets::{Restore, RotateKeys};
 use wharfie_api::{Info, Node};
 
-use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response, reply};
+use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, reply};
 use crate::json::Json;
 use crate::nodes::proxy;
 use crate::{
@@ -92,7 +92,7 @@ fn group_id(group: &str) -> Result<u32, Failure> {
 
 /// The routes.
 pub(crate) fn router(agent: Arc<Agent>) -> Router {
-    Router::new()
+    let routes = Router::new()
         .route("/v1/info", get(info))
         .route("/v1/reload", post(reload))
         .route("/v1/stop", post(stop))
@@ -114,7 +114,11 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(zone::api(&agent.zone))
         .merge(lan::api(&agent.lan))
         .merge(ingress::api(&agent.ingress))
-        .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES))
+        .merge(crate::access::routes(&agent.access))
+        .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES));
+    agent
+        .rest
+        .guard(routes)
         .layer(axum::middleware::map_request(limit_body_pauses))
 }
 
@@ -148,6 +152,7 @@ async fn info(State(agent): State<Arc<Agent>>) -> Json<Info> {
     let away = context.engine().err().map(|f| f.what);
     let mut notes = guards::warnings(&agent.start, &context.settings.borrow());
     notes.extend(agent.stacks.secrets.unencrypted());
+    notes.extend(agent.access.faults());
     Json(Info {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         pid: std::process::id(),
@@ -208,6 +213,9 @@ async fn connect_service(
         return error_response(StatusCode::NOT_FOUND, failure);
     }
     let active_request = ActiveRequest::new(&agent.context.active_requests);
+    if service == ENGINE && request.extensions().get() == Some(&Origin::User) {
+        return StatusCode::FORBIDDEN.into_response();
+    }
     proxy::upgrade(
         &agent.context.nodes,
         &node,

@@ -12,7 +12,19 @@ pub(crate) const STACK: &str = "stack";
 pub(crate) const NODE: &str = "node";
 /// Kind of the objects that say which node has a local volume.
 pub(crate) const VOLUME: &str = "volume";
+/// Kind of the templates of DockerMod requests.
+pub(crate) const TEMPLATE: &str = "template";
+/// Kind of the notes of `Idempotency-Key` headers.
+pub(crate) const REQUEST_KEY: &str = "request-key";
 /// Kinds of objects that agents write by themselves, and again whenever that is needed.
-pub(crate) const DECIDED: [&str; 8] = [
-    ASSIGNMENT, ROLLOUT, NETWORK, SLICE, VIP, ADDRESS, STACK_FILE, SLEEP,
+pub(crate) const DECIDED: [&str; 9] = [
+    ASSIGNMENT,
+    ROLLOUT,
+    NETWORK,
+    SLICE,
+    VIP,
+    ADDRESS,
+    STACK_FILE,
+    SLEEP,
+    REQUEST_KEY,
 ];

@@ -14,6 +14,7 @@
 //! ```
 
 mod accept;
+mod access;
 mod boot;
 mod context;
 mod detached;
@@ -36,6 +37,7 @@ mod members;
 mod network;
 mod nodes;
 mod observe;
+mod rest;
 mod secrets;
 mod stacks;
 mod templates;
@@ -61,6 +63,7 @@ use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Options, Replica, Store};
 use wharfie_host::Engine;
 
+use crate::access::AccessManager;
 use crate::context::Context;
 use crate::context::cache::DECIDED;
 use crate::dockermod::templates::Templates;
@@ -73,6 +76,7 @@ use crate::network::NetworkManager;
 use crate::nodes::peers::{ClusterPeers, IncomingConnections};
 use crate::nodes::{Nodes, Peers, proxy};
 use crate::observe::Observer;
+use crate::rest::Rest;
 use crate::secrets::SecretManager;
 use crate::stacks::StackManager;
 use crate::volumes::VolumeManager;
@@ -95,6 +99,8 @@ pub(crate) struct Agent {
     stacks: Arc<StackManager>,
     jobs: Arc<JobManager>,
     volumes: Arc<VolumeManager>,
+    access: Arc<AccessManager>,
+    rest: Arc<Rest>,
     log: log::Log,
     /// The cluster. Tests may connect agents in another way.
     cluster: Option<Arc<Cluster>>,
@@ -146,6 +152,8 @@ impl Agent {
             images: Arc::clone(&images),
             ingress: Arc::clone(&ingress),
             stacks: Arc::clone(&stacks),
+            access: AccessManager::new(Arc::clone(&context), Arc::clone(&certificates)),
+            rest: Rest::new(Arc::clone(&stacks)),
             log,
             cluster,
             dockermod,
@@ -254,6 +262,7 @@ impl Agent {
             "node-name and cluster-… (after a restart of the agent)",
             new.cluster != old.cluster,
         );
+        note("api-listen, docker-listen or api-names", new.api != old.api);
         note("socket-group", new.socket_group != old.socket_group);
         self.docker_socket.reload(&old, &new)?;
         if new.socket_group != old.socket_group {
@@ -352,6 +361,11 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
         socket = %socket.display(),
         "agent started"
     );
+    let apis = access::Apis {
+        rest: http::router(Arc::clone(&agent)),
+        docker: axum::Router::new(),
+    };
+    let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());
     let served = {
         let over = Arc::clone(&over);
@@ -381,6 +395,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     agent.docker_socket.close();
     let _ = std::fs::remove_file(&socket);
     over.notify_one();
+    listeners.abort();
     let drained = async {
         context.close();
         lan::extend_for_shutdown(&agent.lan).await;
@@ -409,6 +424,7 @@ impl Agent {
                 || self.context.active_requests.load(Ordering::SeqCst) > 0
                 || !self.stacks.is_idle()
                 || self.dockermod.is_open()
+                || self.access.has_listeners()
             {
                 idle = Duration::ZERO;
                 continue;

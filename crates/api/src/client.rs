@@ -1,6 +1,7 @@
 //! A client for the agent's API.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -12,15 +13,30 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use wharfie_core::desired::Definition;
+use wharfie_host::{BoxedStream, Dialer};
 
 use crate::failure::{Failure, Message as Words};
+use crate::nodes::PROTOCOL;
 use crate::secrets::ProtectedProject;
+use crate::settings::listen::Token;
 use crate::{Fault, FaultKind, Info, Message, Planned, Request};
 
-/// A client for the agent at a socket. Each request opens a new connection.
+/// A client for an agent. Each request opens a new connection.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,
+    remote: Option<Arc<Remote>>,
+}
+
+/// An agent on another machine.
+#[derive(Debug)]
+pub struct Remote {
+    /// Its URL, for messages.
+    pub url: String,
+    /// Opens connections to it.
+    pub dialer: Dialer,
+    /// The token that requests carry.
+    pub token: Option<Token>,
 }
 
 /// Why a request got no answer.
@@ -30,6 +46,8 @@ enum RequestError {
     NoAgent,
     /// The user has no permission to use the socket.
     NotPermitted,
+    /// The agent on another machine cannot be reached, for this reason.
+    Unreachable(String),
     /// The connection ended before the answer was complete.
     Disconnected(String),
 }
@@ -37,10 +55,44 @@ enum RequestError {
 impl Client {
     /// Creates a client. The agent may start later.
     pub fn new(socket: PathBuf) -> Self {
-        Self { socket }
+        Self {
+            socket,
+            remote: None,
+        }
     }
 
-    /// Path of the agent's socket.
+    /// Creates a client for an agent on another machine.
+    pub fn remote(remote: Remote) -> Self {
+        Self {
+            socket: PathBuf::new(),
+            remote: Some(Arc::new(remote)),
+        }
+    }
+
+    /// Whether the agent is on another machine.
+    pub fn is_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
+    /// Opens a stream through the agent, by an upgrade of the HTTP connection.
+    pub fn open_stream(&self, path: String) -> BoxFuture<'_, Result<BoxedStream, Failure>> {
+        Box::pin(async move {
+            let request = hyper::Request::get(path)
+                .header("connection", "upgrade")
+                .header("upgrade", PROTOCOL);
+            let answer = self.send_request(request, Vec::new()).await;
+            let answer = answer.map_err(|e| self.failure(e))?;
+            if answer.status() != StatusCode::SWITCHING_PROTOCOLS {
+                return Err(refusal(answer).await);
+            }
+            let stream = hyper::upgrade::on(answer).await;
+            let stream =
+                stream.map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))?;
+            Ok(Box::new(TokioIo::new(stream)) as BoxedStream)
+        })
+    }
+
+    /// Path of the agent's socket. Empty for an agent on another machine.
     pub fn socket(&self) -> &Path {
         &self.socket
     }
@@ -243,18 +295,10 @@ impl Client {
     ) -> Result<Response<Incoming>, Failure> {
         let answer = self.exchange(method, &path, body).await;
         let answer = answer.map_err(|e| self.failure(e))?;
-        if answer.status().is_success() {
-            return Ok(answer);
+        match answer.status().is_success() {
+            true => Ok(answer),
+            false => Err(refusal(answer).await),
         }
-        let status = answer.status();
-        let bytes = answer.into_body().collect().await;
-        let bytes = bytes.map(http_body_util::Collected::to_bytes);
-        let bytes = bytes.unwrap_or_default();
-        let fault: Result<Fault, _> = serde_json::from_slice(&bytes);
-        Err(fault.map_or_else(
-            |_| unexpected_status(status, &String::from_utf8_lossy(&bytes)),
-            Failure::from,
-        ))
     }
 
     async fn exchange(
@@ -263,45 +307,90 @@ impl Client {
         path: &str,
         body: Vec<u8>,
     ) -> Result<Response<Incoming>, RequestError> {
-        use std::io::ErrorKind;
-        let stream = UnixStream::connect(&self.socket).await;
-        let stream = stream.map_err(|e| match e.kind() {
-            ErrorKind::PermissionDenied => RequestError::NotPermitted,
-            _ => RequestError::NoAgent,
-        })?;
+        let request = hyper::Request::builder()
+            .method(method)
+            .uri(path)
+            .header("content-type", "application/json");
+        self.send_request(request, body).await
+    }
+
+    async fn connect(&self) -> Result<BoxedStream, RequestError> {
+        if let Some(remote) = &self.remote {
+            let stream = remote.dialer.dial().await;
+            return stream.map_err(|e| RequestError::Unreachable(e.to_string()));
+        }
+        match UnixStream::connect(&self.socket).await {
+            Ok(stream) => Ok(Box::new(stream)),
+            Err(e) if e.kind() == std::io::ErrorKind::PermissionDenied => {
+                Err(RequestError::NotPermitted)
+            }
+            Err(_) => Err(RequestError::NoAgent),
+        }
+    }
+
+    async fn send_request(
+        &self,
+        mut request: hyper::http::request::Builder,
+        body: Vec<u8>,
+    ) -> Result<Response<Incoming>, RequestError> {
+        let stream = self.connect().await?;
         let disconnected = |e: hyper::Error| RequestError::Disconnected(e.to_string());
         let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
             .await
             .map_err(disconnected)?;
         // This task ends with the answer.
-        tokio::spawn(connection);
-        let request = hyper::Request::builder()
-            .method(method)
-            .uri(path)
+        tokio::spawn(connection.with_upgrades());
+        if let Some(token) = self
+            .remote
+            .as_ref()
+            .and_then(|remote| remote.token.as_ref())
+        {
+            request = request.header("authorization", token.header());
+        }
+        let request = request
             .header("host", "agent")
-            .header("content-type", "application/json")
             .body(Full::new(Bytes::from(body)))
             .map_err(|e| RequestError::Disconnected(e.to_string()))?;
         sender.send_request(request).await.map_err(disconnected)
     }
 
     fn failure(&self, error: RequestError) -> Failure {
-        let socket = self.socket.display();
+        let place = match &self.remote {
+            Some(remote) => remote.url.clone(),
+            None => self.socket.display().to_string(),
+        };
         match error {
             RequestError::NoAgent => Failure::NoAgent,
             RequestError::NotPermitted => Failure::NoEngine(Words::new(format!(
-                "no permission to use the agent at {socket}"
+                "no permission to use the agent at {place}"
             )))
             .help(
                 "run the command as root, or set `socket-group` in the agent's settings to one of \
                  your groups",
             ),
+            RequestError::Unreachable(why) => Failure::NoEngine(Words::new(format!(
+                "cannot reach the agent at {place}: {why}"
+            )))
+            .help("`wharfie context use default` selects this machine"),
             RequestError::Disconnected(why) => Failure::NoEngine(Words::new(format!(
-                "lost the connection to the agent at {socket}: {why}"
+                "lost the connection to the agent at {place}: {why}"
             )))
             .help("the desired state is saved: run the same command again to continue"),
         }
     }
+}
+
+/// The failure in an answer with an error status.
+async fn refusal(answer: Response<Incoming>) -> Failure {
+    let status = answer.status();
+    let bytes = answer.into_body().collect().await;
+    let bytes = bytes.map(http_body_util::Collected::to_bytes);
+    let bytes = bytes.unwrap_or_default();
+    let fault: Result<Fault, _> = serde_json::from_slice(&bytes);
+    fault.map_or_else(
+        |_| unexpected_status(status, &String::from_utf8_lossy(&bytes)),
+        Failure::from,
+    )
 }
 
 fn to_json(body: Option<&impl Serialize>) -> Result<Vec<u8>, Failure> {

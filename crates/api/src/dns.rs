@@ -2,10 +2,11 @@
 
 use std::net::SocketAddr;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/dns`: the zone as the answering node knows it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ZoneInfo {
     /// Fully qualified name of the zone, with the trailing dot.
     pub zone: String,
@@ -20,7 +21,7 @@ pub struct ZoneInfo {
 }
 
 /// One record.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RecordInfo {
     /// Name, relative to the zone.
     pub name: String,
@@ -35,7 +36,7 @@ pub struct RecordInfo {
 }
 
 /// `POST /v1/dns/add`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct AddRecord {
     /// Name in the zone.
     pub name: String,
@@ -52,7 +53,7 @@ pub struct AddRecord {
 }
 
 /// `POST /v1/dns/remove`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveRecord {
     /// Name in the zone.
     pub name: String,
@@ -65,7 +66,7 @@ pub struct RemoveRecord {
 }
 
 /// `POST /v1/dns/import`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ImportRecords {
     /// Name of the zone file, for messages.
     pub file: String,
@@ -78,7 +79,7 @@ pub struct ImportRecords {
 }
 
 /// The answer to [`AddRecord`], [`RemoveRecord`] and [`ImportRecords`].
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Edited {
     /// Errors in the zone file. If there are any, no record was changed.
     pub faults: Vec<String>,
@@ -91,7 +92,7 @@ pub struct Edited {
 }
 
 /// `POST /v1/dns/check`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct CheckZone {
     /// Resolvers that clients use. The host's resolvers if empty.
     pub resolvers: Vec<SocketAddr>,
@@ -102,7 +103,7 @@ pub struct CheckZone {
 }
 
 /// The answer to [`CheckZone`].
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Checked {
     /// Results of the checks.
     pub findings: Vec<Finding>,
@@ -111,7 +112,7 @@ pub struct Checked {
 }
 
 /// The result of one check.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Finding {
     /// `ok`, `warning` or `fault`.
     pub level: String,

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
 
 /// `POST /v1/images/fetch`: copies an image from other nodes. All requests about images accept
 /// `?on=NODE` to act on another node than the one that answers.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct FetchImage {
     /// Reference or id.
     pub image: String,
@@ -18,7 +19,7 @@ pub struct FetchImage {
 }
 
 /// A line of the answer to a [`FetchImage`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Fetching {
     /// Progress.
@@ -52,7 +53,7 @@ pub enum Fetching {
 }
 
 /// `POST /v1/images/remove`: removes a name of an image, and with its last name the image.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveImage {
     /// Reference or id.
     pub image: String,
@@ -62,7 +63,7 @@ pub struct RemoveImage {
 }
 
 /// `POST /v1/images/prune`: removes images that no container uses.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PruneImages {
     /// Whether to remove images that have a name, too.
     #[serde(default)]
@@ -70,7 +71,7 @@ pub struct PruneImages {
 }
 
 /// The answer to [`RemoveImage`] and [`PruneImages`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImagesRemoved {
     /// Removed names.
     pub untagged: Vec<String>,

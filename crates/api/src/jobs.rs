@@ -1,10 +1,11 @@
 //! Messages about jobs. Instants are in the format of RFC 3339, in UTC.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::jobs::RunState;
 
 /// One job in `GET /v1/jobs`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct JobInfo {
     /// `stack/name`.
     pub name: String,
@@ -21,11 +22,12 @@ pub struct JobInfo {
 }
 
 /// One run in `GET /v1/jobs/{stack}/{name}`, the newest first.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RunInfo {
     /// The planned instant, which identifies the run.
     pub run: String,
     /// Its state.
+    #[schemars(with = "serde_json::Value")]
     pub state: RunState,
     /// Whether a user requested it.
     pub manual: bool,
@@ -44,7 +46,7 @@ pub struct RunInfo {
 }
 
 /// `POST /v1/jobs/{stack}/{name}`. The answer lists the runs that were added or cancelled.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "do", rename_all = "kebab-case")]
 pub enum JobRequest {
     /// Adds a run.
@@ -62,7 +64,7 @@ pub enum JobRequest {
 }
 
 /// The output of one task in `GET /v1/jobs/{stack}/{name}/logs?run=INSTANT`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TaskOutput {
     /// Name of the node.
     pub node: String,

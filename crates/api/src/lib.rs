@@ -1,6 +1,7 @@
 //! Code that the command line and the agent share: the messages of the agent's API, a client for
 //! it, the agent's settings, and failures with their exit codes.
 
+pub mod access;
 pub mod bytes;
 mod client;
 pub mod director;
@@ -12,13 +13,14 @@ pub mod jobs;
 mod messages;
 pub mod network;
 pub mod nodes;
+pub mod schema;
 pub mod secrets;
 pub mod settings;
 pub mod template;
 pub mod usage;
 mod volumes;
 
-pub use client::Client;
+pub use client::{Client, Remote};
 pub use images::*;
 pub use messages::*;
 pub use nodes::{JoinRequest, Joined, Labels, Node, NodeState, TokenReply, TokenRequest, host_of};

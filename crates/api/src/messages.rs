@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::heal::Trouble;
 use wharfie_core::reconcile::Refusal;
@@ -10,9 +11,10 @@ use wharfie_core::rollout::Status;
 use wharfie_core::{Intent, Plan, Stack};
 
 use crate::failure::{Failure, Message as Words};
+use crate::schema;
 
 /// `GET /v1/info`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Info {
     /// Version of the agent.
     pub version: String,
@@ -40,7 +42,7 @@ fn one() -> usize {
 }
 
 /// One stack in `GET /v1/stacks`, and `GET /v1/stacks/{name}`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct StackInfo {
     /// Name.
     pub name: String,
@@ -51,6 +53,7 @@ pub struct StackInfo {
     /// Tasks that the user stopped. Healing does not start them again.
     pub halted: Vec<String>,
     /// Tasks that fail, or failed recently.
+    #[schemars(with = "Vec<schema::Object>")]
     pub troubles: Vec<Trouble>,
     /// Tasks that have failed, and that their restart policy leaves ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -78,7 +81,7 @@ pub struct StackInfo {
 }
 
 /// One entry of `GET /v1/stacks/{name}/history`, the newest first.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Version {
     /// Id of the version: its revision. The id of a lost version also has `~` and the first digits
     /// of its author's node id.
@@ -99,7 +102,7 @@ pub struct Version {
 
 /// One template in `GET /v1/templates`. `GET /v1/templates/{name}` returns the template itself, and
 /// `PUT` stores it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TemplateInfo {
     /// Name.
     pub name: String,
@@ -112,7 +115,7 @@ pub struct TemplateInfo {
 }
 
 /// `POST /v1/stacks/{name}`: requests a change of a stack.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Request {
     /// The change.
     #[serde(flatten)]
@@ -129,6 +132,10 @@ pub struct Request {
     /// Ids of the images that the client has pulled or built for this change, by image name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, String>,
+    /// Refuses the change unless the stack has this revision; 0 for a stack that does not exist. The
+    /// header `If-Match` sets it too.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub if_revision: Option<u64>,
 }
 
 /// `POST /v1/stacks/{name}/share`: asks a node to carry out a change on its local tasks. The
@@ -150,17 +157,18 @@ pub struct LocalTasksRequest {
 }
 
 /// One rollout in `GET /v1/stacks/{name}/rollout`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Rollout {
     /// Whether the rollout has ended.
     pub over: bool,
     /// Progress of the rollout.
     #[serde(flatten)]
+    #[schemars(with = "schema::Object")]
     pub status: Status,
 }
 
 /// `POST /v1/stacks/{name}/rollout`: pauses, resumes or undoes rollouts.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutChange {
     /// The requested operation.
     pub change: Change,
@@ -170,14 +178,14 @@ pub struct RolloutChange {
 }
 
 /// `POST /v1/nodes/{node}/drain`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
 pub struct Drain {
     /// Whether the node is to be drained: its tasks move to other nodes.
     pub drained: bool,
 }
 
 /// `POST /v1/rebalance`: spreads tasks over the nodes again.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Rebalance {
     /// The stacks. Empty for all.
     pub stacks: Vec<String>,
@@ -186,7 +194,7 @@ pub struct Rebalance {
 }
 
 /// A task that moves to another node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Moved {
     /// The stack.
     pub stack: String,
@@ -200,7 +208,7 @@ pub struct Moved {
 
 /// The placement of one task in the answer to `POST /v1/stacks/{name}/placement`. The request body
 /// is a stack, or null for the current desired state.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Explained {
     /// The task, as `service/number`.
     pub task: String,
@@ -214,7 +222,7 @@ pub struct Explained {
 }
 
 /// An operation on a rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
     /// Pauses the rollout.
@@ -237,7 +245,7 @@ impl Change {
 }
 
 /// How widely a change is replicated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Durable {
     /// Number of nodes that have stored the change on disk.
     pub on: usize,
@@ -246,11 +254,11 @@ pub struct Durable {
 }
 
 /// A requested change, given in full or as a reference to an earlier version.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum What {
     /// The change in full.
-    Intent(Box<Intent>),
+    Intent(#[schemars(with = "schema::Intent")] Box<Intent>),
     /// Restores the desired state of an earlier version.
     Undo {
         /// [`Version::id`] of that version. The previous version if unset.
@@ -259,7 +267,7 @@ pub enum What {
 }
 
 /// One line of a streamed answer.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Message {
     /// The request waits until another change of the stack has ended.
@@ -267,6 +275,7 @@ pub enum Message {
     /// The steps that a node is about to take.
     Plan {
         /// The plan.
+        #[schemars(with = "schema::Object")]
         plan: Plan,
         /// Name of the node that carries out the plan. Empty for the coordinator.
         #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -312,7 +321,7 @@ pub enum Message {
 }
 
 /// An event of a step.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum StepEvent {
     /// The step has started.
@@ -348,7 +357,7 @@ impl From<StepEvent> for wharfie_host::Event {
 }
 
 /// An error in an answer of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Fault {
     /// Kind of the error.
     pub kind: FaultKind,
@@ -363,14 +372,14 @@ pub struct Fault {
 }
 
 /// Kinds of errors. Each has its own exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
     /// The operation failed.
     Failed,
     /// The request is invalid.
     Usage,
-    /// The Engine is unavailable.
+    /// The Engine is unavailable, or the client is not permitted.
     Engine,
 }
 
@@ -430,7 +439,7 @@ impl From<Fault> for Failure {
 }
 
 /// `POST /v1/stacks/{name}/plan`: what a [`Request`] would do.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Planned {
     /// The plan of each node that has a part in it.
     pub nodes: Vec<NodePlan>,
@@ -440,11 +449,12 @@ pub struct Planned {
 }
 
 /// What a node would do.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NodePlan {
     /// Name of the node.
     pub node: String,
     /// Its part of the plan.
+    #[schemars(with = "schema::Object")]
     pub plan: Plan,
     /// That the node is away, if it is: it does its part when it is back.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::report::Report;
 
 use crate::failure::{Failure, Message};
+use crate::schema;
 
 /// A node that does not answer within this time counts as unreachable.
 pub const NODE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -19,7 +21,7 @@ pub const AGENT: &str = "agent";
 pub const PROTOCOL: &str = "wharfie-stream";
 
 /// One node in `GET /v1/nodes`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Node {
     /// Id: the node's public key. Empty until the node has one.
     pub id: String,
@@ -48,18 +50,19 @@ pub struct Node {
     pub drained: bool,
     /// The latest report of the node's observed state.
     #[serde(default)]
+    #[schemars(with = "Option<schema::Object>")]
     pub report: Option<Report>,
 }
 
 /// `POST /v1/cluster/token`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TokenRequest {
     /// Lifetime of the token in seconds.
     pub ttl: u64,
 }
 
 /// The answer to [`TokenRequest`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct TokenReply {
     /// The token.
     pub token: String,
@@ -70,7 +73,7 @@ pub struct TokenReply {
 }
 
 /// `POST /v1/cluster/join`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct JoinRequest {
     /// The token.
     pub token: String,
@@ -82,7 +85,7 @@ pub struct JoinRequest {
 }
 
 /// The answer to [`JoinRequest`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Joined {
     /// All nodes of the cluster.
     pub nodes: Vec<Node>,
@@ -91,14 +94,14 @@ pub struct Joined {
 }
 
 /// `POST /v1/nodes/{node}`: changes the labels of a node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Labels {
     /// Labels to set. A label without a value is removed.
     pub labels: BTreeMap<String, Option<String>>,
 }
 
 /// State of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     /// The node answers.

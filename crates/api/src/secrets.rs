@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::SealedContent;
 use wharfie_core::desired::Definition;
 
 use crate::Fault;
+use crate::schema;
 
 /// One entry of `GET /v1/secrets/{kind}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct SecretInfo {
     /// Name. Those of a stack are named `stack/name`.
@@ -34,7 +36,7 @@ pub struct SecretInfo {
 }
 
 /// `POST /v1/secrets/{kind}`: creates or changes a secret or config.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct PutSecret {
     /// Name.
     pub name: String,
@@ -48,21 +50,21 @@ pub struct PutSecret {
 }
 
 /// The answer: what the name stands for now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PutReply {
     /// Whether the content is another one than before.
     pub changed: bool,
 }
 
 /// `POST /v1/secrets/{kind}/remove`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveSecrets {
     /// Names.
     pub names: Vec<String>,
 }
 
 /// One version of a secret or config, in the answer to `POST /v1/secrets/{kind}/history`. The body is its name.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SecretVersion {
     /// Id of the version: its revision, with `~` and digits if it was lost.
     pub id: String,
@@ -77,7 +79,7 @@ pub struct SecretVersion {
 }
 
 /// `POST /v1/secrets/{kind}/rollback`.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RollBackSecret {
     /// Name.
     pub name: String,
@@ -116,9 +118,10 @@ pub struct CompareSecret {
 }
 
 /// `POST /v1/stacks/{name}/secrets`: encrypts the secrets and configs of a project. The body is the project.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ProtectedProject {
     /// The project, without contents.
+    #[schemars(with = "Option<schema::Definition>")]
     pub project: Option<Box<Definition>>,
     /// Why it cannot be brought up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -127,9 +130,10 @@ pub struct ProtectedProject {
 
 /// `POST /v1/secrets/run`: stores the contents that the agent keeps for a service in memory, for a container that the
 /// command creates. The answer is a list of [`PreparedFile`].
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct FilesForContainer {
     /// The project, with the objects that it refers to.
+    #[schemars(with = "schema::Definition")]
     pub project: Definition,
     /// The service.
     pub service: String,
@@ -138,7 +142,7 @@ pub struct FilesForContainer {
 }
 
 /// A file to mount into a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PreparedFile {
     /// Path in the container.
     pub target: String,
@@ -147,28 +151,28 @@ pub struct PreparedFile {
 }
 
 /// `POST /v1/secrets/recovery-key`: creates the recovery key.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct CreateRecoveryKey {
     /// Whether to replace an existing one.
     pub replace: bool,
 }
 
 /// The new recovery key. It is not stored.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RecoveryKey {
     /// The key.
     pub key: String,
 }
 
 /// `POST /v1/secrets/rotate`: encrypts contents with new keys.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct RotateKeys {
     /// Ids of the keys to replace. Empty to replace all that there are now, on all nodes.
     pub keys: BTreeSet<String>,
 }
 
 /// The answer.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Rotated {
     /// Number of contents that have a new key.
     pub count: usize,
@@ -177,7 +181,7 @@ pub struct Rotated {
 }
 
 /// `POST /v1/restore`: restores a backup.
-#[derive(Clone, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Restore {
     /// The backup, which is text.
     pub backup: String,
@@ -188,7 +192,7 @@ pub struct Restore {
 }
 
 /// The answer.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct Restored {
     /// Names of the restored objects, by kind.
     pub objects: BTreeMap<String, Vec<String>>,

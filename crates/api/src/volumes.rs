@@ -1,11 +1,12 @@
 //! Messages about volumes in the agent's API.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
 
 /// One volume in `GET /v1/volumes`: a local volume whose node is known to the whole cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TiedVolume {
     /// Name.
     pub name: String,
@@ -16,7 +17,7 @@ pub struct TiedVolume {
 }
 
 /// `POST /v1/volumes/move?on=NODE`: moves volumes from that node to another.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct MoveVolumes {
     /// Names of the volumes.
     pub names: Vec<String>,
@@ -28,7 +29,7 @@ pub struct MoveVolumes {
 }
 
 /// A line of the answer to [`MoveVolumes`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Moving {
     /// The current step.
@@ -53,7 +54,7 @@ pub enum Moving {
 /// `POST /v1/volumes/remove?on=NODE`: removes a volume from that node.
 ///
 /// `POST /v1/volumes/forget` removes only the cluster's record of the volume's node.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RemoveVolume {
     /// Name of the volume.
     pub name: String,

@@ -73,6 +73,15 @@ pub(crate) struct Global {
     )]
     pub(crate) socket: Option<PathBuf>,
 
+    /// Cluster to work on, as `wharfie context ls` lists them [default: the current one]
+    #[arg(
+        long,
+        env = "WHARFIE_CONTEXT",
+        hide_env_values = true,
+        value_name = "NAME"
+    )]
+    pub(crate) context: Option<String>,
+
     /// Maximum number of parallel operations; -1 for the default
     #[arg(
         long,
@@ -171,6 +180,13 @@ pub(crate) enum Command {
     Undo(commands::undo::Undo),
     Template(commands::template::Template),
     Token(commands::token::Token),
+    User(commands::access::user::User),
+    Team(commands::access::user::Team),
+    Owner(commands::access::owner::Owner),
+    Socket(commands::access::socket::Socket),
+    Audit(commands::access::audit::Audit),
+    Context(commands::contexts::ContextCommand),
+    DialStdio(commands::contexts::DialStdio),
     Join(commands::join::Join),
     Node(commands::node::Node),
     Job(commands::job::Job),
@@ -187,6 +203,27 @@ pub(crate) enum Command {
     Proxy(commands::proxy::Proxy),
     Version(commands::version::Version),
     Completion(commands::completion::Completion),
+}
+
+impl Command {
+    /// Whether the command is about this machine, whatever the context is.
+    pub(crate) fn is_local(&self) -> bool {
+        matches!(
+            self,
+            Self::Agent(_)
+                | Self::Completion(_)
+                | Self::Context(_)
+                | Self::DialStdio(_)
+                | Self::Dockermod(_)
+                | Self::Doctor(_)
+                | Self::Install(_)
+                | Self::Join(_)
+                | Self::Proxy(_)
+                | Self::Tunnel(_)
+                | Self::Uninstall(_)
+                | Self::Version(_)
+        )
+    }
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_compose::{LoadOptions, Loaded};
@@ -10,6 +11,7 @@ use wharfie_core::pre_start;
 use wharfie_host::{DEFAULT_HOST, client_config};
 
 use crate::cli::Global;
+use crate::clusters::{self, Contexts};
 use crate::output::progress::{Mode, Progress};
 use crate::output::warn;
 
@@ -18,6 +20,8 @@ use crate::output::warn;
 pub(crate) struct Context {
     /// The global options.
     pub(crate) global: Global,
+    /// The agent of the selected context, unless that is this machine.
+    remote: Option<Client>,
 }
 
 /// The project that a command works on: loaded from compose files, or only the name of a project
@@ -52,7 +56,52 @@ impl Target {
 
 impl Context {
     pub(crate) fn new(global: Global) -> Self {
-        Self { global }
+        Self {
+            global,
+            remote: None,
+        }
+    }
+
+    /// Selects the cluster: that of `--context`, else an agent or Engine that is named in another
+    /// way, else the current context.
+    pub(crate) fn select_cluster(&mut self) -> Result<(), Failure> {
+        // This socket answers for the cluster of the agent, and is no Engine.
+        let docker_socket = format!(
+            "unix://{}",
+            self.socket().with_file_name("docker.sock").display()
+        );
+        let names_agent = self.global.host.as_ref() == Some(&docker_socket)
+            && self.socket().parent() != Some("/run".as_ref())
+            && self.socket().parent() != Some("/var/run".as_ref());
+        let is_named = self.global.socket.is_some()
+            || self
+                .global
+                .host
+                .as_ref()
+                .is_some_and(|host| !host.is_empty())
+            || std::env::var_os("DOCKER_CONTEXT").is_some_and(|name| !name.is_empty());
+        self.global.host.take_if(|_| names_agent);
+        let contexts = Contexts::of_user();
+        let current = || contexts.as_ref().filter(|_| !is_named)?.current();
+        let name = self
+            .global
+            .context
+            .clone()
+            .filter(|name| !name.is_empty())
+            .or_else(current);
+        if let Some(name) = name.filter(|name| name != clusters::DEFAULT) {
+            let missing = || Failure::usage(format!("there is no context {name}: HOME is not set"));
+            self.remote = Some(contexts.ok_or_else(missing)?.client(&name)?);
+            self.global.host = None;
+        }
+        Ok(())
+    }
+
+    /// A client for the agent.
+    pub(crate) fn agent(&self) -> Client {
+        self.remote
+            .clone()
+            .unwrap_or_else(|| Client::new(self.socket()))
     }
 
     /// Whether `--dry-run` is set: the command must not change anything.
@@ -112,6 +161,9 @@ impl Context {
         pre_start::expand(&mut loaded.project).map_err(|(path, why)| {
             Failure::Refused(loaded.fault_at(&path, format!("{path}: {why}")).into())
         })?;
+        if self.remote.is_some() {
+            crate::carried_files::include(&mut loaded.project);
+        }
         Ok(loaded)
     }
 

@@ -3,7 +3,9 @@
 //! [`main`] parses the arguments, [`commands::run`] runs the command, and the result becomes the
 //! exit code. Commands access containers only through [`control`].
 
+mod carried_files;
 mod cli;
+mod clusters;
 mod commands;
 mod context;
 mod control;

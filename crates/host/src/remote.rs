@@ -14,7 +14,7 @@ use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
-use tokio::io::{AsyncRead, AsyncWrite, Join, ReadBuf, join};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
 use tokio_rustls::TlsConnector;
@@ -23,7 +23,10 @@ use crate::client_config;
 use crate::dial::{BoxedStream, Dialer};
 use crate::{Engine, Error};
 
-/// Address of an Engine.
+/// Time for a connection and its TLS handshake.
+const TLS_CONNECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
+
+/// Address of an Engine or an agent.
 #[derive(Debug, Clone)]
 pub struct Address {
     /// `unix:///path`, `tcp://host:port` or `ssh://user@host`; empty for the Engine of this host.
@@ -67,7 +70,16 @@ impl Address {
         self.host.is_empty() || self.host.starts_with("unix://")
     }
 
-    fn dialer(&self) -> Result<Dialer, Error> {
+    /// Opens connections to the agent at this address: `ssh://user@host[/path/of/socket]` or
+    /// `https://host:port`.
+    ///
+    /// # Errors
+    /// The address or its TLS files are invalid.
+    pub fn agent_dialer(&self) -> Result<Dialer, Error> {
+        self.dialer(agent_relay)
+    }
+
+    fn dialer(&self, relay: Relay) -> Result<Dialer, Error> {
         let bad = || Error::BadAddress {
             address: self.host.clone(),
         };
@@ -82,7 +94,7 @@ impl Address {
                     &host,
                     user,
                     authority.port_u16(),
-                    path,
+                    relay(path),
                 )))
             }
             (Some("tcp" | "http"), None) => {
@@ -110,17 +122,38 @@ impl Engine {
         if address.is_here() {
             return Self::connect(Some(&address.host)).await;
         }
-        Self::connect_through(address.dialer()?, &address.host).await
+        Self::connect_through(address.dialer(engine_relay)?, &address.host).await
     }
 }
 
-/// The arguments of `ssh`. On the other host, the Docker CLI forwards the Engine's socket. If there
-/// is a runtime directory for the control socket, all requests share one SSH connection.
+/// Returns the command that connects its standard input and output to a socket on the other host.
+type Relay = fn(Option<&str>) -> Vec<String>;
+
+fn engine_relay(socket: Option<&str>) -> Vec<String> {
+    let mut all = vec!["docker".to_owned()];
+    all.extend(
+        socket
+            .into_iter()
+            .flat_map(|path| ["--host".to_owned(), format!("unix://{path}")]),
+    );
+    all.extend(["system", "dial-stdio"].map(str::to_owned));
+    all
+}
+
+fn agent_relay(socket: Option<&str>) -> Vec<String> {
+    // A shell on the other host reads the command.
+    let quoted = socket.map(|path| format!("--socket='{}'", path.replace('\'', r"'\''")));
+    let all = ["wharfie".to_owned()].into_iter().chain(quoted);
+    all.chain(["dial-stdio".to_owned()]).collect()
+}
+
+/// The arguments of `ssh`. If there is a runtime directory for the control socket, all requests
+/// share one SSH connection.
 fn ssh_arguments(
     host: &str,
     user: Option<&str>,
     port: Option<u16>,
-    path: Option<&str>,
+    command: Vec<String>,
 ) -> Vec<String> {
     let mut all = vec![
         "-T".to_owned(),
@@ -139,11 +172,8 @@ fn ssh_arguments(
     if let Some(port) = port {
         all.extend(["-p".to_owned(), port.to_string()]);
     }
-    all.extend(["--", host, "docker"].map(str::to_owned));
-    if let Some(path) = path {
-        all.extend(["--host".to_owned(), format!("unix://{path}")]);
-    }
-    all.extend(["system", "dial-stdio"].map(str::to_owned));
+    all.extend(["--", host].map(str::to_owned));
+    all.extend(command);
     all
 }
 
@@ -164,15 +194,21 @@ fn ssh_dialer(arguments: &[String]) -> Dialer {
             let (Some(output), Some(input)) = (child.stdout.take(), child.stdin.take()) else {
                 return Err(io::ErrorKind::BrokenPipe.into());
             };
-            let pipes = join(output, input);
-            Ok(Box::new(ProcessStream { pipes, child }) as BoxedStream)
+            let input = Some(input);
+            Ok(Box::new(ProcessStream {
+                output,
+                input,
+                child,
+            }) as BoxedStream)
         })
     })
 }
 
 /// Standard input and output of a program. Dropping it kills the program.
 struct ProcessStream {
-    pipes: Join<ChildStdout, ChildStdin>,
+    output: ChildStdout,
+    /// `None` once it is closed.
+    input: Option<ChildStdin>,
     #[expect(dead_code, reason = "dropping it kills the process")]
     child: Child,
 }
@@ -183,7 +219,7 @@ impl AsyncRead for ProcessStream {
         cx: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipes).poll_read(cx, buffer)
+        Pin::new(&mut self.output).poll_read(cx, buffer)
     }
 }
 
@@ -193,15 +229,20 @@ impl AsyncWrite for ProcessStream {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.pipes).poll_write(cx, bytes)
+        match &mut self.input {
+            Some(input) => Pin::new(input).poll_write(cx, bytes),
+            None => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
+        }
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipes).poll_flush(cx)
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.pipes).poll_shutdown(cx)
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // A pipe has no `shutdown`: the program sees the end of its input when the pipe is closed.
+        self.input = None;
+        Poll::Ready(Ok(()))
     }
 }
 
@@ -224,8 +265,12 @@ fn tls_dialer(host: String, port: u16, config: ClientConfig) -> Option<Dialer> {
     Some(Dialer::new(move || {
         let (connector, name, place) = (connector.clone(), name.clone(), Arc::clone(&place));
         Box::pin(async move {
-            let stream = TcpStream::connect((place.0.as_str(), place.1)).await?;
-            let stream = connector.connect(name, stream).await?;
+            let connect = async {
+                let stream = TcpStream::connect((place.0.as_str(), place.1)).await?;
+                stream.set_nodelay(true)?;
+                connector.connect(name, stream).await
+            };
+            let stream = tokio::time::timeout(TLS_CONNECT_TIMEOUT, connect).await??;
             Ok(Box::new(stream) as BoxedStream)
         })
     }))
@@ -410,7 +455,13 @@ mod tests {
 
     #[test]
     fn ssh_arguments_name_user_port_and_socket() {
-        let said = ssh_arguments("prod", Some("me"), Some(2222), Some("/run/d.sock")).join(" ");
+        let said = ssh_arguments(
+            "prod",
+            Some("me"),
+            Some(2222),
+            engine_relay(Some("/run/d.sock")),
+        )
+        .join(" ");
         let expected = "-l me -p 2222 -- prod docker --host unix:///run/d.sock system dial-stdio";
         assert!(said.ends_with(expected), "{said}");
     }

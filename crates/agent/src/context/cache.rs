@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde::{Deserialize, Serialize};
 use tracing::warn;
+use wharfie_access::directory::ACCESS;
 use wharfie_cluster::Replica;
 use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, Assignments, ROLLOUT};
@@ -210,7 +211,7 @@ impl IngressObjects {
 }
 
 /// Parses all objects of a kind; those that cannot be parsed are left out.
-pub(super) fn read_all<T: serde::de::DeserializeOwned>(
+pub(crate) fn read_all<T: serde::de::DeserializeOwned>(
     replica: &Replica,
     kind: &str,
 ) -> Result<Vec<(String, T)>, wharfie_cluster::Error> {
@@ -264,5 +265,7 @@ pub(crate) fn stack_of(name: &str) -> &str {
 
 /// Whether [`super::Context::reread`] reads a kind of objects.
 pub(crate) fn is_cached(kind: &str) -> bool {
-    matches!(kind, NODE | VOLUME | INGRESS | SLEEP) || is_of_networks(kind) || is_of_director(kind)
+    matches!(kind, NODE | VOLUME | INGRESS | SLEEP | ACCESS)
+        || is_of_networks(kind)
+        || is_of_director(kind)
 }

@@ -1,6 +1,8 @@
 //! State that all parts of the agent share: the store, the settings, the nodes, the Engine, and the cached objects. A
 //! part that changes any of this notifies the others through [`Notifications`], so the parts need not know each other.
 
+mod access;
+mod audit;
 pub(crate) mod cache;
 mod director;
 mod drain;
@@ -29,6 +31,8 @@ use wharfie_host::Engine;
 
 use crate::nodes::Nodes;
 
+pub(crate) use access::{Access, AccessChanges};
+pub(crate) use audit::keep_latest;
 pub(crate) use cache::StateCache;
 pub(crate) use director::{DirectorObjects, is_of_director};
 pub(crate) use networks::{NetworkObjects, addressed, holder_of, is_of_networks};
@@ -54,6 +58,8 @@ pub(crate) struct Context {
     pub(crate) nodes: Arc<Nodes>,
     /// Objects of the store, parsed.
     pub(crate) cache: StateCache,
+    /// Users, owners and the audit trail.
+    pub(crate) access: Access,
     /// Tells the parts of the agent that there is something to do.
     pub(crate) notify: Notifications,
     /// Stacks whose containers are being changed.
@@ -100,7 +106,9 @@ impl Context {
         settings: Settings,
         nodes: Arc<Nodes>,
     ) -> Result<Arc<Self>, Failure> {
+        let log = audit::AuditLog::new(settings.state_dir.clone(), Arc::clone(&nodes));
         let context = Self {
+            access: Access::new(log),
             replica,
             settings: watch::Sender::new(settings),
             engine: watch::Sender::default(),
@@ -121,9 +129,10 @@ impl Context {
         Ok(Arc::new(context))
     }
 
-    /// Parses the objects of nodes, volumes, networks and the director again.
+    /// Parses the objects of nodes, volumes, networks, users and the director again.
     pub(crate) fn reread(&self) -> Result<(), Failure> {
         self.cache.reread(&self.replica)?;
+        self.access.reread(&self.replica)?;
         self.sleepers.reread(&self.replica)?;
         self.nodes.hide(self.cache.director().given());
         self.notify.planes();

@@ -15,6 +15,8 @@ pub(crate) struct Notifications {
     pub(crate) reports: watch::Sender<ReportChanges>,
     /// Stacks are to be checked.
     pub(crate) stacks: watch::Sender<StackChanges>,
+    /// The revision of a stack has changed.
+    pub(crate) revisions: watch::Sender<()>,
     /// Overlay networks may have changed.
     pub(crate) networks: Notify,
     /// LAN addresses may have changed.

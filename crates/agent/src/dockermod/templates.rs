@@ -8,10 +8,8 @@ use wharfie_api::failure::Failure;
 use wharfie_api::template;
 use wharfie_cluster::{Options, Record, Replica};
 
+use crate::kinds::TEMPLATE;
 use crate::nodes::Nodes;
-
-/// Kind of the objects.
-const KIND: &str = "template";
 
 /// The templates.
 #[derive(Clone)]
@@ -31,7 +29,7 @@ impl Templates {
     /// # Errors
     /// The store cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<TemplateInfo>, Failure> {
-        let list = self.with(|replica| replica.list(KIND)).await?;
+        let list = self.with(|replica| replica.list(TEMPLATE)).await?;
         Ok(list.into_iter().map(|record| info(&record)).collect())
     }
 
@@ -41,7 +39,9 @@ impl Templates {
     /// The store cannot be read.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Map<String, Value>>, Failure> {
         let name = name.to_owned();
-        let object = self.with(move |replica| replica.get(KIND, &name)).await?;
+        let object = self
+            .with(move |replica| replica.get(TEMPLATE, &name))
+            .await?;
         Ok(match object.and_then(|o| o.value) {
             Some(Value::Object(template)) => Some(template),
             _ => None,
@@ -66,7 +66,7 @@ impl Templates {
         let written = self.with(move |replica| {
             let value = Some(Value::Object(body));
             let of = ("template put", now());
-            replica.put((KIND, &name), value, of, Options { history }, None)
+            replica.put((TEMPLATE, &name), value, of, Options { history }, None)
         });
         let record = written.await?;
         let shown = info(&record);
@@ -81,14 +81,14 @@ impl Templates {
     pub(crate) async fn remove(&self, name: &str, history: usize) -> Result<bool, Failure> {
         let name = name.to_owned();
         let removed = self.with(move |replica| {
-            let current = replica.get(KIND, &name)?;
+            let current = replica.get(TEMPLATE, &name)?;
             if current.is_none_or(|o| o.value.is_none()) {
                 return Ok(None);
             }
             let of = ("template rm", now());
             let options = Options { history };
             replica
-                .put((KIND, &name), None, of, options, None)
+                .put((TEMPLATE, &name), None, of, options, None)
                 .map(Some)
         });
         let removed = removed.await?;

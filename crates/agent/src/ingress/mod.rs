@@ -24,7 +24,7 @@ use crate::context::{Context, Reached, ServiceName};
 use crate::network::{HeldServices, NetworkManager, STARTUP_POLL_INTERVAL};
 use certificates::Wanted;
 
-pub(crate) use certificates::{CertificateManager, maintain as maintain_certificates};
+pub(crate) use certificates::{Authority, CertificateManager, maintain as maintain_certificates};
 pub(crate) use routes::routes as api;
 
 /// Debounce: applies a burst of changes once.

@@ -60,8 +60,8 @@ impl Services for IncomingConnections {
             VOLUME => is_me(says("node")),
             // Agents decide about other nodes again.
             NODE => false,
-            // The cluster's settings apply.
-            DIRECTOR | RECORD => false,
+            // The cluster's settings and users apply.
+            DIRECTOR | RECORD | wharfie_access::directory::ACCESS => false,
             kind => !DECIDED.contains(&kind),
         }
     }

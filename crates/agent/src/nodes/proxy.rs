@@ -10,20 +10,22 @@ use axum::http::{HeaderValue, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use hyper_util::rt::TokioIo;
-use hyper_util::service::TowerToHyperService;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
 use wharfie_api::{Fault, Node};
-use wharfie_host::BoxedStream;
+use wharfie_host::{BoxedStream, Dialer, Engine};
 
-use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response};
+use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, with_extensions};
 use crate::nodes::{ConnectionHandler, Nodes};
 
 /// Header of a forwarded request, with the name of the node that forwarded it. Such a request is not
 /// forwarded again.
 pub(crate) const FORWARDED_BY: &str = "x-wharfie-handed-on-by";
+/// Time that another node's Engine has to answer.
+const ENGINE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 /// Buffer size of a copy, in bytes.
 const COPY_BUFFER_BYTES: usize = 64 << 10;
 
@@ -48,16 +50,25 @@ pub(crate) fn offer_engine(nodes: &Nodes, address: impl Fn() -> String + Send + 
 
 /// Offers the agent's API as a service.
 pub(crate) fn offer_agent(nodes: &Nodes, router: Router) {
+    let caller = Caller {
+        principal: Arc::new(Principal::new("node", Role::Admin)),
+        source: "node".into(),
+    };
     nodes.offer(AGENT, move || {
-        let router = router.clone();
-        let serving: ConnectionHandler = Box::new(|peer| Box::pin(serve_api(peer, router)));
+        let (router, caller) = (router.clone(), caller.clone());
+        let serving: ConnectionHandler =
+            Box::new(|peer| Box::pin(serve_as(peer, router, (caller, Origin::Node))));
         Box::pin(async { Ok(serving) })
     });
 }
 
-/// Serves the API on one connection.
-async fn serve_api(peer: BoxedStream, router: Router) {
-    let service = TowerToHyperService::new(router);
+/// Serves one connection, with these extensions on each request.
+pub(crate) async fn serve_as(
+    peer: BoxedStream,
+    router: Router,
+    extensions: (Caller, impl Clone + Send + Sync + 'static),
+) {
+    let service = with_extensions(router, extensions);
     let connection = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(peer), service)
         .with_upgrades();
@@ -199,6 +210,28 @@ async fn exchange(nodes: &Arc<Nodes>, node: &Node, request: Request) -> Result<R
 }
 
 impl Nodes {
+    /// Connects to the Engine of another node.
+    pub(crate) async fn engine_of(self: &Arc<Self>, node: &Node) -> Result<Engine, Fault> {
+        let (nodes, to) = (Arc::clone(self), node.clone());
+        let dialer = Dialer::new(move || {
+            let (nodes, to) = (Arc::clone(&nodes), to.clone());
+            Box::pin(async move {
+                let opened = nodes.open(&to, ENGINE).await;
+                opened.map_err(|failure| std::io::Error::other(failure.text()))
+            })
+        });
+        let label = format!("node {}", node.name);
+        let connecting = Engine::connect_through(dialer, &label);
+        match tokio::time::timeout(ENGINE_TIMEOUT, connecting).await {
+            Ok(engine) => Ok(engine?),
+            Err(_) => Err(wharfie_api::nodes::unreachable(format!(
+                "{label}: its Engine does not answer within {} s",
+                ENGINE_TIMEOUT.as_secs()
+            ))
+            .into()),
+        }
+    }
+
     /// Sends a request to the agent of another node.
     pub(crate) async fn ask<T: DeserializeOwned>(
         self: &Arc<Self>,

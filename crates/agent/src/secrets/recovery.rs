@@ -22,7 +22,7 @@ use super::keys::{KEY, MoreKeys, RECOVERY, RecoveryPublic, recovery_name, unlock
 use super::objects::read_object;
 use super::share::unreadable;
 use crate::context::{Puts, now, with_replica};
-use crate::kinds::STACK;
+use crate::kinds::{STACK, TEMPLATE};
 
 /// First line of a backup. The next one has the public key that the rest is encrypted with.
 const HEADER: &str = "wharfie backup 1";
@@ -31,12 +31,14 @@ const BACKUP_SCOPE: &str = "backup";
 /// Begins a recovery key, so that people recognise it.
 const KEY_PREFIX: &str = "wharfie-recovery-key-";
 /// Kinds of objects in a backup: what people have asked for. Nodes decide the others again.
-const KINDS: [&str; 10] = [
+const KINDS: [&str; 12] = [
     "secret",
     "config",
     KEY,
     RECOVERY.0,
-    "template",
+    TEMPLATE,
+    wharfie_access::directory::ACCESS,
+    wharfie_core::ingress::INGRESS,
     DIRECTOR,
     RECORD,
     NETWORK,

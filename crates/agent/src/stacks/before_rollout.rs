@@ -77,6 +77,8 @@ impl StackManager {
                 what: What::Intent(Box::new(first)),
                 ..request.clone()
             };
+            // The first step makes a new revision.
+            request.if_revision = None;
             Box::pin(self.carry_out_request(
                 name,
                 (first, Some(BEFORE_ROLLOUT)),

@@ -38,7 +38,7 @@ pub(super) async fn history(
 
 impl StackManager {
     /// The intent of a request. An `undo` becomes an [`Intent::Restore`] of the version that it selects.
-    pub(super) async fn intent(&self, name: &str, what: What) -> Result<Intent, Fault> {
+    pub(crate) async fn intent(&self, name: &str, what: What) -> Result<Intent, Fault> {
         let revision = match what {
             What::Intent(intent) => return Ok(*intent),
             What::Undo { to } => to,

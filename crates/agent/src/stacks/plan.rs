@@ -2,16 +2,13 @@
 //! the request up to the execution.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
-use wharfie_api::nodes::ENGINE;
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
 use wharfie_core::{Plan, Stack};
-use wharfie_host::{Dialer, Engine};
 
 use super::StackManager;
 use super::apply::{DryRun, Prepared, Target, extent};
@@ -23,11 +20,7 @@ use super::worker::StackState;
 use crate::context::NetworkObjects;
 use crate::handler::error_response;
 use crate::json::Json;
-use crate::nodes::Nodes;
 use crate::nodes::proxy::forward_request;
-
-/// Time that another node's Engine has to answer.
-const ENGINE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Plans a request on the node that coordinates the stack.
 pub(super) async fn plan(
@@ -132,7 +125,7 @@ impl StackManager {
     ) -> Result<Plan, Fault> {
         let engine = match node.me {
             true => self.context.engine()?,
-            false => engine_of(&self.context.nodes, node).await?,
+            false => self.context.nodes.engine_of(node).await?,
         };
         let intent = &decided.intent;
         let snapshot = decided.snapshot.seen_from(&node.id);
@@ -159,27 +152,5 @@ impl StackManager {
         let planned = self.prepare(target, None, Some(dry_run), plan, |_| false);
         let (_, plan) = planned.await?;
         Ok(plan)
-    }
-}
-
-/// Connects to the Engine of another node.
-async fn engine_of(nodes: &Arc<Nodes>, node: &Node) -> Result<Engine, Fault> {
-    let (nodes, to) = (Arc::clone(nodes), node.clone());
-    let dialer = Dialer::new(move || {
-        let (nodes, to) = (Arc::clone(&nodes), to.clone());
-        Box::pin(async move {
-            let opened = nodes.open(&to, ENGINE).await;
-            opened.map_err(|failure| std::io::Error::other(failure.text()))
-        })
-    });
-    let label = format!("node {}", node.name);
-    let connecting = Engine::connect_through(dialer, &label);
-    match tokio::time::timeout(ENGINE_TIMEOUT, connecting).await {
-        Ok(engine) => Ok(engine?),
-        Err(_) => Err(wharfie_api::nodes::unreachable(format!(
-            "{label}: its Engine does not answer within {} s",
-            ENGINE_TIMEOUT.as_secs()
-        ))
-        .into()),
     }
 }

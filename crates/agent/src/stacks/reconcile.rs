@@ -385,6 +385,9 @@ impl StackManager {
             node: String::new(),
             home: stack.home.clone(),
         });
+        if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
+            self.context.notify.revisions.send_replace(());
+        }
         let troubles = |info: Option<&StackInfo>| info.map(|i| i.troubles.clone());
         if troubles(worker.shown().as_ref()) != troubles(info.as_ref()) {
             // The node's report contains the troubles.

@@ -24,7 +24,7 @@ use super::worker::{Locked, StackState, StackWorker};
 use super::{StackManager, fan_out};
 use crate::context::now;
 use crate::forward::forward_counted;
-use crate::handler::{ActiveRequest, error_response, read_json, stream_lines};
+use crate::handler::{ActiveRequest, IfRevision, error_response, read_json, stream_lines};
 
 /// Time after which a client is told that it waits for another request.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(300);
@@ -54,6 +54,11 @@ pub(super) async fn act(
         Ok(read) => read,
         Err(answer) => return answer,
     };
+    let of_header = parts
+        .extensions
+        .get::<IfRevision>()
+        .and_then(|expected| expected.0);
+    asked.if_revision = asked.if_revision.or(of_header);
     let on = asked.on.as_deref().map(|on| manager.context.nodes.find(on));
     if let Some(Err(failure)) = on {
         return error_response(StatusCode::BAD_REQUEST, failure);
@@ -185,6 +190,17 @@ impl StackManager {
         let worker = self.worker(name);
         let _request = worker.request();
         let mut state = self.lock_for(&worker, tell, &mut cancel).await?;
+        let revision = state
+            .controller
+            .stack
+            .as_ref()
+            .map_or(0, |_| state.revision);
+        if let Some(expected) = request.if_revision.filter(|expected| *expected != revision) {
+            let failure = Failure::failed(format!(
+                "stack {name} has revision {revision}, not {expected}"
+            ));
+            return Err(one(failure.help("nothing was changed")));
+        }
         self.check_replicated(request.replicated).map_err(one)?;
         let (parallel, replicated) = (request.parallel, request.replicated);
         let mut decided = self.decide(&state, request).await?;

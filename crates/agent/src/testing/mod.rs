@@ -19,7 +19,7 @@ use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 
 use crate::nodes::{Nodes, Peers, SingleNode};
-use crate::{Agent, Start, http, log};
+use crate::{Agent, Start, accept, http, log};
 pub use engine::FakeEngine;
 
 /// In-memory network between agents.
@@ -184,7 +184,8 @@ impl Cluster {
             net.agents.lock().unwrap().insert(id, nodes);
             let listener = http::bind(&socket, None).await.unwrap();
             let router = http::router(Arc::clone(&agent));
-            tokio::spawn(async move { axum::serve(listener, router).await });
+            let idle = accept::LOCAL_IDLE_TIMEOUT;
+            tokio::spawn(accept::serve_local(listener, router, idle, Arc::default()));
             members.push(Member {
                 agent,
                 engine,

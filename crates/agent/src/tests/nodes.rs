@@ -195,6 +195,7 @@ fn stop(on: Option<&str>) -> Request {
         parallel: 0,
         on: on.map(str::to_owned),
         replicated: None,
+        if_revision: None,
         images: Default::default(),
     }
 }

@@ -19,6 +19,11 @@ impl Token {
         Self(text.into())
     }
 
+    /// The value of the header `Authorization`.
+    pub(crate) fn header(&self) -> String {
+        format!("Bearer {}", self.0)
+    }
+
     /// Whether the agent generates the token itself.
     pub fn is_auto(&self) -> bool {
         self.0 == "auto"

@@ -1,6 +1,7 @@
 //! The agent's settings, from `wharfie.toml` and from flags, which take precedence. [`Given`]
 //! defines both.
 
+pub mod api;
 pub mod boot;
 mod cluster;
 pub mod listen;
@@ -14,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use wharfie_core::heal::Backoff;
 
 use crate::failure::Failure;
+use api::ApiSettings;
 use boot::BootSettings;
 use cluster::ClusterSettings;
 use listen::Token;
@@ -159,6 +161,22 @@ pub struct Given {
     #[arg(long, value_name = "URL")]
     pub identity_issuer: Option<String>,
 
+    /// Address of the REST API over HTTPS, or "none"; it opens once the cluster has a token
+    /// [default: [::]:7701]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[serde(deserialize_with = "listen::text_or_port")]
+    pub api_listen: Option<String>,
+
+    /// Address of Docker's API over TLS, such as 0.0.0.0:2376 [default: none]
+    #[arg(long, value_name = "ADDRESS:PORT")]
+    #[serde(deserialize_with = "listen::text_or_port")]
+    pub docker_listen: Option<String>,
+
+    /// More host names and addresses by which clients reach these two, separated by commas
+    /// [default: none]
+    #[arg(long, value_name = "NAMES")]
+    pub api_names: Option<String>,
+
     /// Port, or ADDRESS:PORT, on which to accept DockerMod requests; a port alone is
     /// reachable from this host only [default: none]
     #[arg(long, value_name = "ADDRESS")]
@@ -238,6 +256,8 @@ pub struct Settings {
     pub identity_issuer: Option<String>,
     /// Settings of stack files and dom0.
     pub boot: BootSettings,
+    /// Settings of the ports for clients on other machines.
+    pub api: ApiSettings,
     /// Cluster settings.
     pub cluster: ClusterSettings,
     /// Settings of cluster networks.
@@ -344,6 +364,9 @@ impl Given {
             network_encrypt: self.network_encrypt.or(other.network_encrypt),
             network_private: self.network_private.or(other.network_private),
             network_key_lifetime: self.network_key_lifetime.or(other.network_key_lifetime),
+            api_listen: self.api_listen.or(other.api_listen),
+            docker_listen: self.docker_listen.or(other.docker_listen),
+            api_names: self.api_names.or(other.api_names),
             dockermod_listen: self.dockermod_listen.or(other.dockermod_listen),
             dockermod_token: self.dockermod_token.or(other.dockermod_token),
         }
@@ -367,6 +390,7 @@ impl Given {
         let cluster = ClusterSettings::resolve(&self)?;
         Ok(Settings {
             network: NetworkSettings::resolve(&self)?,
+            api: ApiSettings::resolve(&self)?,
             cluster,
             traces_endpoint: base_url("traces-endpoint", self.traces_endpoint.as_deref())?,
             identity_issuer: base_url("identity-issuer", self.identity_issuer.as_deref())?,

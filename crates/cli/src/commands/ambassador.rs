@@ -115,7 +115,7 @@ impl Ambassador {
         let Some(what) = &self.what else {
             return forward_links().await;
         };
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let dry = context.dry_run();
         match what {
             What::Add(add) => {

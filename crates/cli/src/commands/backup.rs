@@ -4,7 +4,6 @@ use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets;
 
@@ -67,7 +66,7 @@ impl Backup {
         if context.dry_run() {
             return Ok(output::lines([format!("write {}", self.file)])?);
         }
-        let backup: String = Client::new(context.socket()).get("/v1/backup").await?;
+        let backup: String = context.agent().get("/v1/backup").await?;
         if self.file == "-" {
             return Ok(output::print_raw(&backup)?);
         }
@@ -101,7 +100,7 @@ impl Restore {
             key: read_key(&self.key)?,
             replace: self.replace,
         };
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let restored: secrets::Restored = agent.post_json("/v1/restore", &request).await?;
         for (kind, names) in restored.objects {
             output::line(&format!("{kind}: {}", names.join(", ")))?;

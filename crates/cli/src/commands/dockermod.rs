@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::{FILE, Given};
 use wharfie_api::template;
@@ -80,7 +79,7 @@ impl Import {
             false => None,
         };
         if !context.dry_run() {
-            let agent = Client::new(context.socket());
+            let agent = context.agent();
             for (name, body) in &templates {
                 put(&agent, &path(name)?, body).await?;
             }

@@ -4,11 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
 use tokio::net::TcpListener;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 
 use crate::context::Context;
-use crate::control::open_stream;
 use crate::output::{self, warn};
 use crate::signals::Interrupts;
 
@@ -46,7 +44,7 @@ impl Forward {
             false => format!("{}/{}", context.stack(None)?, self.service),
         };
         let path = format!("/v1/connect?to={service}:{port}");
-        Client::new(context.socket()).get::<()>(&path).await?;
+        context.agent().get::<()>(&path).await?;
         let at = SocketAddr::new(self.address, local);
         let listener = TcpListener::bind(at).await.map_err(|e| {
             Failure::failed(format!("{at} cannot be opened: {e}"))
@@ -59,14 +57,14 @@ impl Forward {
                 accepted = listener.accept() => accepted?,
                 () = interrupts.next() => return Ok(()),
             };
-            let (socket, path) = (context.socket(), path.clone());
+            let (agent, path) = (context.agent(), path.clone());
             tokio::spawn(async move {
-                match open_stream(socket, path).await {
+                match agent.open_stream(path).await {
                     // Each side notices by itself that the other one has closed.
                     Ok(mut task) => {
                         drop(tokio::io::copy_bidirectional(&mut client, &mut task).await)
                     }
-                    Err(e) => warn(&e.to_string()),
+                    Err(e) => warn(&e.text()),
                 }
             });
         }

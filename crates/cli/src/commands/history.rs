@@ -2,7 +2,6 @@
 
 use clap::Args;
 use jiff::Timestamp;
-use wharfie_api::Client;
 use wharfie_api::Version;
 use wharfie_api::failure::Failure;
 
@@ -34,7 +33,7 @@ pub(crate) struct History {
 impl History {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let stack = context.stack(self.stack.as_ref())?;
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let versions: Vec<Version> = agent.get(&format!("/v1/stacks/{stack}/history")).await?;
         if versions.is_empty() {
             return Err(Failure::failed(format!("stack {stack} has no history"))

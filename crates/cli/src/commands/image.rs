@@ -97,7 +97,7 @@ struct Prune {
 
 impl Image {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let mut nodes: Vec<Node> = agent.get("/v1/nodes").await?;
         // Ask the nodes to list their images again: Engines send no event for some new images.
         let looks = nodes.iter().filter(|n| n.may_answer()).map(|node| async {

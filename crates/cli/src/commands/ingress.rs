@@ -7,7 +7,6 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand, ValueEnum};
 use ipnet::IpNet;
 use serde_json::json;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{
     Explained, ImportedCertificate, IngressLine, IngressStatus, SetIngress,
@@ -192,9 +191,7 @@ impl Ingress {
             What::Add(add) => add.run(context).await,
             What::Rm(rm) => rm.run(context).await,
             What::Ca(_) => {
-                let root: String = Client::new(context.socket())
-                    .get("/v1/ingress/root")
-                    .await?;
+                let root: String = context.agent().get("/v1/ingress/root").await?;
                 output::line(root.trim_end())
             }
             What::Renew(renew) => renew.run(context).await,
@@ -203,7 +200,7 @@ impl Ingress {
                 if context.dry_run() {
                     return output::line("delete the settings of the proxy");
                 }
-                let agent = Client::new(context.socket());
+                let agent = context.agent();
                 agent.delete::<()>("/v1/ingress").await
             }
         }
@@ -321,7 +318,7 @@ fn schemes(tls: Tls) -> &'static str {
 
 impl Ls {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let status: IngressStatus = agent.get("/v1/ingress").await?;
         if matches!(self.format, Listing::Json) {
             return Ok(output::lines(status.routes.iter().map(|r| {
@@ -389,7 +386,7 @@ fn describe(filter: &Filter) -> String {
 
 impl Explain {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let path = format!("/v1/ingress/explain?url={}", encode(&self.url));
         let explained: Explained = agent.get(&path).await?;
         let mut lines = Vec::new();
@@ -426,7 +423,7 @@ fn explain_route(route: &IngressLine, tasks: &[String]) -> Vec<String> {
 }
 
 /// Encodes a text for the query of a URL (RFC 3986 section 2.1).
-fn encode(text: &str) -> String {
+pub(crate) fn encode(text: &str) -> String {
     let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~/:".contains(&b);
     let each = text.bytes().map(|b| match plain(b) {
         true => char::from(b).to_string(),
@@ -464,7 +461,7 @@ impl Rm {
         if context.dry_run() {
             return output::line(&format!("remove {}", self.names.join(", ")));
         }
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         for name in &self.names {
             let path = format!("/v1/ingress/routes/{}", encode(name));
             agent.delete::<()>(&path).await?;

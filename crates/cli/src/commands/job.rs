@@ -112,7 +112,7 @@ impl Named {
                 .help("`wharfie job ls` lists the jobs"));
         }
         Ok(Handle {
-            agent: Client::new(context.socket()),
+            agent: context.agent(),
             key,
             dry_run: context.dry_run(),
         })
@@ -260,7 +260,7 @@ impl Handle {
 }
 
 async fn list(context: &Context, format: &Listing) -> Result<(), Failure> {
-    let mut all: Vec<JobInfo> = Client::new(context.socket()).get("/v1/jobs").await?;
+    let mut all: Vec<JobInfo> = context.agent().get("/v1/jobs").await?;
     if let Some(stack) = &context.global.project_name {
         all.retain(|job| job.name.starts_with(&jobs::key(stack, "")));
     }

@@ -1,5 +1,6 @@
 //! The commands, one file each. A command is a struct of its options with a `run` method.
 
+pub(crate) mod access;
 pub(crate) mod agent;
 pub(crate) mod ambassador;
 pub(crate) mod attach;
@@ -12,6 +13,7 @@ pub(crate) mod completion;
 pub(crate) mod config;
 mod config_digests;
 mod config_select;
+pub(crate) mod contexts;
 pub(crate) mod cp;
 pub(crate) mod create;
 pub(crate) mod director;
@@ -86,7 +88,10 @@ use crate::context::Context;
 
 /// Runs a command.
 pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
-    let context = Context::new(cli.global);
+    let mut context = Context::new(cli.global);
+    if !cli.command.is_local() {
+        context.select_cluster()?;
+    }
     match cli.command {
         Command::Up(c) => c.run(&context).await,
         Command::Down(c) => c.run(&context).await,
@@ -137,6 +142,13 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Undo(c) => c.run(&context).await,
         Command::Template(c) => c.run(&context).await,
         Command::Token(c) => c.run(&context).await,
+        Command::User(c) => c.run(&context).await,
+        Command::Team(c) => c.run(&context).await,
+        Command::Owner(c) => c.run(&context).await,
+        Command::Socket(c) => c.run(&context).await,
+        Command::Audit(c) => c.run(&context).await,
+        Command::Context(c) => c.run(&context).await,
+        Command::DialStdio(c) => c.run(&context),
         Command::Join(c) => c.run(&context).await,
         Command::Node(c) => c.run(&context).await,
         Command::Job(c) => c.run(&context).await,

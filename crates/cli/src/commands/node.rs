@@ -102,7 +102,7 @@ struct Rm {
 
 impl Node {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         match &self.what {
             What::Ls(ls) => ls.run(&agent).await,
             What::Inspect(inspect) => {

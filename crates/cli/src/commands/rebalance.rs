@@ -1,7 +1,6 @@
 //! `wharfie rebalance`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::{Moved, Rebalance as Wanted};
 
@@ -21,7 +20,7 @@ pub(crate) struct Rebalance {
 
 impl Rebalance {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let wanted = Wanted {
             stacks: self.stacks.clone(),
             dry_run: context.dry_run(),

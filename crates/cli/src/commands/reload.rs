@@ -1,7 +1,6 @@
 //! `wharfie reload`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 
 use crate::context::Context;
@@ -14,7 +13,7 @@ pub(crate) struct Reload {}
 
 impl Reload {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let changed: Vec<String> = Client::new(context.socket()).post("/v1/reload").await?;
+        let changed: Vec<String> = context.agent().post("/v1/reload").await?;
         Ok(output::lines([if changed.is_empty() {
             "nothing changed".to_owned()
         } else {

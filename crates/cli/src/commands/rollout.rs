@@ -1,7 +1,6 @@
 //! `wharfie rollout`.
 
 use clap::{Args, Subcommand};
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::{Change, Rollout as Shown, RolloutChange};
 
@@ -69,7 +68,7 @@ struct Undo {
 
 impl Rollout {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let stack = context.stack(None)?;
         let path = format!("/v1/stacks/{stack}/rollout");
         let (change, services) = match &self.what {

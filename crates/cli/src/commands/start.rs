@@ -36,7 +36,7 @@ impl Start {
         let mut stack = String::new();
         let depends = Notify::new();
         // Without an agent there are no other nodes.
-        let nodes = super::node::nodes(&wharfie_api::Client::new(context.socket()))
+        let nodes = super::node::nodes(&context.agent())
             .await
             .ok()
             .filter(|nodes| nodes.len() > 1);

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::{NodeState, StackInfo};
 
@@ -27,7 +26,7 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let nodes = node::nodes(&agent).await?;
         let stacks: Vec<StackInfo> = agent.get("/v1/stacks").await?;
         let lost: Vec<String> = agent.get("/v1/lost").await?;

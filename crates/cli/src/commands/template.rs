@@ -82,7 +82,7 @@ struct Rm {
 
 impl Template {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         match &self.what {
             What::Ls(ls) => ls.run(&agent).await,
             What::Show(show) => {

@@ -5,6 +5,7 @@ use serde_json::json;
 use wharfie_api::failure::Failure;
 use wharfie_api::{TokenReply, TokenRequest};
 
+use super::access::credentials::Credentials;
 use crate::context::Context;
 use crate::control::Control;
 use crate::output::{self, Listing};
@@ -13,11 +14,17 @@ use crate::output::{self, Listing};
 ///
 /// The first token creates the cluster: from then on the agent listens for other nodes on 7700/udp.
 /// A token works once and expires. Keep it secret: anyone who has it can join the cluster.
+///
+/// `create`, `ls` and `revoke` manage the tokens with which users log in.
 #[derive(Debug, Args)]
 #[command(
+    args_conflicts_with_subcommands = true,
     after_help = "Examples:\n  wharfie token                  then run on the new node: wharfie join TOKEN\n  wharfie token --count 2        for two new nodes\n  wharfie token --ttl 10m"
 )]
 pub(crate) struct Token {
+    #[command(subcommand)]
+    of_users: Option<Credentials>,
+
     /// Time until the token expires
     #[arg(long, default_value = "1h", value_name = "DURATION")]
     ttl: String,
@@ -31,17 +38,28 @@ pub(crate) struct Token {
     format: Listing,
 }
 
+/// Parses the value of `--ttl`: a duration as in compose files, or a number of days.
+pub(super) fn seconds(text: &str) -> Result<u64, Failure> {
+    let days = text
+        .strip_suffix('d')
+        .and_then(|days| days.parse::<u32>().ok());
+    let other =
+        || u64::try_from(wharfie_compose::units::parse_duration(text).ok()? / 1_000_000_000).ok();
+    let seconds = days.map(|days| u64::from(days) * 24 * 3600).or_else(other);
+    seconds.filter(|seconds| *seconds > 0).ok_or_else(|| {
+        Failure::usage(format!(
+            "--ttl: {text:?} is not a duration of at least one second"
+        ))
+        .help("write it as in 10m, 1h or 7d")
+    })
+}
+
 impl Token {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let nanoseconds = wharfie_compose::units::parse_duration(&self.ttl).unwrap_or(0);
-        let ttl = u64::try_from(nanoseconds / 1_000_000_000).unwrap_or(0);
-        if ttl == 0 {
-            return Err(Failure::usage(format!(
-                "--ttl: {:?} is not a duration of at least one second",
-                self.ttl
-            ))
-            .help("write it as in 10m, 1h or 48h"));
+        if let Some(command) = &self.of_users {
+            return command.run(context).await;
         }
+        let ttl = seconds(&self.ttl)?;
         let control = Control::acting(context).await?;
         let request = TokenRequest { ttl };
         let mut tokens: Vec<TokenReply> = Vec::new();

@@ -28,7 +28,7 @@ impl VolumeInventory {
         let control = Control::connect(context).await?;
         let seen = control.everywhere(|engine| async move { engine.volume_details("").await });
         let seen = seen.await?;
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let (nodes, tied) = match agent.get::<Vec<Node>>("/v1/nodes").await {
             // With -H, list only the volumes of that Engine.
             Ok(nodes) if nodes.len() < 2 || control.several() => {

@@ -8,7 +8,7 @@ use wharfie_api::nodes;
 use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
 use wharfie_host::{Address, Engine, client_config};
 
-use super::places::Places;
+use super::places::{self, Places};
 use super::{Client, Control, background};
 use crate::context::Context;
 use crate::output::{self, warn};
@@ -16,7 +16,10 @@ use crate::output::{self, warn};
 impl Control {
     /// Connects for a command that only reads. No agent is needed.
     pub(crate) async fn connect(context: &Context) -> Result<Self, Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
+        if agent.is_remote() {
+            return Self::connect_remote(context, agent).await;
+        }
         if let Some(address) = named(context)? {
             return Self::at_address(context, agent, &address).await;
         }
@@ -29,7 +32,10 @@ impl Control {
 
     /// Connects for a command that changes something. Starts an agent if none is running.
     pub(crate) async fn acting(context: &Context) -> Result<Self, Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
+        if agent.is_remote() {
+            return Self::connect_remote(context, agent).await;
+        }
         let named = named(context)?;
         if let Some(address) = named.as_ref().filter(|a| !a.is_here()) {
             return Self::at_address(context, agent, address).await;
@@ -95,9 +101,30 @@ impl Control {
         if info.nodes < 2 {
             return Self::connect_engine(context, agent, Some(&info.engine)).await;
         }
-        let mut nodes: Vec<Node> = agent.get("/v1/nodes").await?;
-        nodes.retain(|n| n.me || n.state != NodeState::Removed);
+        let nodes = remaining_nodes(&agent).await?;
         let own = Self::connect_engine(context, agent.clone(), Some(&info.engine)).await;
+        Self::with_nodes(context, agent, nodes, own).await
+    }
+
+    /// Connects through the agent of a context. Its node takes the place of this machine.
+    async fn connect_remote(context: &Context, agent: Client) -> Result<Self, Failure> {
+        let nodes = remaining_nodes(&agent).await?;
+        let me = nodes.iter().find(|n| n.me).ok_or_else(places::nobody)?;
+        let engine = places::engine_through(&agent, me).await;
+        let own = engine.map(|engine| Self::with_engine(context, agent.clone(), engine));
+        match nodes.len() {
+            1 => own,
+            _ => Self::with_nodes(context, agent, nodes, own).await,
+        }
+    }
+
+    /// Adds the other nodes to the connection with the Engine of the agent's node.
+    async fn with_nodes(
+        context: &Context,
+        agent: Client,
+        nodes: Vec<Node>,
+        own: Result<Self, Failure>,
+    ) -> Result<Self, Failure> {
         let engine = own.as_ref().map(|control| control.engine.clone());
         let engine = engine.map_err(|failure| Fault::from(failure.copy_for_report()));
         let places = Arc::new(Places::new(nodes, agent, engine));
@@ -215,6 +242,12 @@ impl Control {
         }
         Ok(self)
     }
+}
+
+async fn remaining_nodes(agent: &Client) -> Result<Vec<Node>, Failure> {
+    let mut nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+    nodes.retain(|n| n.me || n.state != NodeState::Removed);
+    Ok(nodes)
 }
 
 /// The Engine that the command line or the environment names. `-H` and `DOCKER_HOST` override

@@ -88,6 +88,7 @@ impl Control {
             parallel: 0,
             on: self.on.clone(),
             replicated: None,
+            if_revision: None,
             images: self.prepared.clone(),
         };
         let planned = match self.direct {

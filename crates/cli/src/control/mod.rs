@@ -40,7 +40,6 @@ use wharfie_api::network::NetworkInfo;
 use wharfie_api::{Durable, Explained, Fault, Message as Told, Node, Request, StackInfo, What};
 
 use places::Places;
-pub(crate) use places::open_stream;
 use report::Reporter;
 
 use crate::commands::image::look;
@@ -267,6 +266,7 @@ impl Control {
             parallel: self.parallel,
             on: self.on.clone(),
             replicated: self.replicated,
+            if_revision: None,
             images: self.prepared.clone(),
         };
         let execution = Execution::default();

@@ -1,27 +1,21 @@
 //! Connections to the Engines of all nodes, through the local agent.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::UnixStream;
 use tokio::sync::OnceCell;
 use wharfie_api::failure::{Failure, Message};
-use wharfie_api::nodes::PROTOCOL;
 use wharfie_api::nodes::{self, ENGINE};
 use wharfie_api::{Fault, Node};
-use wharfie_host::{BoxedStream, Dialer, Engine};
+use wharfie_host::{Dialer, Engine};
 
 use super::Client;
 use crate::output::warn;
 
 /// Time in which a node must answer. After that, commands go on without it.
 pub(super) const PATIENCE: Duration = Duration::from_secs(3);
-/// Maximum length of an agent's response header, in bytes.
-const MAX_HEADER_BYTES: usize = 16 << 10;
 
 /// The nodes of a cluster with more than one node, and their Engines.
 #[derive(Debug)]
@@ -110,20 +104,7 @@ impl Places {
         if let Some(engine) = self.known(&node.name) {
             return Ok(engine.clone());
         }
-        let socket = self.agent.socket().to_owned();
-        let wanted = if node.id.is_empty() {
-            &node.name
-        } else {
-            &node.id
-        };
-        let path = format!("/v1/nodes/{wanted}/{ENGINE}");
-        let dialer = Dialer::new(move || Box::pin(open_stream(socket.clone(), path.clone())));
-        let engine = Engine::connect_through(dialer, &format!("node {}", node.name)).await?;
-        let dir = self.agent.socket().parent();
-        Ok(match dir {
-            Some(dir) => engine.with_runtime_dir(dir),
-            None => engine,
-        })
+        engine_through(&self.agent, node).await
     }
 
     /// Warns that a node is skipped, once per node.
@@ -145,38 +126,26 @@ pub(super) fn late(patience: Duration) -> String {
     format!("it did not answer within {} s", patience.as_secs())
 }
 
-/// Opens a stream through the agent.
-pub(crate) async fn open_stream(socket: PathBuf, path: String) -> std::io::Result<BoxedStream> {
-    let mut stream = UnixStream::connect(socket).await?;
-    let request = format!(
-        "GET {path} HTTP/1.1\r\nHost: agent\r\nConnection: Upgrade\r\nUpgrade: {PROTOCOL}\r\n\r\n"
-    );
-    stream.write_all(request.as_bytes()).await?;
-    let mut head = Vec::new();
-    // Read byte by byte: the bytes after the header belong to the stream.
-    while !head.ends_with(b"\r\n\r\n") && head.len() < MAX_HEADER_BYTES {
-        head.push(stream.read_u8().await?);
-    }
-    let head = String::from_utf8_lossy(&head).to_ascii_lowercase();
-    if head.split(' ').nth(1) == Some("101") {
-        return Ok(Box::new(stream));
-    }
-    let length = head.lines().find_map(|l| l.strip_prefix("content-length:"));
-    let length = length.and_then(|l| l.trim().parse::<u64>().ok());
-    let mut body = Vec::new();
-    let mut rest = stream.take(length.unwrap_or(0).min(MAX_HEADER_BYTES as u64));
-    rest.read_to_end(&mut body).await?;
-    let fault: Result<Fault, _> = serde_json::from_slice(&body);
-    let what = fault.map_or_else(
-        |_| {
-            format!(
-                "the agent answered {}",
-                head.lines().next().unwrap_or_default()
-            )
-        },
-        |fault| fault.what,
-    );
-    Err(std::io::Error::other(what))
+/// Connects to the Engine of a node through an agent.
+pub(super) async fn engine_through(agent: &Client, node: &Node) -> Result<Engine, Failure> {
+    let wanted = if node.id.is_empty() {
+        &node.name
+    } else {
+        &node.id
+    };
+    let (client, path) = (agent.clone(), format!("/v1/nodes/{wanted}/{ENGINE}"));
+    let dialer = Dialer::new(move || {
+        let (client, path) = (client.clone(), path.clone());
+        Box::pin(async move {
+            let stream = client.open_stream(path).await;
+            stream.map_err(|failure| std::io::Error::other(Fault::from(failure).what))
+        })
+    });
+    let engine = Engine::connect_through(dialer, &format!("node {}", node.name)).await?;
+    Ok(match agent.socket().parent() {
+        Some(dir) => engine.with_runtime_dir(dir),
+        None => engine,
+    })
 }
 
 /// The failure if no node answers.

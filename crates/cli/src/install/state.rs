@@ -6,10 +6,14 @@ use std::path::Path;
 use wharfie_api::failure::Failure;
 
 /// The files and directories that Wharfie creates in the state directory. `boot` is the user's.
-const OWN: [&str; 13] = [
+const OWN: [&str; 17] = [
     "access.log",
     "access.log.1",
     "agent.log",
+    "audit.log",
+    "audit.log.1",
+    "audit-refused.log",
+    "audit-refused.log.1",
     "dockermod-token",
     "jobs",
     "node.key",

@@ -274,9 +274,10 @@ fn volumes_from(spec: &ContainerSpec) -> Vec<String> {
                 .others
                 .get(name)
                 .and_then(|c| c.first())
-                .map_or(name, |c| c.id.as_str());
+                // The name alone could be that of a container of another stack.
+                .map_or_else(|| format!("of service {name}"), |c| c.id.clone());
             if mode.is_empty() {
-                id.to_owned()
+                id
             } else {
                 format!("{id}:{mode}")
             }

@@ -3,8 +3,8 @@
 use std::time::{Duration, SystemTime};
 
 use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, Error, ExtendedKeyUsagePurpose,
-    IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    BasicConstraints, Certificate, CertificateParams, DistinguishedName, DnType, Error,
+    ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };
 use serde::{Deserialize, Serialize};
 
@@ -18,8 +18,8 @@ const LIFETIME: Duration = Duration::from_secs(90 * 24 * 60 * 60);
 
 /// The authority's certificate and key, both in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Authority {
-    pub(super) certificate: String,
+pub(crate) struct Authority {
+    pub(crate) certificate: String,
     key: String,
     /// Its name in certificates.
     name: String,
@@ -58,14 +58,39 @@ impl Authority {
 
     /// Issues a certificate. Returns it with its key, in PEM format.
     pub(super) fn issue(&self, name: &str) -> Result<String, Error> {
+        let (certificate, key) = self.issue_server(vec![name.to_owned()])?;
+        Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))
+    }
+
+    /// Issues a certificate for host names and addresses.
+    pub(crate) fn issue_server(&self, names: Vec<String>) -> Result<(Certificate, KeyPair), Error> {
+        let mut params = valid_for(CertificateParams::new(names)?, LIFETIME);
+        params.distinguished_name = DistinguishedName::new();
+        self.sign(params, ExtendedKeyUsagePurpose::ServerAuth)
+    }
+
+    /// Issues a certificate with which a user logs in.
+    pub(crate) fn issue_client(
+        &self,
+        user: &str,
+        lifetime: Duration,
+    ) -> Result<(Certificate, KeyPair), Error> {
+        let mut params = valid_for(CertificateParams::default(), lifetime);
+        params.distinguished_name = DistinguishedName::new();
+        params.distinguished_name.push(DnType::CommonName, user);
+        self.sign(params, ExtendedKeyUsagePurpose::ClientAuth)
+    }
+
+    fn sign(
+        &self,
+        mut params: CertificateParams,
+        purpose: ExtendedKeyUsagePurpose,
+    ) -> Result<(Certificate, KeyPair), Error> {
         let issuer = Issuer::new(Self::params(&self.name), KeyPair::from_pem(&self.key)?);
         let key = KeyPair::generate()?;
-        let mut params = valid_for(CertificateParams::new([name.to_owned()])?, LIFETIME);
-        params.distinguished_name = DistinguishedName::new();
         params.use_authority_key_identifier_extension = true;
-        params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-        let certificate = params.signed_by(&key, &issuer)?;
-        Ok(format!("{}{}", certificate.pem(), key.serialize_pem()))
+        params.extended_key_usages = vec![purpose];
+        Ok((params.signed_by(&key, &issuer)?, key))
     }
 
     /// Whether a certificate is from another authority of this cluster. After a partition there may be two, and one of them

@@ -29,7 +29,7 @@ use crate::network::NetworkManager;
 use crate::secrets::SecretManager;
 use crate::zone::ZoneManager;
 use account::Renewals;
-use authority::Authority;
+pub(crate) use authority::Authority;
 use delays::Delays;
 use stored::{AUTHORITY, Stored, StoredCertificate};
 
@@ -185,15 +185,30 @@ impl CertificateManager {
 
     /// The root certificate of the cluster's own authority, in PEM format.
     pub(super) async fn root(&self) -> Result<String, Failure> {
+        Ok(self.existing_authority().await?.certificate)
+    }
+
+    /// The cluster's own authority. Creates it, unless there may be one that this node cannot decrypt now.
+    pub(crate) async fn ensure_authority(&self) -> Result<Authority, Failure> {
+        match self.stored().await.is_complete {
+            true => self.authority().await,
+            false => self.existing_authority().await,
+        }
+    }
+
+    /// The cluster's own authority, if it has one.
+    pub(crate) async fn existing_authority(&self) -> Result<Authority, Failure> {
         let stored = self.stored().await;
         let authority = stored.authority.as_ref();
-        let none = || match stored.is_complete {
+        let none = || {
+            match stored.is_complete {
             true => Failure::failed("the cluster has no authority of its own yet")
-                .help("it gets one with the first route for a private name, such as nas.lan"),
+                .help("it gets one with the first token of a user, or the first route for a private name such as nas.lan"),
             false => Failure::failed("this node cannot decrypt the authority now")
                 .help("try again when the other nodes are up"),
+        }
         };
-        authority.map(|a| a.certificate.clone()).ok_or_else(none)
+        authority.cloned().ok_or_else(none)
     }
 
     fn set_faults(&self, faults: BTreeSet<String>) {

@@ -1,7 +1,6 @@
 //! `wharfie director release`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 
 use crate::context::Context;
@@ -19,7 +18,7 @@ impl Release {
         if context.dry_run() {
             return output::line("release all addresses, and delete the director's settings");
         }
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let gone: usize = agent.delete("/v1/director").await?;
         output::line(&match gone {
             1 => "released 1 address".to_owned(),

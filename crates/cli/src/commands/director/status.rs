@@ -2,7 +2,6 @@
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::Client;
 use wharfie_api::director::{DirectorLine, DirectorTable};
 use wharfie_api::failure::Failure;
 
@@ -26,7 +25,7 @@ pub(super) struct Status {
 
 impl Status {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let table: DirectorTable = agent.get("/v1/director/table").await?;
         let Some(settings) = &table.settings else {
             return Err(Failure::failed("the director is not configured")

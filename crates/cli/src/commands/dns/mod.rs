@@ -6,7 +6,6 @@ mod import;
 mod ls;
 
 use clap::{Args, Subcommand};
-use wharfie_api::Client;
 use wharfie_api::dns::Edited;
 use wharfie_api::failure::{Failure, Message};
 
@@ -41,7 +40,7 @@ impl Dns {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let mut interrupts = Interrupts::listen()?;
         let work = async {
-            let agent = Client::new(context.socket());
+            let agent = context.agent();
             match &self.what {
                 What::Ls(ls) => ls.run(&agent).await,
                 What::Add(add) => add.run(&agent, context).await,

@@ -2,7 +2,6 @@
 
 use clap::Args;
 use ipnet::IpNet;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{CreateNetwork, NetworkInfo};
 use wharfie_compose::model;
@@ -63,7 +62,7 @@ impl Create {
         if context.dry_run() {
             return output::line(&format!("create network {}", self.name));
         }
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let made: NetworkInfo = agent.post_json("/v1/networks", &wanted).await?;
         output::line(&made.name)
     }

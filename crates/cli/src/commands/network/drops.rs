@@ -35,7 +35,7 @@ pub(super) struct Drops {
 
 impl Drops {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let all = nodes(&agent).await?;
         let there: Vec<&Node> = all.iter().filter(|n| n.me || n.may_answer()).collect();
         let wanted = FirewallLogRequest {

@@ -56,7 +56,7 @@ impl NetworkInventory {
             Ok((networks, containers.collect::<Vec<_>>()))
         });
         let seen = seen.await?;
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let (nodes, cluster) = match agent.get::<Vec<Node>>("/v1/nodes").await {
             // With -H, list only the networks of that Engine.
             Ok(nodes) if nodes.len() < 2 || control.several() => {

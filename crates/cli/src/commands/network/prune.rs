@@ -1,7 +1,6 @@
 //! `wharfie network prune`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::PruneNetworks;
@@ -36,7 +35,7 @@ pub(super) struct Prune {
 
 impl Prune {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let nodes: Vec<Node> = match agent.get("/v1/nodes").await {
             Ok(nodes) => nodes,
             Err(Failure::NoAgent) => return self.without_agent(context).await,

@@ -1,7 +1,6 @@
 //! `wharfie network trace`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{TraceNetwork, Traced};
 
@@ -40,7 +39,7 @@ pub(super) struct Trace {
 
 impl Trace {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         let wanted = TraceNetwork {
             from: self.from.clone(),
             to: self.to.clone(),

@@ -60,7 +60,7 @@ pub(crate) struct Rm {
 
 impl Secret {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         match &self.what {
             What::Object(object) => object.run(Kind::Secret, context).await,
             What::RecoveryKey(key) => key.run(&agent).await,
@@ -73,7 +73,7 @@ impl Secret {
 impl Object {
     /// Runs the command for secrets or for configs.
     pub(crate) async fn run(&self, kind: Kind, context: &Context) -> Result<(), Failure> {
-        let agent = Client::new(context.socket());
+        let agent = context.agent();
         match self {
             Self::Create(create) => create.run(kind, &agent, context).await,
             Self::Set(set) => set.run(kind, &agent, context).await,

@@ -1,0 +1,59 @@
+//! Collects the audit trails of all nodes.
+
+use std::sync::Arc;
+
+use axum::extract::{Query, State};
+use axum::response::Response;
+use futures_util::future::join_all;
+use wharfie_api::access::{AuditEntry, AuditQuery, AuditTrail, MAX_AUDIT_ENTRIES};
+use wharfie_api::failure::Failure;
+
+use super::{AccessManager, Manager};
+use crate::context::keep_latest;
+use crate::handler::reply;
+use crate::json::Json;
+
+/// Where a node answers with its own entries.
+pub(super) const LOCAL_PATH: &str = "/v1/audit/local";
+
+pub(super) async fn of_node(State(manager): Manager, Json(query): Json<AuditQuery>) -> Response {
+    reply(manager.own_entries(query).await)
+}
+
+pub(super) async fn of_cluster(
+    State(manager): Manager,
+    Query(query): Query<AuditQuery>,
+) -> Response {
+    if query
+        .limit
+        .is_some_and(|limit| !(1..=MAX_AUDIT_ENTRIES).contains(&limit))
+    {
+        let failure = Failure::usage(format!("an answer has 1 to {MAX_AUDIT_ENTRIES} entries"));
+        return reply::<()>(Err(failure.help("ask for earlier ones with `until`")));
+    }
+    let nodes = manager.context.nodes.remaining();
+    let answers = nodes.iter().map(|node| async {
+        match node.me {
+            true => manager.own_entries(query.clone()).await,
+            false => manager.context.nodes.ask(node, LOCAL_PATH, &query).await,
+        }
+    });
+    let mut trail = AuditTrail::default();
+    for answer in join_all(answers).await {
+        match answer {
+            Ok(entries) => trail.entries.extend(entries),
+            Err(failure) => trail.missing.push(failure.text()),
+        }
+    }
+    keep_latest(&mut trail.entries, &query);
+    reply(Ok(trail))
+}
+
+impl AccessManager {
+    async fn own_entries(&self, query: AuditQuery) -> Result<Vec<AuditEntry>, Failure> {
+        let log = Arc::clone(&self.context.access.log);
+        let read = tokio::task::spawn_blocking(move || log.read(&query)).await;
+        let read = read.unwrap_or_else(|e| Err(e.into()));
+        read.map_err(|e| Failure::failed(format!("the audit trail cannot be read: {e}")))
+    }
+}

@@ -1,0 +1,207 @@
+//! Routes of tokens, client certificates and restricted sockets.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{Path, State};
+use axum::response::Response;
+use wharfie_access::directory::{
+    CREDENTIAL, Credential, CredentialKind, Directory, SOCKET, Socket, TOKEN_PREFIX, check_name,
+    credential_id, digest,
+};
+use wharfie_access::{Caller, confine};
+use wharfie_api::access::{
+    CredentialInfo, IssuedCredential, MAX_CREDENTIAL_SECONDS, NewCredential, SocketInfo,
+};
+use wharfie_api::failure::Failure;
+
+use super::users::existing;
+use super::{AccessManager, Manager, not_found};
+use crate::context::now;
+use crate::handler::reply;
+use crate::json::Json;
+
+/// Longest wait until this node listens for a new credential.
+const LISTEN_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn is_of(caller: &Caller, credential: &Credential) -> bool {
+    caller.principal.is_admin() || caller.principal.name == credential.user
+}
+
+pub(super) async fn list(
+    State(manager): Manager,
+    Extension(caller): Extension<Caller>,
+) -> Json<Vec<CredentialInfo>> {
+    let directory = manager.context.access.directory();
+    let own = directory
+        .credentials
+        .iter()
+        .filter(|(_, credential)| is_of(&caller, credential));
+    let describe = |(id, credential): (&String, &Credential)| CredentialInfo {
+        id: id.clone(),
+        user: credential.user.clone(),
+        kind: credential.kind,
+        created: credential.created,
+        expires: credential.expires,
+    };
+    Json(own.map(describe).collect())
+}
+
+pub(super) async fn issue(State(manager): Manager, Json(request): Json<NewCredential>) -> Response {
+    reply(manager.issue(request).await)
+}
+
+pub(super) async fn revoke(
+    State(manager): Manager,
+    Extension(caller): Extension<Caller>,
+    Path(id): Path<String>,
+) -> Response {
+    let directory = manager.context.access.directory();
+    if !directory
+        .credentials
+        .get(&id)
+        .is_some_and(|credential| is_of(&caller, credential))
+    {
+        return not_found("token", &id);
+    }
+    let revoke = |_: &Directory| Ok(vec![(format!("{CREDENTIAL}{id}"), None)]);
+    reply(manager.context.change_access("token revoke", revoke).await)
+}
+
+pub(super) async fn list_sockets(State(manager): Manager) -> Json<Vec<SocketInfo>> {
+    let sockets = manager
+        .context
+        .access
+        .directory()
+        .sockets
+        .clone()
+        .into_iter();
+    Json(
+        sockets
+            .map(|(name, rights)| manager.describe_socket(name, rights))
+            .collect(),
+    )
+}
+
+pub(super) async fn put_socket(
+    State(manager): Manager,
+    Path(name): Path<String>,
+    Json(rights): Json<Socket>,
+) -> Response {
+    let put = |directory: &Directory| {
+        check_name("socket", &name).map_err(Failure::usage)?;
+        match &rights {
+            Socket::User { user } => drop(existing(directory, user)?),
+            Socket::Role { stacks, .. } => {
+                if let Some(stack) = stacks.iter().find(|stack| !confine::is_plain_name(stack)) {
+                    return Err(Failure::usage(format!(
+                        "{stack:?} is not the name of a stack"
+                    )));
+                }
+            }
+        }
+        Ok(vec![(
+            format!("{SOCKET}{name}"),
+            serde_json::to_value(&rights).ok(),
+        )])
+    };
+    let done = manager.change_and_listen("socket create", put).await;
+    reply(done.map(|()| manager.describe_socket(name, rights)))
+}
+
+pub(super) async fn remove_socket(State(manager): Manager, Path(name): Path<String>) -> Response {
+    if !manager
+        .context
+        .access
+        .directory()
+        .sockets
+        .contains_key(&name)
+    {
+        return not_found("socket", &name);
+    }
+    let remove = |_: &Directory| Ok(vec![(format!("{SOCKET}{name}"), None)]);
+    reply(manager.change_and_listen("socket rm", remove).await)
+}
+
+impl AccessManager {
+    fn describe_socket(&self, name: String, rights: Socket) -> SocketInfo {
+        let path = self.socket_path(&name).display().to_string();
+        SocketInfo { name, path, rights }
+    }
+
+    /// Makes a change, and waits until this node's listeners follow it.
+    async fn change_and_listen(
+        &self,
+        note: &'static str,
+        decide: impl FnOnce(&Directory) -> Result<crate::context::AccessChanges, Failure>,
+    ) -> Result<(), Failure> {
+        let settled = self.settled.notified();
+        self.context.change_access(note, decide).await?;
+        // The change is stored. `status` says why a listener is missing.
+        let _ = tokio::time::timeout(LISTEN_TIMEOUT, settled).await;
+        Ok(())
+    }
+
+    async fn issue(
+        &self,
+        NewCredential { user, ttl, kind }: NewCredential,
+    ) -> Result<IssuedCredential, Failure> {
+        if !(1..=MAX_CREDENTIAL_SECONDS).contains(&ttl) {
+            return Err(Failure::usage(
+                "a token must be valid for at least a second and at most five years",
+            ));
+        }
+        existing(&self.context.access.directory(), &user)?;
+        let authority = self.certificates.ensure_authority().await?;
+        let (secret, certificate, digest) = match kind {
+            CredentialKind::Token => {
+                let token = format!("{TOKEN_PREFIX}{}", digest(&rand::random::<[u8; 32]>()));
+                let digest = digest(token.as_bytes());
+                (token, None, digest)
+            }
+            CredentialKind::Certificate => {
+                let issued = authority.issue_client(&user, Duration::from_secs(ttl));
+                let (certificate, key) = issued.map_err(|e| {
+                    Failure::failed(format!("the certificate cannot be issued: {e}"))
+                })?;
+                (
+                    key.serialize_pem(),
+                    Some(certificate.pem()),
+                    digest(certificate.der()),
+                )
+            }
+        };
+        let (id, created) = (credential_id(&digest).to_owned(), now());
+        let expires = created + ttl.cast_signed() * 1000;
+        let add = |directory: &Directory| {
+            existing(directory, &user)?;
+            let expired = directory
+                .credentials
+                .iter()
+                .filter(|(_, old)| old.expires < created);
+            let mut changes: Vec<_> = expired
+                .map(|(id, _)| (format!("{CREDENTIAL}{id}"), None))
+                .collect();
+            let credential = Credential {
+                user,
+                kind,
+                digest,
+                created,
+                expires,
+            };
+            changes.push((
+                format!("{CREDENTIAL}{id}"),
+                serde_json::to_value(credential).ok(),
+            ));
+            Ok(changes)
+        };
+        self.change_and_listen("token create", add).await?;
+        Ok(IssuedCredential {
+            id,
+            secret,
+            certificate,
+            authority: authority.certificate,
+            expires,
+        })
+    }
+}

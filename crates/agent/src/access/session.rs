@@ -1,0 +1,243 @@
+//! The connection of a user: logs each request in, and ends when the user loses a right.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context as TaskContext, Poll};
+use std::time::Duration;
+
+use axum::Router;
+use axum::http::header::{AUTHORIZATION, CONNECTION, RETRY_AFTER};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::IntoResponse;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Fuse, FusedFuture};
+use hyper::service::{Service, service_fn};
+use hyper_util::rt::{TokioIo, TokioTimer};
+use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::watch;
+use tracing::debug;
+use wharfie_access::Caller;
+use wharfie_access::directory::{CredentialKind, Login, Proof};
+use wharfie_host::BoxedStream;
+
+use super::AccessManager;
+use crate::context::{Context, now};
+use crate::handler::Origin;
+use crate::json::Json;
+
+/// Longest time for the head of a request, and between two requests.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Largest head of a request.
+const MAX_HEAD_BYTES: usize = 64 << 10;
+/// Wrong tokens of one address in a minute. It gets status 429 for further ones.
+const MAX_GUESSES: u32 = 10;
+/// Addresses whose wrong tokens are counted in a minute. Further ones get status 429 at once.
+const MAX_GUESSERS: usize = 1000;
+
+/// The token in the header `Authorization` (RFC 6750, section 2.1).
+pub(crate) fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
+    let (scheme, token) = headers.get(AUTHORIZATION)?.as_bytes().split_at_checked(7)?;
+    scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
+}
+
+/// Wrong tokens of the current minute, by address. A token has 256 bits, so the limit protects the audit trail, not the
+/// token. A valid token always passes: a guesser cannot lock out others behind the same address.
+#[derive(Default)]
+pub(crate) struct Guesses(Mutex<(i64, BTreeMap<Arc<str>, u32>)>);
+
+impl Guesses {
+    /// Counts and audits a failed login. Returns whether the address is within the limit.
+    pub(crate) fn count(&self, context: &Context, source: &Arc<str>) -> bool {
+        let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let minute = now() / 60_000;
+        if counted.0 != minute {
+            *counted = (minute, BTreeMap::new());
+        }
+        let guesses = &mut counted.1;
+        if guesses.len() >= MAX_GUESSERS && !guesses.contains_key(source) {
+            return false;
+        }
+        let count = guesses.entry(Arc::clone(source)).or_default();
+        *count = count.saturating_add(1);
+        if *count <= MAX_GUESSES {
+            context
+                .access
+                .log
+                .add(("", source), "login", "", StatusCode::UNAUTHORIZED.as_u16());
+        }
+        *count <= MAX_GUESSES
+    }
+}
+
+/// An accepted connection.
+pub(super) struct Connection {
+    pub(super) stream: BoxedStream,
+    /// The client's address, or the name of the socket.
+    pub(super) source: Arc<str>,
+    /// What the connection itself proves. A token in a request takes the place of a certificate.
+    pub(super) proof: Option<Proof>,
+    /// Dropped when the connection ends, also after an upgrade.
+    pub(super) guard: Box<dyn Send>,
+}
+
+impl AccessManager {
+    /// Serves the requests of a connection.
+    pub(super) async fn serve(self: Arc<Self>, connection: Connection, router: Router) {
+        let Connection {
+            stream,
+            source,
+            proof,
+            guard,
+        } = connection;
+        let (last_login, logins) = watch::channel(None);
+        let stream = Revocable {
+            stream,
+            revoked: revoked(Arc::clone(&self.context), logins).boxed().fuse(),
+            _guard: guard,
+        };
+        let router = TowerToHyperService::new(router);
+        let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
+            let token =
+                bearer(request.headers()).filter(|_| !matches!(proof, Some(Proof::Socket(_))));
+            let proof = token
+                .map(|token| Proof::of(CredentialKind::Token, token))
+                .or(proof.clone());
+            // Requests are forwarded to other nodes and to Engines.
+            request.headers_mut().remove(AUTHORIZATION);
+            request.extensions_mut().insert(Origin::User);
+            let login = proof
+                .as_ref()
+                .and_then(|proof| self.context.access.directory().login(proof, now()));
+            match &login {
+                Some(login) => {
+                    let principal = Arc::new(login.principal.clone());
+                    request.extensions_mut().insert(Caller {
+                        principal,
+                        source: Arc::clone(&source),
+                    });
+                }
+                None if proof.is_some() && !self.guesses.count(&self.context, &source) => {
+                    return std::future::ready(Ok(too_many_guesses())).left_future();
+                }
+                None => {}
+            }
+            last_login.send_replace(proof.zip(login));
+            router.call(request).right_future()
+        });
+        let mut http = hyper::server::conn::http1::Builder::new();
+        http.timer(TokioTimer::new())
+            .header_read_timeout(IDLE_TIMEOUT)
+            .max_buf_size(MAX_HEAD_BYTES);
+        if let Err(e) = http
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades()
+            .await
+        {
+            debug!("a user's connection ended: {e}");
+        }
+    }
+}
+
+/// Has the fields of problem details, and the one that Docker's clients show.
+fn too_many_guesses() -> axum::response::Response {
+    let (status, text) = (
+        StatusCode::TOO_MANY_REQUESTS,
+        "too many requests with a wrong token came from this address",
+    );
+    let body = serde_json::json!({
+        "type": "about:blank", "title": "Too Many Requests", "status": status.as_u16(), "detail": text, "message": text,
+    });
+    let headers = [
+        (RETRY_AFTER, "60"),
+        (CONNECTION, "close"),
+        (axum::http::header::CONTENT_TYPE, "application/problem+json"),
+    ];
+    (status, headers, Json(body)).into_response()
+}
+
+/// Returns when the last login of a connection has expired, was revoked, or has lost a right.
+async fn revoked(context: Arc<Context>, mut logins: watch::Receiver<Option<(Proof, Login)>>) {
+    let mut directories = context.access.directory.subscribe();
+    let mut owners = context.access.owners();
+    let mut has_requests = true;
+    loop {
+        let directory = Arc::clone(&directories.borrow_and_update());
+        let mut valid_for = Duration::MAX;
+        let last = logins.borrow_and_update().clone();
+        if let Some((proof, before)) = last {
+            let (was, current) = (&before.principal, directory.login(&proof, now()));
+            let keeps_rights = current.is_some_and(|Login { principal: is, .. }| {
+                is.role >= was.role
+                    && is.teams.is_superset(&was.teams)
+                    && is.stacks == was.stacks
+                    && is.name == was.name
+            });
+            if !keeps_rights || directory.owners.restricts(&owners, was) {
+                // The request that has made the change gets its answer.
+                return tokio::time::sleep(ANSWER_GRACE).await;
+            }
+            valid_for =
+                Duration::from_millis(before.expires.saturating_sub(now()).max(0).unsigned_abs());
+        }
+        owners = Arc::clone(&directory.owners);
+        tokio::select! {
+            _ = directories.changed() => {}
+            // After an upgrade there are no more requests.
+            changed = logins.changed(), if has_requests => has_requests = changed.is_ok(),
+            () = tokio::time::sleep(valid_for) => {}
+        }
+    }
+}
+
+/// Time between the loss of a right and the end of the user's connections. New requests are refused at once.
+const ANSWER_GRACE: Duration = Duration::from_secs(2);
+
+/// A stream that fails once its user's access is revoked. This also ends `logs -f` and `exec`.
+struct Revocable {
+    stream: BoxedStream,
+    revoked: Fuse<BoxFuture<'static, ()>>,
+    _guard: Box<dyn Send>,
+}
+
+impl Revocable {
+    fn open(&mut self, cx: &mut TaskContext<'_>) -> io::Result<Pin<&mut BoxedStream>> {
+        match self.revoked.is_terminated() || self.revoked.poll_unpin(cx).is_ready() {
+            true => Err(io::Error::new(
+                io::ErrorKind::PermissionDenied,
+                "the access was revoked",
+            )),
+            false => Ok(Pin::new(&mut self.stream)),
+        }
+    }
+}
+
+impl AsyncRead for Revocable {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        self.get_mut().open(cx)?.poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for Revocable {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        cx: &mut TaskContext<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.get_mut().open(cx)?.poll_write(cx, bytes)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        self.get_mut().open(cx)?.poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut TaskContext<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,156 @@
+//! Routes of users and of the owners of stacks.
+
+use axum::Extension;
+use axum::extract::{Path, State};
+use axum::response::{IntoResponse, Response};
+use wharfie_access::directory::{Directory, OWNER, USER, User, check_name};
+use wharfie_access::{Caller, Ownership, Principal, confine};
+use wharfie_api::access::{ChangeOwner, ChangeUser, NewUser, OwnerInfo, UserInfo};
+use wharfie_api::failure::Failure;
+
+use super::{Manager, not_found};
+use crate::context::AccessChanges;
+use crate::handler::reply;
+use crate::json::Json;
+
+pub(super) async fn whoami(Extension(caller): Extension<Caller>) -> Json<Principal> {
+    Json(Principal::clone(&caller.principal))
+}
+
+pub(super) async fn list(State(manager): Manager) -> Json<Vec<UserInfo>> {
+    let users = manager.context.access.directory().users.clone().into_iter();
+    Json(users.map(|(name, user)| UserInfo { name, user }).collect())
+}
+
+pub(super) async fn show(State(manager): Manager, Path(name): Path<String>) -> Response {
+    match manager.context.access.directory().users.get(&name).cloned() {
+        Some(user) => Json(UserInfo { name, user }).into_response(),
+        None => not_found("user", &name),
+    }
+}
+
+/// The user of a name.
+pub(super) fn existing<'a>(directory: &'a Directory, name: &str) -> Result<&'a User, Failure> {
+    let missing = || {
+        Failure::failed(format!("there is no user {name}")).help("`wharfie user add` creates one")
+    };
+    directory.users.get(name).ok_or_else(missing)
+}
+
+fn put_user(name: &str, user: &User) -> Result<AccessChanges, Failure> {
+    let mut teams = user.teams.iter();
+    let valid =
+        check_name("user", name).and_then(|()| teams.try_for_each(|team| check_name("team", team)));
+    valid.map_err(Failure::usage)?;
+    Ok(vec![(
+        format!("{USER}{name}"),
+        serde_json::to_value(user).ok(),
+    )])
+}
+
+pub(super) async fn add(
+    State(manager): Manager,
+    Json(NewUser { name, role, teams }): Json<NewUser>,
+) -> Response {
+    let add = |directory: &Directory| match directory.users.contains_key(&name) {
+        true => Err(Failure::failed(format!("user {name} exists already"))
+            .help("`wharfie user set` changes the role")),
+        false => put_user(&name, &User { role, teams }),
+    };
+    reply(manager.context.change_access("user add", add).await)
+}
+
+pub(super) async fn change(
+    State(manager): Manager,
+    Path(name): Path<String>,
+    Json(change): Json<ChangeUser>,
+) -> Response {
+    let change = |directory: &Directory| {
+        let user = existing(directory, &name)?;
+        let teams = &(&user.teams | &change.join) - &change.leave;
+        put_user(
+            &name,
+            &User {
+                role: change.role.unwrap_or(user.role),
+                teams,
+            },
+        )
+    };
+    reply(manager.context.change_access("user set", change).await)
+}
+
+pub(super) async fn remove(State(manager): Manager, Path(name): Path<String>) -> Response {
+    if !manager.context.access.directory().users.contains_key(&name) {
+        return not_found("user", &name);
+    }
+    let remove = |directory: &Directory| Ok(directory.without_user(&name));
+    reply(manager.context.change_access("user rm", remove).await)
+}
+
+fn owner_of(directory: &Directory, stack: String) -> OwnerInfo {
+    let without_entry = Ownership {
+        owner: String::new(),
+        public: true,
+    };
+    let ownership = directory
+        .owners
+        .0
+        .get(&stack)
+        .cloned()
+        .unwrap_or(without_entry);
+    OwnerInfo { stack, ownership }
+}
+
+pub(super) async fn list_owners(State(manager): Manager) -> Json<Vec<OwnerInfo>> {
+    let directory = manager.context.access.directory();
+    let mut stacks: std::collections::BTreeSet<String> =
+        manager.context.cache.stacks().into_keys().collect();
+    stacks.extend(directory.owners.0.keys().cloned());
+    Json(
+        stacks
+            .into_iter()
+            .map(|stack| owner_of(&directory, stack))
+            .collect(),
+    )
+}
+
+pub(super) async fn show_owner(
+    State(manager): Manager,
+    Path(stack): Path<String>,
+) -> Json<OwnerInfo> {
+    Json(owner_of(&manager.context.access.directory(), stack))
+}
+
+pub(super) async fn change_owner(
+    State(manager): Manager,
+    Path(stack): Path<String>,
+    Json(change): Json<ChangeOwner>,
+) -> Response {
+    let change = |directory: &Directory| {
+        if !confine::is_plain_name(&stack) {
+            return Err(Failure::usage(format!(
+                "{stack:?} is not the name of a stack"
+            )));
+        }
+        if let Some(owner) = change
+            .owner
+            .as_ref()
+            .filter(|o| !o.is_empty() && !directory.has_owner(o))
+        {
+            return Err(Failure::failed(format!(
+                "{owner} is neither a user nor a team with members"
+            ))
+            .help("write a team as team:NAME"));
+        }
+        let before = owner_of(directory, stack.clone()).ownership;
+        let ownership = Ownership {
+            owner: change.owner.unwrap_or(before.owner),
+            public: change.public.unwrap_or(before.public),
+        };
+        Ok(vec![(
+            format!("{OWNER}{stack}"),
+            serde_json::to_value(ownership).ok(),
+        )])
+    };
+    reply(manager.context.change_access("owner set", change).await)
+}

@@ -1,0 +1,222 @@
+//! Users and owners as this node knows them, and the claim of a new stack by its first user.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use serde_json::Value;
+use tokio::sync::{Mutex, watch};
+use wharfie_access::directory::{ACCESS, Directory, OWNER};
+use wharfie_access::{Action, Caller, Denied, Object, Owners, Ownership, Principal, Role, confine};
+use wharfie_api::failure::Failure;
+use wharfie_cluster::{Key, Replica};
+use wharfie_core::labels::PROJECT;
+use wharfie_core::secrets::Kind;
+
+use super::Context;
+use super::audit::AuditLog;
+use super::cache::{STACK, read_all};
+
+/// Longest wait until a change is on the disks of all nodes that are up.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Users, owners and the audit trail.
+pub(crate) struct Access {
+    /// The objects of the store, parsed.
+    pub(crate) directory: watch::Sender<Arc<Directory>>,
+    /// The audit trail of this node.
+    pub(crate) log: Arc<AuditLog>,
+    /// Held from the read of an object to its write.
+    writing: Mutex<()>,
+}
+
+impl Access {
+    pub(super) fn new(log: AuditLog) -> Self {
+        Self {
+            directory: watch::Sender::default(),
+            log: Arc::new(log),
+            writing: Mutex::default(),
+        }
+    }
+
+    /// Parses the objects again.
+    pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
+        let mut result = Ok(());
+        // The read happens under the channel's lock, so an older state never replaces a newer one.
+        self.directory
+            .send_if_modified(|current| match read_all(replica, ACCESS) {
+                Ok(objects) => {
+                    let read = Directory::read(&objects);
+                    let differs = **current != read;
+                    *current = Arc::new(read);
+                    differs
+                }
+                Err(e) => {
+                    result = Err(e);
+                    false
+                }
+            });
+        result
+    }
+
+    /// Users, credentials, sockets and owners.
+    pub(crate) fn directory(&self) -> Arc<Directory> {
+        Arc::clone(&self.directory.borrow())
+    }
+
+    /// The owners of stacks.
+    pub(crate) fn owners(&self) -> Arc<Owners> {
+        Arc::clone(&self.directory.borrow().owners)
+    }
+
+    /// Adds an entry to the audit trail. `action` and `object` must have no content of the request.
+    pub(crate) fn audit(&self, caller: &Caller, action: &str, object: &str, status: u16) {
+        self.log.add(
+            (&caller.principal.name, &caller.source),
+            action,
+            object,
+            status,
+        );
+    }
+}
+
+/// Objects of the kind [`ACCESS`] to write, by name. One without a value is deleted.
+pub(crate) type AccessChanges = Vec<(String, Option<Value>)>;
+
+impl Context {
+    /// Writes the changes that `decide` returns, and waits until the other nodes have them.
+    pub(crate) async fn change_access(
+        &self,
+        note: &'static str,
+        decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
+    ) -> Result<(), Failure> {
+        let writing = self.access.writing.lock().await;
+        let changes = decide(&self.access.directory())?.into_iter();
+        let puts = changes.map(|(name, value)| (Key::new(ACCESS, name), value));
+        let records = self.put_all(puts.collect(), note).await?;
+        self.access.reread(&self.replica)?;
+        drop(writing);
+        let (up, _) = self.nodes.count_up();
+        self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        Ok(())
+    }
+
+    /// Checks that a principal may change a stack. Whoever changes a container with access to its host is root there, so
+    /// such a stack is for admins, whoever owns it.
+    pub(crate) fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied> {
+        self.access
+            .owners()
+            .check(who, Action::Change, Object::Stack(stack))?;
+        let stored = self.cache.stack(stack).filter(|_| !who.is_admin());
+        match stored.and_then(|entry| confine::host_access(&entry.stack.project)) {
+            Some(finding) => Err(Denied::Forbidden(format!(
+                "only admins change stack {stack}: {finding}"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The same, but an operator may also take a name that nobody has used. Returns whether it is such a name.
+    pub(crate) async fn may_create_in_stack(
+        &self,
+        who: &Principal,
+        stack: &str,
+    ) -> Result<bool, Denied> {
+        let may_claim = who.role == Role::Operator && who.stacks.is_none();
+        match self.may_change_stack(who, stack) {
+            Ok(()) => Ok(false),
+            Err(_) if may_claim && !self.access.owners().0.contains_key(stack) => {
+                match self.is_name_used(stack).await {
+                    Ok(false) => Ok(true),
+                    Ok(true) => Err(Denied::Forbidden(format!(
+                        "the name {stack} is or was in use, and does not belong to {}: an admin can hand it over with `wharfie owner set`",
+                        who.name
+                    ))),
+                    Err(failure) => Err(Denied::Forbidden(format!(
+                        "cannot check whether the name {stack} is free: {}",
+                        failure.text()
+                    ))),
+                }
+            }
+            Err(denied) => Err(denied),
+        }
+    }
+
+    /// Checks that a principal may create something in a stack, and makes an operator the owner of an unused name.
+    pub(crate) async fn claim_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied> {
+        if !self.may_create_in_stack(who, stack).await? {
+            return Ok(());
+        }
+        let claim = |directory: &Directory| {
+            let ownership = Ownership {
+                owner: who.name.clone(),
+                public: false,
+            };
+            let put = (
+                format!("{OWNER}{stack}"),
+                serde_json::to_value(ownership).ok(),
+            );
+            let is_free = !directory.owners.0.contains_key(stack);
+            Ok(Vec::from_iter(is_free.then_some(put)))
+        };
+        let claimed = self.change_access("claim", claim).await;
+        claimed.map_err(|failure| Denied::Forbidden(failure.text()))?;
+        // Another user may have been faster.
+        self.may_change_stack(who, stack)
+    }
+
+    /// Whether a stack of this name has left anything that its next owner would get: a history, secrets, containers or
+    /// volumes.
+    async fn is_name_used(&self, stack: &str) -> Result<bool, Failure> {
+        if !confine::is_plain_name(stack) {
+            return Err(Failure::usage("it is not the name of a stack"));
+        }
+        let prefix = format!("{stack}/");
+        let is_secret =
+            |key: &Key| Kind::named(&key.kind).is_some() && key.name.starts_with(&prefix);
+        let mut reports = self
+            .nodes
+            .remaining()
+            .into_iter()
+            .filter_map(|node| self.nodes.report_of(&node));
+        if self.replica.get(STACK, stack)?.is_some()
+            || self.replica.keys().iter().any(is_secret)
+            || reports.any(|report| report.containers.iter().any(|c| c.project == stack))
+        {
+            return Ok(true);
+        }
+        Ok(self
+            .volume_stacks()
+            .await?
+            .iter()
+            .any(|(_, of)| of == stack))
+    }
+
+    /// The volumes of all nodes: name, and the stack or an empty text. Of nodes that are down, only those of stacks are
+    /// known.
+    pub(crate) async fn volume_stacks(&self) -> Result<Vec<(String, String)>, Failure> {
+        let nodes = self.nodes.remaining();
+        let lists = nodes
+            .iter()
+            .filter(|n| n.me || n.may_answer())
+            .map(|node| async {
+                let engine = match node.me {
+                    true => self.engine()?,
+                    false => self.nodes.engine_of(node).await?,
+                };
+                Ok::<_, Failure>(engine.volume_details("").await?)
+            });
+        let stack_of =
+            |labels: &BTreeMap<String, String>| labels.get(PROJECT).cloned().unwrap_or_default();
+        let listed = try_join_all(lists).await?.into_iter().flatten();
+        let mut all: Vec<_> = listed.map(|v| (v.name, stack_of(&v.labels))).collect();
+        let placed = self.cache.volumes();
+        all.extend(
+            placed
+                .iter()
+                .map(|(name, place)| (name.clone(), place.stack.clone())),
+        );
+        Ok(all)
+    }
+}

@@ -1,0 +1,295 @@
+//! Decides whether a caller meets the [`Need`] of a route.
+
+use std::collections::BTreeMap;
+
+use axum::extract::Query;
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use serde::de::DeserializeOwned;
+use wharfie_access::{Action, Denied, Object, Principal, Role, confine};
+use wharfie_api::failure::{Failure, Message};
+use wharfie_api::ingress::ConnectTo;
+use wharfie_api::nodes::ENGINE;
+use wharfie_api::{Change, Request, RolloutChange, What};
+use wharfie_compose::model::Project;
+use wharfie_core::desired::Definition;
+use wharfie_core::ingress::ambassador::read_target;
+use wharfie_core::{Intent, Stack};
+
+use super::Rest;
+use super::gate::{Call, Subject};
+use super::route::{Need, Payload};
+use crate::handler::error_response;
+
+/// Why a call is refused.
+pub(super) struct Refusal(StatusCode, Failure);
+
+impl IntoResponse for Refusal {
+    fn into_response(self) -> Response {
+        error_response(self.0, self.1)
+    }
+}
+
+/// The failure with the exit code for "not permitted".
+pub(super) fn not_permitted(why: String) -> Failure {
+    Failure::NoEngine(Message::new(why))
+}
+
+fn forbidden(why: String) -> Refusal {
+    Refusal(StatusCode::FORBIDDEN, not_permitted(why))
+}
+
+fn of_stack(stack: &str) -> impl Fn(Denied) -> Refusal {
+    move |denied| match denied {
+        Denied::Hidden => Refusal(
+            StatusCode::NOT_FOUND,
+            Failure::failed(format!(
+                "there is no stack {stack}, or it belongs to somebody else"
+            )),
+        ),
+        Denied::Forbidden(why) => forbidden(why),
+    }
+}
+
+fn invalid(why: impl std::fmt::Display) -> Refusal {
+    Refusal(
+        StatusCode::BAD_REQUEST,
+        Failure::usage(format!("the request is not valid: {why}")),
+    )
+}
+
+/// Parses the body as its handler will.
+fn parse<T: DeserializeOwned>(call: &Call) -> Result<T, Refusal> {
+    serde_json::from_slice(&call.body).map_err(invalid)
+}
+
+/// Checks what depends on the role alone.
+pub(super) fn check_role(call: &Call) -> Result<(), Refusal> {
+    let who = &call.caller.principal;
+    let (name, action) = (&who.name, call.route.action);
+    match call.route.need.role().parse() {
+        Ok(Role::Admin) if !who.is_admin() => Err(forbidden(format!(
+            "{action}: only admins may do this, and {name} is none"
+        ))),
+        Ok(Role::Operator) if who.role == Role::Viewer => Err(forbidden(format!(
+            "{action}: {name} is a viewer, and may only look"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+impl Rest {
+    /// Checks what depends on the object of a call, after [`check_role`].
+    pub(super) async fn authorize(&self, call: &Call) -> Result<(), Refusal> {
+        let (who, stack) = (&*call.caller.principal, call.stack());
+        if who.is_admin() {
+            return Ok(());
+        }
+        let may_change = |stack: &str| {
+            self.context
+                .may_change_stack(who, stack)
+                .map_err(of_stack(stack))
+        };
+        match call.route.need {
+            Need::Public | Need::Login | Need::Operator => Ok(()),
+            Need::See => {
+                let owners = self.context.access.owners();
+                owners
+                    .check(who, Action::See, Object::Stack(stack))
+                    .map_err(of_stack(stack))
+            }
+            Need::Change => may_change(stack),
+            Need::Deploy(payload) => self.authorize_deployment(call, payload).await,
+            Need::Rollout => {
+                may_change(stack)?;
+                match parse::<RolloutChange>(call)?.change {
+                    Change::Undo => self.check_earlier_versions(who, stack).await,
+                    _ => Ok(()),
+                }
+            }
+            Need::Secrets => self.authorize_secrets(call).await,
+            Need::Connect => {
+                let Query(ConnectTo { to }) =
+                    Query::try_from_uri(&call.head.uri).map_err(invalid)?;
+                let target = read_target(&to).map_err(invalid)?;
+                may_change(target.service.split('/').next().unwrap_or_default())
+            }
+            Need::NodeService if call.params.get("service").is_some_and(|s| s == ENGINE) => Ok(()),
+            Need::NodeService | Need::Admin | Need::Node => Err(forbidden(format!(
+                "only admins may do this, and {} is none",
+                who.name
+            ))),
+        }
+    }
+
+    async fn authorize_deployment(&self, call: &Call, payload: Payload) -> Result<(), Refusal> {
+        let (who, stack) = (&*call.caller.principal, call.stack());
+        self.context
+            .may_create_in_stack(who, stack)
+            .await
+            .map_err(of_stack(stack))?;
+        let request: Request = match payload {
+            Payload::Definition => {
+                return self.check_project(who, stack, &parse::<Definition>(call)?.into());
+            }
+            Payload::Stack => {
+                let desired = parse::<Option<Stack>>(call)?;
+                return desired.map_or(Ok(()), |desired| {
+                    self.check_project(who, stack, &desired.project)
+                });
+            }
+            Payload::Request => parse(call)?,
+        };
+        let intent = match request.what {
+            What::Intent(intent) if matches!(*intent, Intent::Restore { .. }) => {
+                return Err(forbidden(
+                    "only admins may send a whole desired state: use `undo`".to_owned(),
+                ));
+            }
+            what => self.stacks.intent(stack, what).await,
+        };
+        let intent = intent.map_err(|fault| Refusal(StatusCode::BAD_REQUEST, fault.into()))?;
+        if matches!(&intent, Intent::Down { options, .. } if options.images.is_some()) {
+            return Err(forbidden(
+                "only admins may remove images, since other stacks share them: leave out --rmi"
+                    .to_owned(),
+            ));
+        }
+        if let Some(project) = intent.project() {
+            self.check_project(who, stack, &project)?;
+            self.check_volumes(&project).await?;
+        }
+        self.check_images(&request.images)?;
+        match call.route.changes && intent.brings_up() {
+            true => self
+                .context
+                .claim_stack(who, stack)
+                .await
+                .map_err(of_stack(stack)),
+            // Without an owner there is nothing to stop or remove.
+            false if call.route.changes => self
+                .context
+                .may_change_stack(who, stack)
+                .map_err(of_stack(stack)),
+            false => Ok(()),
+        }
+    }
+
+    fn check_project(
+        &self,
+        who: &Principal,
+        stack: &str,
+        project: &Project,
+    ) -> Result<(), Refusal> {
+        if project.name != stack {
+            return Err(invalid(format!(
+                "the project is named {:?}, and the stack {stack:?}",
+                project.name
+            )));
+        }
+        let exists = |kind: &str, name: &str| {
+            let record = self.context.replica.get(kind, name);
+            record.is_ok_and(|record| record.is_some_and(|r| r.value.is_some()))
+        };
+        let findings = confine::findings(project, exists);
+        if findings.is_empty() {
+            return Ok(());
+        }
+        let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
+        let Refusal(status, failure) = forbidden(format!(
+            "only admins may use these attributes, and {} is none: {}",
+            who.name,
+            lines.join("; ")
+        ));
+        Err(Refusal(
+            status,
+            failure.help("remove them, or ask an admin to bring the stack up"),
+        ))
+    }
+
+    /// `shop_db_data` can be a volume of `shop`, of `shop_db` or of no stack, so the name alone proves nothing.
+    async fn check_volumes(&self, project: &Project) -> Result<(), Refusal> {
+        if project.volumes.is_empty() {
+            return Ok(());
+        }
+        let existing = self.context.volume_stacks().await;
+        let existing =
+            existing.map_err(|failure| Refusal(StatusCode::SERVICE_UNAVAILABLE, failure))?;
+        let is_used = |name: &String| project.volumes.values().any(|volume| volume.name == *name);
+        match existing
+            .iter()
+            .find(|(name, stack)| *stack != project.name && is_used(name))
+        {
+            Some((name, _)) => Err(forbidden(format!(
+                "volume {name} does not belong to stack {}: give it another key",
+                project.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Nodes give an image the name that a request has for its id. Any other pair would replace an image of other stacks.
+    fn check_images(&self, images: &BTreeMap<String, String>) -> Result<(), Refusal> {
+        let nodes = &self.context.nodes;
+        let reports: Vec<_> = nodes
+            .remaining()
+            .iter()
+            .filter_map(|node| nodes.report_of(node))
+            .collect();
+        let is_known = |name: &str, id: &str| {
+            // A name with a digest cannot be given to another image.
+            name.contains('@')
+                || reports
+                    .iter()
+                    .any(|report| report.image(name).is_some_and(|image| image.id == id))
+        };
+        match images.iter().find(|(name, id)| !is_known(name, id)) {
+            // A single node does not use the ids.
+            Some((name, id)) if !self.context.is_alone() => Err(forbidden(format!(
+                "no node has the image {id} under the name {name}: run the command again if it was just built"
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks the version that the rollback of a rollout restores.
+    async fn check_earlier_versions(&self, who: &Principal, stack: &str) -> Result<(), Refusal> {
+        let earlier = self.stacks.intent(stack, What::Undo { to: None }).await;
+        match earlier
+            .ok()
+            .and_then(|intent| confine::host_access(&intent.project()?))
+        {
+            Some(finding) => Err(forbidden(format!(
+                "{} may not restore the previous version: {finding}",
+                who.name
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    async fn authorize_secrets(&self, call: &Call) -> Result<(), Refusal> {
+        let who = &*call.caller.principal;
+        let names: Vec<String> = match parse::<serde_json::Value>(call)? {
+            serde_json::Value::String(name) => vec![name],
+            serde_json::Value::Object(_) => {
+                let subject: Subject = parse(call)?;
+                subject.name.into_iter().chain(subject.names).collect()
+            }
+            // Handlers would read an array as the fields in their order.
+            _ => return Err(invalid("it is not a JSON object")),
+        };
+        for name in &names {
+            let Some((stack, _)) = name.split_once('/') else {
+                return Err(forbidden(format!(
+                    "all stacks share {name}, so it is for admins: name it STACK/{name}"
+                )));
+            };
+            match call.route.changes {
+                true => self.context.claim_stack(who, stack).await,
+                false => self.context.may_change_stack(who, stack),
+            }
+            .map_err(of_stack(stack))?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,109 @@
+//! `ETag` and `If-Match` for desired state (RFC 9110, sections 8.8.3 and 13.1.1). The tag is the revision of the object.
+
+use axum::http::header::{ETAG, IF_MATCH};
+use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use wharfie_api::failure::Failure;
+
+use super::Rest;
+use super::gate::Call;
+use super::route::{Params, Route};
+use crate::handler::{IfRevision, error_response};
+use crate::kinds::STACK;
+
+/// Whether `If-Match` accepts an object with this revision. Weak tags match nothing.
+fn matches(headers: &HeaderMap, revision: Option<u64>) -> bool {
+    let values = headers
+        .get_all(IF_MATCH)
+        .iter()
+        .filter_map(|value| value.to_str().ok());
+    let mut tags = values.flat_map(|value| value.split(',')).map(str::trim);
+    revision.is_some_and(|revision| tags.any(|tag| tag == "*" || tag == format!("\"{revision}\"")))
+}
+
+/// Adds the tag of a revision to a successful response.
+pub(super) fn with_tag(mut response: Response, revision: Option<u64>) -> Response {
+    let tag = revision.filter(|_| response.status().is_success());
+    if let Some(Ok(tag)) = tag.map(|revision| HeaderValue::try_from(format!("\"{revision}\""))) {
+        response.headers_mut().insert(ETAG, tag);
+    }
+    response
+}
+
+impl Rest {
+    /// The revision of a route's object. `None` if it does not exist.
+    pub(super) fn entity_tag(&self, route: &Route, params: &Params) -> Option<u64> {
+        let versioned = route.versioned?;
+        let name = format!(
+            "{}{}",
+            versioned.prefix,
+            params.get("name").map_or("", String::as_str)
+        );
+        let record = self.context.replica.get(versioned.kind, &name).ok()??;
+        record.value.is_some().then_some(record.revision)
+    }
+
+    /// Makes a change, unless its `If-Match` names another revision.
+    pub(super) async fn change_if_current(&self, mut call: Call, next: Next) -> Response {
+        let (route, params) = (call.route, call.params.clone());
+        // A stack has its own lock, on the node that coordinates it.
+        let is_stack = route
+            .versioned
+            .is_some_and(|versioned| versioned.kind == STACK);
+        let _changing = match route.versioned.is_some() && !is_stack {
+            true => Some(self.changing.lock().await),
+            false => None,
+        };
+        if call.head.headers.contains_key(IF_MATCH) {
+            let revision = self.entity_tag(route, &params);
+            if !matches(&call.head.headers, revision) {
+                let failure = Failure::failed(match revision {
+                    Some(revision) => format!("If-Match: the current revision is \"{revision}\""),
+                    None if route.versioned.is_some() => {
+                        "If-Match: the object does not exist".to_owned()
+                    }
+                    None => "If-Match: this route has no revisions".to_owned(),
+                });
+                return error_response(
+                    StatusCode::PRECONDITION_FAILED,
+                    failure.help("nothing was changed"),
+                );
+            }
+            let is_exact = call
+                .head
+                .headers
+                .get(IF_MATCH)
+                .is_some_and(|tag| tag != "*");
+            call.head
+                .extensions
+                .insert(IfRevision(revision.filter(|_| is_exact)));
+        }
+        let response = next.run(call.into_request()).await;
+        with_tag(
+            response,
+            self.entity_tag(route, &params).filter(|_| !is_stack),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_strong_tag_of_an_existing_object_matches() {
+        for (value, revision, expected) in [
+            ("\"3\"", Some(3), true),
+            ("\"1\", \"3\"", Some(3), true),
+            ("*", Some(3), true),
+            ("*", None, false),
+            ("\"2\"", Some(3), false),
+            ("W/\"3\"", Some(3), false),
+            ("3", Some(3), false),
+        ] {
+            let headers = HeaderMap::from_iter([(IF_MATCH, HeaderValue::from_static(value))]);
+            assert_eq!(matches(&headers, revision), expected, "{value}");
+        }
+    }
+}

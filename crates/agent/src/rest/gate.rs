@@ -1,0 +1,232 @@
+//! The check in front of every call of the REST API, and what follows it for all routes alike.
+
+use std::sync::Arc;
+
+use axum::body::{Body, Bytes};
+use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request, State};
+use axum::http::header::{ALLOW, CONNECTION, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
+use axum::http::{Method, StatusCode};
+use axum::middleware::Next;
+use axum::response::{IntoResponse, Response};
+use serde::Deserialize;
+use wharfie_access::Caller;
+use wharfie_api::failure::Failure;
+
+use super::authorize::not_permitted;
+use super::pages::Page;
+use super::route::{Answer, Need, Params, Route};
+use super::{Rest, problem, table, visible};
+use crate::handler::{Origin, error_response, read_body};
+use crate::nodes::proxy::FORWARDED_BY;
+
+/// A request whose route and caller are known.
+pub(super) struct Call {
+    pub(super) route: &'static Route,
+    pub(super) caller: Caller,
+    pub(super) params: Params,
+    pub(super) head: Parts,
+    pub(super) body: Bytes,
+}
+
+/// The fields of a body that name its operation and object. No others reach the audit trail.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Subject {
+    pub(super) name: Option<String>,
+    pub(super) names: Vec<String>,
+    user: Option<String>,
+    image: Option<String>,
+    owner: Option<String>,
+    r#do: Option<String>,
+    intent: Option<Box<Subject>>,
+    undo: Option<serde::de::IgnoredAny>,
+}
+
+impl Call {
+    /// The stack in the path.
+    pub(super) fn stack(&self) -> &str {
+        let stack = self.params.get("stack").or(self.params.get("name"));
+        stack.map_or("", String::as_str)
+    }
+
+    /// Action and object for the audit trail.
+    fn describe(&self) -> (String, String) {
+        let subject: Subject = serde_json::from_slice(&self.body).unwrap_or_default();
+        let undo = subject.undo.map(|_| "undo".to_owned());
+        let operation = subject
+            .intent
+            .and_then(|intent| intent.r#do)
+            .or(subject.r#do)
+            .or(undo);
+        let action = match operation.filter(|word| word.len() <= "restart".len()) {
+            Some(word) => format!("{} {word}", self.route.action),
+            None => self.route.action.to_owned(),
+        };
+        let in_path = self
+            .route
+            .path
+            .split(['{', '}'])
+            .filter_map(|name| self.params.get(name).cloned());
+        let query = axum::extract::Query::<Params>::try_from_uri(&self.head.uri);
+        let target = query.ok().and_then(|mut query| query.0.remove("to"));
+        let others = [
+            subject.name,
+            subject.user,
+            subject.image,
+            subject.owner,
+            target,
+        ]
+        .into_iter()
+        .flatten();
+        let object: Vec<String> = in_path.chain(others).chain(subject.names).collect();
+        (action, object.join(" "))
+    }
+
+    pub(super) fn into_request(self) -> Request {
+        Request::from_parts(self.head, Body::from(self.body))
+    }
+}
+
+pub(super) async fn gate(State(rest): State<Arc<Rest>>, request: Request, next: Next) -> Response {
+    let response = admit(&rest, request, next).await;
+    problem::complete(response.unwrap_or_else(|refusal| refusal)).await
+}
+
+async fn admit(rest: &Arc<Rest>, request: Request, next: Next) -> Result<Response, Response> {
+    let route = find(&request);
+    let origin = request.extensions().get::<Origin>().copied();
+    // Nodes are root on each other. The node that a user has asked has done all of this.
+    if route
+        .as_ref()
+        .is_ok_and(|route| route.need == Need::Public || origin == Some(Origin::Node))
+    {
+        return Ok(next.run(request).await);
+    }
+    let (mut head, body) = request.into_parts();
+    let caller = head
+        .extensions
+        .get::<Caller>()
+        .cloned()
+        .ok_or_else(login_required)?;
+    let route = route.map_err(|refusal| *refusal)?;
+    if origin != Some(Origin::Socket) {
+        head.headers.remove(FORWARDED_BY);
+    }
+    let params = RawPathParams::from_request_parts(&mut head, &()).await;
+    let params = params.map_err(IntoResponse::into_response)?;
+    let mut call = Call {
+        route,
+        params: params
+            .iter()
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect(),
+        caller: caller.clone(),
+        head,
+        body: Bytes::new(),
+    };
+    // A role that cannot succeed is refused before its body is read.
+    let mut allowed = super::authorize::check_role(&call);
+    if allowed.is_ok() {
+        call.body = read_body(body).await?;
+        allowed = rest.authorize(&call).await;
+    }
+    let audited = (route.audited || allowed.is_err()).then(|| call.describe());
+    let response = match allowed {
+        Ok(()) => rest.answer(call, next).await,
+        Err(refusal) => refusal.into_response(),
+    };
+    if let Some((action, object)) = audited {
+        rest.context
+            .access
+            .audit(&caller, &action, &object, response.status().as_u16());
+    }
+    Ok(response)
+}
+
+/// The route of a request, or the answer for one that has none.
+fn find(request: &Request) -> Result<&'static Route, Box<Response>> {
+    let path = request
+        .extensions()
+        .get::<MatchedPath>()
+        .map(MatchedPath::as_str);
+    let method = match request.method() {
+        &Method::HEAD => &Method::GET,
+        other => other,
+    };
+    let of_path = || table::routes().filter(|route| Some(route.path) == path);
+    of_path()
+        .find(|route| route.method == method)
+        .ok_or_else(|| {
+            let methods: Vec<&str> = of_path().map(|route| route.method.as_str()).collect();
+            Box::new(match methods.is_empty() {
+                true => (
+                    StatusCode::NOT_FOUND,
+                    "there is no such route: /v1/openapi.json lists them",
+                )
+                    .into_response(),
+                false => (
+                    StatusCode::METHOD_NOT_ALLOWED,
+                    [(ALLOW, methods.join(", "))],
+                )
+                    .into_response(),
+            })
+        })
+}
+
+fn login_required() -> Response {
+    let failure = not_permitted("the request has no valid token or client certificate".to_owned())
+        .help("it may have expired or been revoked: an admin creates one with `wharfie token create USER`");
+    let headers = [(WWW_AUTHENTICATE, "Bearer"), (CONNECTION, "close")];
+    (headers, error_response(StatusCode::UNAUTHORIZED, failure)).into_response()
+}
+
+impl Rest {
+    /// Answers a call that is allowed.
+    async fn answer(self: &Arc<Self>, call: Call, next: Next) -> Response {
+        if call.route.changes {
+            return self.change_once(call, next).await;
+        }
+        let page = match call.route.answer {
+            Answer::List(_) => match Page::of(&call.head.uri) {
+                Ok(page) => page,
+                Err(failure) => return error_response(StatusCode::BAD_REQUEST, failure),
+            },
+            _ => None,
+        };
+        let who = Arc::clone(&call.caller.principal);
+        let filter = call.route.filter.filter(|_| !who.is_admin());
+        // Read first: a tag that is older than the answer can only make a change fail.
+        let tag = self.entity_tag(call.route, &call.params);
+        let mut request = call.into_request();
+        // Filters and pages need the body. The server drops it for `HEAD`.
+        if request.method() == Method::HEAD {
+            *request.method_mut() = Method::GET;
+        }
+        let response = super::conditional::with_tag(next.run(request).await, tag);
+        if !response.status().is_success() || (filter.is_none() && page.is_none()) {
+            return response;
+        }
+        let (mut head, body) = response.into_parts();
+        let body = axum::body::to_bytes(body, usize::MAX)
+            .await
+            .unwrap_or_default();
+        let Ok(mut value) = serde_json::from_slice(&body) else {
+            return error_response(
+                StatusCode::BAD_GATEWAY,
+                Failure::failed("the answer was cut off"),
+            );
+        };
+        if let Some(filter) = filter {
+            filter(
+                &mut value,
+                &visible::Viewer::new(&self.context.access.owners(), &who),
+            );
+        }
+        if let Some(page) = page {
+            page.apply(&mut value, &mut head.headers);
+        }
+        head.headers.remove(axum::http::header::CONTENT_LENGTH);
+        Response::from_parts(head, Body::from(value.to_string()))
+    }
+}

@@ -1,0 +1,193 @@
+//! Repeated requests with one `Idempotency-Key` act once.
+//!
+//! The replicated store notes each key before its request acts, so other nodes and later agents refuse a repetition too.
+//! Only the memory of the first node has the answer, since it may be a secret.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, Bytes};
+use axum::http::response::Parts;
+use axum::http::{HeaderValue, StatusCode};
+use axum::middleware::Next;
+use axum::response::Response;
+use serde::{Deserialize, Serialize};
+use tokio::sync::Mutex;
+use wharfie_access::directory::digest;
+use wharfie_api::failure::Failure;
+use wharfie_cluster::Key;
+use wharfie_core::heal::Millis;
+
+use super::Rest;
+use super::gate::Call;
+use crate::context::cache::read_all;
+use crate::context::{Puts, now, with_replica};
+use crate::handler::{ActiveRequest, error_response, reply};
+use crate::kinds::REQUEST_KEY;
+
+/// The header.
+const HEADER: &str = "idempotency-key";
+/// Longest key, in bytes.
+pub(super) const MAX_KEY_BYTES: usize = 255;
+/// How long a key is remembered.
+const RETENTION_MS: Millis = 24 * 3_600_000;
+/// Pause between removals of expired keys.
+const SWEEP_INTERVAL_MS: Millis = 600_000;
+/// Keys that are remembered at a time. Requests with further ones are refused.
+const MAX_KEYS: usize = 100_000;
+/// Size of all answers in memory. The oldest are dropped first.
+const MAX_ANSWER_BYTES: usize = 8 << 20;
+/// Estimate of the memory of an answer without its body.
+const HEAD_BYTES: usize = 512;
+/// Longest wait until a key is on the disks of all nodes that are up.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The note of a key in the store. Its name is a digest of user and key.
+#[derive(Serialize, Deserialize)]
+struct Note {
+    /// Digest of the key and the request. Without the key it does not help to guess a secret in the request.
+    request: String,
+    /// Name of the node that has acted.
+    node: String,
+    time: Millis,
+}
+
+/// Answers to requests with a key.
+#[derive(Default)]
+pub(super) struct Answers(Mutex<Kept>);
+
+#[derive(Default)]
+struct Kept {
+    /// Answers with the names of their notes, the oldest first.
+    answers: VecDeque<(String, Parts, Bytes)>,
+    bytes: usize,
+    /// Number of notes in the store, as counted by the last sweep and since.
+    notes: usize,
+    swept: Millis,
+}
+
+impl Kept {
+    fn add(&mut self, name: String, head: Parts, body: Bytes) {
+        self.bytes += HEAD_BYTES + body.len();
+        self.answers.push_back((name, head, body));
+        while self.bytes > MAX_ANSWER_BYTES
+            && let Some((_, _, body)) = self.answers.pop_front()
+        {
+            self.bytes -= HEAD_BYTES + body.len();
+        }
+    }
+
+    /// The answer to a repeated request.
+    fn repeat(&self, name: &str, note: &Note, request: &str) -> Response {
+        if note.request != request {
+            let failure = Failure::usage("this Idempotency-Key was used for another request");
+            return error_response(
+                StatusCode::UNPROCESSABLE_ENTITY,
+                failure.help("use a new key for each request"),
+            );
+        }
+        let Some((_, head, body)) = self.answers.iter().rfind(|(of, ..)| of == name) else {
+            let failure = Failure::failed(format!(
+                "node {} has accepted this request before, and it is not repeated",
+                note.node
+            ));
+            let help = "that node has the answer once the request has ended, unless its agent has restarted";
+            return error_response(StatusCode::CONFLICT, failure.help(help));
+        };
+        let mut response = Response::from_parts(head.clone(), Body::from(body.clone()));
+        response
+            .headers_mut()
+            .insert("idempotent-replayed", HeaderValue::from_static("true"));
+        response
+    }
+}
+
+impl Rest {
+    /// Makes a change, unless it was made before under the same key.
+    pub(super) async fn change_once(self: &Arc<Self>, call: Call, next: Next) -> Response {
+        let Some(key) = call.head.headers.get(HEADER).map(HeaderValue::as_bytes) else {
+            return self.change_if_current(call, next).await;
+        };
+        if key.is_empty() || key.len() > MAX_KEY_BYTES {
+            return reply::<()>(Err(Failure::usage(format!(
+                "an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes"
+            ))));
+        }
+        let name = digest(&[call.caller.principal.name.as_bytes(), key].join(&b'\n'));
+        let line = format!("{} {}", call.head.method, call.head.uri);
+        let request = digest(&[key, line.as_bytes(), &call.body].join(&b'\n'));
+        let rest = Arc::clone(self);
+        // The task goes on if the client disconnects, so that a repetition finds the answer.
+        let work = tokio::spawn(async move {
+            let _active = ActiveRequest::new(&rest.context.active_requests);
+            if let Some(repeated) = rest.note_key(&name, request).await? {
+                return Ok(repeated);
+            }
+            let (head, body) = rest.change_if_current(call, next).await.into_parts();
+            let body = axum::body::to_bytes(body, usize::MAX).await;
+            let body = body.map_err(|e| {
+                wharfie_api::nodes::unreachable(format!("the answer was cut off: {e}"))
+            })?;
+            rest.keys
+                .0
+                .lock()
+                .await
+                .add(name, head.clone(), body.clone());
+            Ok(Response::from_parts(head, Body::from(body)))
+        });
+        let done = work
+            .await
+            .unwrap_or_else(|e| Err(Failure::failed(e.to_string())));
+        done.unwrap_or_else(|failure| reply::<()>(Err(failure)))
+    }
+
+    /// Notes a new key. Returns the answer for one that is not new, or that cannot be noted.
+    async fn note_key(&self, name: &str, request: String) -> Result<Option<Response>, Failure> {
+        let (context, time) = (&self.context, now());
+        let mut kept = self.keys.0.lock().await;
+        let note = context.replica.get(REQUEST_KEY, name)?;
+        let note = note.and_then(|record| serde_json::from_value::<Note>(record.value?).ok());
+        if let Some(note) = note.filter(|note| time - note.time < RETENTION_MS) {
+            return Ok(Some(kept.repeat(name, &note, &request)));
+        }
+        let mut puts = Puts::new();
+        if (time - kept.swept).abs() > SWEEP_INTERVAL_MS {
+            let notes =
+                with_replica(&context.replica, |r| read_all::<Note>(r, REQUEST_KEY)).await?;
+            let expired = notes
+                .iter()
+                .filter(|(of, note)| time - note.time >= RETENTION_MS && of != name);
+            puts.extend(expired.map(|(of, _)| (Key::new(REQUEST_KEY, of), None)));
+            (kept.swept, kept.notes) = (time, notes.len() - puts.len());
+        }
+        if kept.notes >= MAX_KEYS {
+            let failure = Failure::failed(format!(
+                "the cluster remembers {MAX_KEYS} keys of the last day, which is the limit"
+            ));
+            return Ok(Some(error_response(
+                StatusCode::TOO_MANY_REQUESTS,
+                failure.help("send the request without a key"),
+            )));
+        }
+        let node = context.nodes.me().name;
+        puts.push((
+            Key::new(REQUEST_KEY, name),
+            serde_json::to_value(Note {
+                request,
+                node,
+                time,
+            })
+            .ok(),
+        ));
+        let records = context.put_all(puts, "request").await?;
+        kept.notes += 1;
+        drop(kept);
+        let (up, _) = context.nodes.count_up();
+        context
+            .nodes
+            .replicate(records, up, REPLICATION_TIMEOUT)
+            .await;
+        Ok(None)
+    }
+}

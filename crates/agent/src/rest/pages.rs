@@ -1,0 +1,61 @@
+//! Pages of lists, for clients that ask with `limit` or `offset`.
+
+use std::num::NonZeroU32;
+
+use axum::extract::Query;
+use axum::http::header::LINK;
+use axum::http::{HeaderMap, HeaderValue, Uri};
+use schemars::JsonSchema;
+use serde::Deserialize;
+use serde_json::Value;
+use wharfie_api::failure::Failure;
+
+#[derive(Deserialize, JsonSchema)]
+pub(super) struct PageQuery {
+    /// Most items in the answer. The header `Link` names the next page.
+    #[schemars(range(max = u32::MAX))]
+    limit: Option<NonZeroU32>,
+    /// Number of items to skip.
+    #[schemars(range(max = u32::MAX))]
+    offset: Option<u32>,
+}
+
+/// A part of a list.
+pub(super) struct Page {
+    path: String,
+    limit: usize,
+    offset: usize,
+}
+
+impl Page {
+    /// The page that a request asks for. `None` for the whole list.
+    pub(super) fn of(uri: &Uri) -> Result<Option<Self>, Failure> {
+        let Query(PageQuery { limit, offset }) = Query::try_from_uri(uri).map_err(|_| {
+            Failure::usage("`limit` is one whole number from 1 on, and `offset` one from 0 on")
+        })?;
+        Ok((limit.is_some() || offset.is_some()).then(|| Self {
+            path: uri.path().to_owned(),
+            limit: limit.map_or(usize::MAX, |limit| limit.get() as usize),
+            offset: offset.unwrap_or(0) as usize,
+        }))
+    }
+
+    /// Cuts the page out of a list, and says in the headers what else there is (RFC 8288).
+    pub(super) fn apply(&self, list: &mut Value, headers: &mut HeaderMap) {
+        let Value::Array(items) = list else {
+            return;
+        };
+        headers.insert("x-total-count", items.len().into());
+        items.drain(..self.offset.min(items.len()));
+        if items.len() > self.limit {
+            items.truncate(self.limit);
+            let next = format!(
+                "<{}?limit={}&offset={}>; rel=\"next\"",
+                self.path,
+                self.limit,
+                self.offset + self.limit
+            );
+            headers.extend(HeaderValue::try_from(next).ok().map(|next| (LINK, next)));
+        }
+    }
+}

@@ -1,0 +1,182 @@
+//! Messages about users, their credentials, owners and the audit trail.
+
+use std::collections::BTreeSet;
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+use wharfie_access::directory::{CredentialKind, Socket, User};
+use wharfie_access::{Ownership, Role};
+
+/// One user in `GET /v1/users`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct UserInfo {
+    /// Name.
+    pub name: String,
+    /// Role and teams.
+    #[serde(flatten)]
+    pub user: User,
+}
+
+/// `POST /v1/users`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct NewUser {
+    /// Name.
+    pub name: String,
+    /// Role.
+    pub role: Role,
+    /// Teams.
+    #[serde(default)]
+    pub teams: BTreeSet<String>,
+}
+
+/// `POST /v1/users/{name}`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ChangeUser {
+    /// The new role.
+    pub role: Option<Role>,
+    /// Teams that the user joins.
+    pub join: BTreeSet<String>,
+    /// Teams that the user leaves.
+    pub leave: BTreeSet<String>,
+}
+
+/// `POST /v1/tokens`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct NewCredential {
+    /// Name of the user.
+    pub user: String,
+    /// Lifetime in seconds.
+    #[schemars(range(min = 1, max = MAX_CREDENTIAL_SECONDS))]
+    pub ttl: u64,
+    /// Kind.
+    #[serde(default)]
+    pub kind: CredentialKind,
+}
+
+/// Longest lifetime of a token or client certificate, in seconds: five years.
+pub const MAX_CREDENTIAL_SECONDS: u64 = 5 * 365 * 24 * 3600;
+
+/// The answer to [`NewCredential`]. The cluster keeps no copy of the secret.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct IssuedCredential {
+    /// Id, for revoking it.
+    pub id: String,
+    /// The token, or the private key of the certificate in PEM format.
+    pub secret: String,
+    /// The client certificate, in PEM format.
+    pub certificate: Option<String>,
+    /// Root certificate of the nodes, in PEM format.
+    pub authority: String,
+    /// When it expires, in milliseconds since 1970.
+    pub expires: i64,
+}
+
+/// One token or client certificate in `GET /v1/tokens`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct CredentialInfo {
+    /// Id.
+    pub id: String,
+    /// Name of the user.
+    pub user: String,
+    /// Kind.
+    pub kind: CredentialKind,
+    /// When it was created, in milliseconds since 1970.
+    pub created: i64,
+    /// When it expires, in milliseconds since 1970.
+    pub expires: i64,
+}
+
+/// One restricted socket in `GET /v1/sockets`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SocketInfo {
+    /// Name.
+    pub name: String,
+    /// Its path on the node that answers.
+    pub path: String,
+    /// The rights of its clients.
+    pub rights: Socket,
+}
+
+/// One stack in `GET /v1/owners`.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct OwnerInfo {
+    /// Name of the stack.
+    pub stack: String,
+    /// Its owner, and who sees it.
+    #[serde(flatten)]
+    pub ownership: Ownership,
+}
+
+/// `POST /v1/owners/{name}`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct ChangeOwner {
+    /// The new owner: a user, `team:NAME`, or empty for admins only.
+    pub owner: Option<String>,
+    /// Whether all other users see the stack.
+    pub public: Option<bool>,
+}
+
+/// One entry of the audit trail. It has no content of a request, and so no secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AuditEntry {
+    /// When the request was answered, in milliseconds since 1970.
+    pub time: i64,
+    /// Who sent it. Empty if the client did not log in.
+    pub user: String,
+    /// The client's address, or the socket.
+    pub source: String,
+    /// Name of the node that received it.
+    pub node: String,
+    /// The operation.
+    pub action: String,
+    /// What it was about.
+    pub object: String,
+    /// HTTP status of the answer.
+    pub status: u16,
+}
+
+/// The query of `GET /v1/audit`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct AuditQuery {
+    /// Only entries of this user.
+    pub user: Option<String>,
+    /// Only entries from this time on, in milliseconds since 1970.
+    pub since: Option<i64>,
+    /// Only entries up to this time, in milliseconds since 1970.
+    pub until: Option<i64>,
+    /// Number of entries: the latest ones, 100 by default.
+    #[schemars(range(min = 1, max = MAX_AUDIT_ENTRIES))]
+    pub limit: Option<usize>,
+}
+
+/// Most entries of the audit trail in one answer.
+pub const MAX_AUDIT_ENTRIES: usize = 10_000;
+
+/// `GET /v1/audit`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct AuditTrail {
+    /// Entries of all nodes, the oldest first.
+    pub entries: Vec<AuditEntry>,
+    /// Why the entries of some nodes are missing.
+    pub missing: Vec<String>,
+}
+
+/// The data of one event of `GET /v1/events`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Event {
+    /// When the answering node learnt of it, in milliseconds since 1970.
+    pub time: i64,
+    /// `node`, `stack` or `container`.
+    pub kind: String,
+    /// Name of the node, stack or container.
+    pub name: String,
+    /// The stack that it belongs to. Empty for none.
+    pub stack: String,
+    /// Name of a container's node.
+    pub node: String,
+    /// The new state, such as `down`, `revision 4`, `running` or `removed`.
+    pub state: String,
+}

@@ -1,0 +1,43 @@
+//! Stand-ins in the OpenAPI document for types of other crates, which have no schema.
+
+use std::collections::BTreeMap;
+
+use schemars::JsonSchema;
+
+/// Any JSON object.
+pub type Object = BTreeMap<String, serde_json::Value>;
+
+/// A change of a stack.
+#[derive(Debug, JsonSchema)]
+pub struct Intent {
+    /// The operation.
+    pub r#do: Operation,
+    /// The project, for `up`. Optional for `down` and `start`.
+    pub project: Option<Definition>,
+    /// Options, for `up` and `down`. `{}` is the default.
+    pub options: Option<Object>,
+    /// The services, for the other operations. Empty for all.
+    pub services: Option<Vec<String>>,
+}
+
+/// An operation on a stack.
+#[derive(Debug, JsonSchema)]
+#[schemars(rename_all = "kebab-case")]
+#[expect(missing_docs, reason = "each is named like its command")]
+pub enum Operation {
+    Up,
+    Down,
+    Start,
+    Stop,
+    Restart,
+    Remove,
+    Restore,
+    Kill,
+}
+
+/// A project.
+#[derive(Debug, JsonSchema)]
+pub struct Definition {
+    /// The output of `wharfie config --format json`.
+    pub project: Option<Object>,
+}

@@ -1,0 +1,32 @@
+//! Files of secrets and configs for a cluster on other machines, whose agents cannot read them.
+
+use wharfie_compose::model::Project;
+use wharfie_core::secrets::{MAX_CONTENT_BYTES, used_slots};
+
+use crate::output::warn;
+
+/// Puts the contents of the files into a project, as if they came from variables. These travel encrypted. The path of a
+/// file that this machine does not have stays, as a path on the nodes.
+pub(crate) fn include(project: &mut Project) {
+    for (kind, key) in used_slots(project) {
+        let Some(object) = kind.objects_mut(project).get_mut(&key) else {
+            continue;
+        };
+        let Ok(metadata) = std::fs::metadata(&object.file) else {
+            continue;
+        };
+        let is_small = metadata.len() <= MAX_CONTENT_BYTES as u64;
+        let Some(Ok(content)) = is_small.then(|| std::fs::read_to_string(&object.file)) else {
+            let word = kind.word();
+            warn(&format!(
+                "{word} {key}: {} is no readable text of up to 512 KiB, so it counts as a path on the nodes; `wharfie {word} create` stores binary contents",
+                object.file
+            ));
+            continue;
+        };
+        let variable = format!("WHARFIE_{}_{key}", kind.word());
+        object.file.clear();
+        object.environment.clone_from(&variable);
+        project.environment.insert(variable, content);
+    }
+}

@@ -1,0 +1,70 @@
+//! `wharfie audit`.
+
+use clap::Args;
+use jiff::Timestamp;
+use wharfie_api::access::{AuditEntry, AuditTrail};
+use wharfie_api::failure::Failure;
+
+use super::{Ls, show_time};
+use crate::commands::ingress::encode;
+use crate::context::Context;
+use crate::output::{self, when};
+
+/// Shows who changed what, when and from where, and which requests were refused.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  wharfie audit --user ada --since 24h")]
+pub(crate) struct Audit {
+    /// Only entries of this user
+    #[arg(long)]
+    user: Option<String>,
+
+    /// Only entries from this time on: a date, a time, or a duration such as 24h
+    #[arg(long, value_name = "TIME", value_parser = when::parse_now)]
+    since: Option<Timestamp>,
+
+    /// Only entries up to this time
+    #[arg(long, value_name = "TIME", value_parser = when::parse_now)]
+    until: Option<Timestamp>,
+
+    /// Number of entries: the latest ones
+    #[arg(short = 'n', long, default_value_t = 100, value_name = "NUMBER")]
+    tail: usize,
+
+    #[command(flatten)]
+    ls: Ls,
+}
+
+impl Audit {
+    pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let mut path = format!("/v1/audit?limit={}", self.tail);
+        path.extend(
+            self.user
+                .as_ref()
+                .map(|user| format!("&user={}", encode(user))),
+        );
+        for (name, time) in [("since", self.since), ("until", self.until)] {
+            path.extend(time.map(|time| format!("&{name}={}", time.as_millisecond())));
+        }
+        let trail: AuditTrail = context.agent().get(&path).await?;
+        trail
+            .missing
+            .iter()
+            .for_each(|why| output::warn(&format!("entries are missing: {why}")));
+        let headers = ["TIME", "USER", "FROM", "NODE", "ACTION", "OBJECT", "STATUS"];
+        self.ls.print(
+            serde_json::json!(trail.entries),
+            headers,
+            |e: AuditEntry| {
+                [
+                    show_time(e.time),
+                    e.user,
+                    e.source,
+                    e.node,
+                    e.action,
+                    e.object,
+                    e.status.to_string(),
+                ]
+            },
+        )
+    }
+}

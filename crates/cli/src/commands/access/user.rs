@@ -1,0 +1,189 @@
+//! `wharfie user` and `wharfie team`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use clap::{Args, Subcommand};
+use serde_json::{Value, json};
+use wharfie_access::Role;
+use wharfie_api::access::{ChangeUser, NewUser, UserInfo};
+use wharfie_api::failure::Failure;
+
+use super::{Ls, only_says, plain_name};
+use crate::context::Context;
+
+/// Manages the users who log in over the network.
+///
+/// A viewer reads lists, logs and metrics. An operator also changes own stacks, as far as that gives no access to a host.
+/// An admin is root on every node.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie user add ada --role operator\n  wharfie token create ada --out ada/"
+)]
+pub(crate) struct User {
+    #[command(subcommand)]
+    what: OfUser,
+}
+
+#[derive(Debug, Subcommand)]
+enum OfUser {
+    /// Creates a user.
+    #[command(after_help = "Example:\n  wharfie user add ada --role operator --team web")]
+    Add {
+        /// Name of the user
+        name: String,
+        /// viewer, operator or admin
+        #[arg(long, default_value = "viewer")]
+        role: Role,
+        /// A team that the user is in (repeatable)
+        #[arg(long = "team", value_name = "TEAM")]
+        teams: Vec<String>,
+    },
+    /// Changes the role of a user.
+    #[command(after_help = "Example:\n  wharfie user set ada --role viewer")]
+    Set {
+        /// Name of the user
+        #[arg(value_parser = plain_name)]
+        name: String,
+        /// viewer, operator or admin
+        #[arg(long)]
+        role: Role,
+    },
+    /// Lists the users.
+    #[command(alias = "list", after_help = "Example:\n  wharfie user ls")]
+    Ls(Ls),
+    /// Removes a user with all tokens. Only admins change the user's stacks afterwards.
+    #[command(after_help = "Example:\n  wharfie user rm ada")]
+    Rm {
+        /// Name of the user
+        #[arg(value_parser = plain_name)]
+        name: String,
+    },
+}
+
+impl User {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let agent = context.agent();
+        match self.what {
+            OfUser::Ls(ls) => ls.print(
+                agent.get("/v1/users").await?,
+                ["NAME", "ROLE", "TEAMS"],
+                |UserInfo { name, user }| {
+                    [
+                        name,
+                        user.role.word().to_owned(),
+                        Vec::from_iter(user.teams).join(", "),
+                    ]
+                },
+            ),
+            OfUser::Add { name, .. } | OfUser::Set { name, .. } | OfUser::Rm { name }
+                if only_says(context, &format!("change user {name}"))? =>
+            {
+                Ok(())
+            }
+            OfUser::Add { name, role, teams } => {
+                let teams = BTreeSet::from_iter(teams);
+                agent
+                    .post_json("/v1/users", &NewUser { name, role, teams })
+                    .await
+            }
+            OfUser::Set { name, role } => {
+                let change = ChangeUser {
+                    role: Some(role),
+                    ..ChangeUser::default()
+                };
+                agent.post_json(&format!("/v1/users/{name}"), &change).await
+            }
+            OfUser::Rm { name } => agent.delete(&format!("/v1/users/{name}")).await,
+        }
+    }
+}
+
+/// Manages teams: users who own stacks together. A team exists as long as it has members.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie team add web ada bob\n  wharfie owner set shop --to team:web"
+)]
+pub(crate) struct Team {
+    #[command(subcommand)]
+    what: OfTeam,
+}
+
+#[derive(Debug, Subcommand)]
+enum OfTeam {
+    /// Adds users to a team.
+    #[command(after_help = "Example:\n  wharfie team add web ada bob")]
+    Add {
+        /// Name of the team
+        team: String,
+        /// The new members
+        #[arg(required = true)]
+        users: Vec<String>,
+    },
+    /// Lists the teams.
+    #[command(alias = "list", after_help = "Example:\n  wharfie team ls")]
+    Ls(Ls),
+    /// Removes users from a team.
+    #[command(after_help = "Example:\n  wharfie team rm web bob")]
+    Rm {
+        /// Name of the team
+        team: String,
+        /// The members who leave [default: all]
+        users: Vec<String>,
+    },
+}
+
+impl Team {
+    pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
+        let agent = context.agent();
+        let all: Vec<UserInfo> = agent.get("/v1/users").await?;
+        let mut teams: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+        for UserInfo { name, user } in &all {
+            user.teams
+                .iter()
+                .for_each(|team| teams.entry(team).or_default().push(name.clone()));
+        }
+        let mut change = ChangeUser::default();
+        let users = match self.what {
+            OfTeam::Ls(ls) => {
+                let list = teams
+                    .iter()
+                    .map(|(name, members)| json!({"name": name, "members": members}));
+                return ls.print(list.collect(), ["NAME", "MEMBERS"], |team: Value| {
+                    let name = team["name"].as_str().unwrap_or_default();
+                    [
+                        name.to_owned(),
+                        teams.get(name).map(|m| m.join(", ")).unwrap_or_default(),
+                    ]
+                });
+            }
+            OfTeam::Add { team, users } => {
+                change.join.insert(team);
+                users
+            }
+            OfTeam::Rm { team, users } => {
+                let missing = || {
+                    Failure::failed(format!("there is no team {team}"))
+                        .help("`wharfie team ls` lists them")
+                };
+                let members = teams.remove(team.as_str()).ok_or_else(missing)?;
+                change.leave.insert(team);
+                if users.is_empty() { members } else { users }
+            }
+        };
+        if let Some(unknown) = users
+            .iter()
+            .find(|name| all.iter().all(|user| user.name != **name))
+        {
+            return Err(Failure::failed(format!("there is no user {unknown}"))
+                .help("`wharfie user add` creates one"));
+        }
+        for user in users {
+            if !only_says(context, &format!("change the teams of {user}"))? {
+                agent
+                    .post_json::<()>(&format!("/v1/users/{user}"), &change)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+}

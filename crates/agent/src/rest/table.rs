@@ -312,6 +312,10 @@ fn of_access() -> Vec<Route> {
             .needs(See).answers::<OwnerInfo>().versioned(ACCESS, OWNER),
         post("/v1/owners/{name}", "owner set", "Hands a stack over, or sets who sees it")
             .needs(Change).body::<ChangeOwner>().versioned(ACCESS, OWNER),
+        get("/v1/identity/keys", "identity keys", "Public keys for the tokens of tasks (RFC 7517)")
+            .needs(Need::Public).answers::<Object>(),
+        get("/.well-known/openid-configuration", "identity configuration", "Where these keys are")
+            .needs(Need::Public).answers::<Object>(),
         get("/v1/audit", "audit", "The audit trail of all nodes")
             .query::<AuditQuery>().answers::<AuditTrail>(),
     ]

@@ -2,6 +2,7 @@
 //! `WHARFIE_SKIP_LAB=1` skips them.
 #![allow(clippy::unwrap_used)] // in tests, a panic is a failure
 
+mod access;
 mod agent_survival;
 mod applications;
 mod attached;

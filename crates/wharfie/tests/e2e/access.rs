@@ -1,0 +1,615 @@
+//! Users with roles on three hosts, through the REST API and through the commands of a context.
+
+use std::collections::BTreeSet;
+
+use anyhow::ensure;
+use serde_json::{Value, json};
+
+use crate::cluster::{Cluster, Node};
+use crate::stack::{Args, CommandOutput, RunningCommand, agent_env, text, wait_until, wharfie};
+
+const SHOP: &str = "services:
+  web:
+    image: busybox
+    command: sh -c 'echo started; exec sleep 1000'
+    stop_grace_period: 0s
+    environment: {PASSWORD: value-of-a-variable}
+    secrets: [key]
+    volumes: ['data:/data']
+volumes: {data: {}}
+secrets: {key: {file: key.txt}}
+";
+
+/// All that a user who owns no stack may call on the stack of another user, by operation.
+const OPEN_TO_ALL: &str = "agent-info api-describe director-status discover events identity-configuration identity-keys \
+    ingress-ca ingress-ls job-alarms job-ls lost-ls metrics network-ls node-connect node-ls owner-ls secret-ls stack-ls \
+    template-ls token-ls usage volume-ls whoami";
+
+/// A user on another machine, with a login and a context.
+pub(crate) struct User<'a> {
+    /// The machine. Its own agent is not used.
+    machine: &'a Node,
+    name: &'a str,
+    url: String,
+}
+
+/// An answer of the API.
+struct Answer {
+    status: u16,
+    head: String,
+    body: String,
+}
+
+impl Answer {
+    fn json(&self) -> Value {
+        serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
+    }
+
+    fn header(&self, name: &str) -> &str {
+        let value = self
+            .head
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(": "));
+        value.unwrap_or_else(|| panic!("no {name} in {}", self.head))
+    }
+
+    #[track_caller]
+    fn has_status(self, status: u16) -> Self {
+        assert_eq!(self.status, status, "{}", self.body);
+        self
+    }
+}
+
+impl<'a> User<'a> {
+    /// Creates the user on `machine`, and a context that leads to `node`.
+    pub(crate) fn add(machine: &'a Node, node: &Node, name: &'a str, role: &str) -> Self {
+        machine.ok(["user", "add", name, "--role", role]);
+        machine.ok(["token", "create", name, "--out", name]);
+        let url = format!("https://{}:7701", node.host.address());
+        let user = Self { machine, name, url };
+        wait_until(|| {
+            let added = user.run(["context", "add", "prod", &user.url, "--login", name]);
+            ensure!(added.status.success(), "{}", added.stderr);
+            Ok(())
+        });
+        user
+    }
+
+    fn arguments(&self, args: &[&str]) -> Vec<String> {
+        let home = format!("XDG_CONFIG_HOME={}", self.machine.path(self.name).display());
+        let all = ["-u", "WHARFIE_SOCKET", &home, wharfie()]
+            .into_iter()
+            .chain(args.iter().copied());
+        all.map(str::to_owned).collect()
+    }
+
+    fn start(&self, args: impl Args) -> RunningCommand<'a> {
+        let all = self.arguments(&args.list());
+        self.machine
+            .spawn("env", &Vec::from_iter(all.iter().map(String::as_str)))
+    }
+
+    fn run(&self, args: impl Args) -> CommandOutput {
+        self.start(args).wait_for_exit()
+    }
+
+    pub(crate) fn token(&self) -> String {
+        std::fs::read_to_string(self.machine.path(&format!("{}/token", self.name))).unwrap()
+    }
+
+    /// Starts curl, which trusts the cluster's authority and has no token yet.
+    fn curl(&self, path: &str, options: &[&str]) -> RunningCommand<'a> {
+        let (root, url) = (
+            format!("{}/ca.pem", self.name),
+            format!("{}{path}", self.url),
+        );
+        let mut args = vec![
+            "-sSiN",
+            "--noproxy",
+            "*",
+            "--path-as-is",
+            "-H",
+            "Expect:",
+            "--cacert",
+            &root,
+            &url,
+        ];
+        args.extend(options);
+        self.machine.spawn("curl", &args)
+    }
+
+    fn anonymous(&self, path: &str, options: &[&str]) -> Answer {
+        let output = self.curl(path, options).wait_for_exit();
+        let (head, body) = output
+            .stdout
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("{path}: {output}"));
+        Answer {
+            status: head.split(' ').nth(1).unwrap().parse().unwrap(),
+            head: head.to_owned(),
+            body: body.to_owned(),
+        }
+    }
+
+    fn ask(&self, path: &str, options: &[&str]) -> Answer {
+        self.anonymous(
+            path,
+            &[&["--oauth2-bearer", &self.token()], options].concat(),
+        )
+    }
+
+    fn post(&self, path: &str, body: &Value, header: &str) -> Answer {
+        self.ask(path, &["--data", &body.to_string(), "-H", header])
+    }
+}
+
+#[test]
+fn users_do_what_their_roles_allow_and_no_more() {
+    let Some(cluster) = Cluster::new(3, "shop", SHOP) else {
+        return;
+    };
+    let (h1, h2, h3) = (cluster.node(1), cluster.node(2), cluster.node(3));
+    h3.write("key.txt", "content-of-a-secret");
+    let ada = User::add(h3, h1, "ada", "operator");
+    let bob = User::add(h3, h2, "bob", "operator");
+    let eve = User::add(h3, h2, "eve", "viewer");
+    let admin = User::add(h3, h1, "admin", "admin");
+
+    an_operator_works_on_her_stack(&ada);
+    only_admins_reach_the_host(&ada, h3);
+    others_do_not_see_a_private_stack(&bob);
+    every_route_checks_the_role(&eve, &bob);
+    viewers_see_no_values(&ada, &eve);
+    tricks_do_not_pass(&eve);
+    programs_get_pages_tags_keys_and_events(&ada, &admin, h2);
+    a_certificate_logs_in(&eve, h3);
+
+    // A revoked token also ends what its user has open.
+    let mut logs = eve.start("logs -f");
+    logs.says("started");
+    let id = text(&eve.run("token ls --format json").json()[0]["id"]);
+    h1.ok(["token", "revoke", &id]);
+    assert!(!logs.wait_for_exit().status.success());
+    eve.run("ps").has_code(4).says(["expired or been revoked"]);
+
+    // Any node has the trail of all nodes, and it outlives their agents.
+    h1.kill_agent();
+    h1.start_agent();
+    cluster.wait_until_all_up();
+    let trail = h2.ok("audit -n 10000 --format json");
+    let has = |user: &str, action: &str, status: u16| {
+        let entries = trail.json();
+        let mut entries = entries.as_array().unwrap().iter();
+        let source = h3.host.address().to_string();
+        entries.any(|e| {
+            e["user"] == user
+                && e["action"] == action
+                && e["status"] == status
+                && e["source"] == source
+        })
+    };
+    assert!(
+        has("ada", "stack up", 200) && has("bob", "stack down", 404) && has("", "login", 401),
+        "{}",
+        trail.stdout
+    );
+    for secret in ["content-of-a-secret", "value-of-a-variable", &ada.token()] {
+        trail.never_says(secret);
+        let state = agent_env(&h1.host)[1].1.display().to_string();
+        let is_in_store = h1
+            .program("grep", ["-rqF", secret, &state])
+            .status
+            .success();
+        assert_eq!(is_in_store, secret == "value-of-a-variable", "{secret}");
+    }
+    ada.run("down -v").has_code(0);
+}
+
+fn an_operator_works_on_her_stack(ada: &User) {
+    ada.run("up -d").has_code(0);
+    ada.run("ps").has_code(0).says(["shop-web-1"]);
+    ada.run("exec -T web cat /run/secrets/key")
+        .has_code(0)
+        .says(["content-of-a-secret"]);
+    ada.run("run --rm -T web echo once")
+        .has_code(0)
+        .says(["once"]);
+    ada.run("secret create shop/own key.txt").has_code(0);
+    ada.run("secret create shared key.txt")
+        .has_code(4)
+        .says(["STACK/shared"]);
+    ada.run("owner ls").says(["shop", "ada"]);
+}
+
+fn only_admins_reach_the_host(ada: &User, node: &Node) {
+    node.write(
+        "root.yaml",
+        "services: {web: {image: busybox, privileged: true, volumes: ['/:/host']}}",
+    );
+    let refused = ada.run("-f root.yaml up -d");
+    refused.has_code(4).says([
+        "services.web.privileged",
+        "services.web.volumes[0] mounts files of the host",
+    ]);
+    assert!(!ada.run("run --rm -T -v /:/host web true").status.success());
+    assert!(!ada.run("exec -T --privileged web true").status.success());
+
+    // What an admin has left behind does not become hers by its name.
+    node.write(
+        "bank.yaml",
+        "services: {db: {image: busybox, volumes: ['db_data:/data']}}\nvolumes: {db_data: {}}",
+    );
+    node.ok("-p bank -f bank.yaml create");
+    node.ok("-p bank -f bank.yaml down");
+    ada.run("-p bank -f bank.yaml up -d")
+        .has_code(4)
+        .says(["is or was in use"]);
+    node.write(
+        "thief.yaml",
+        "services: {db: {image: busybox, volumes: ['data:/data']}}\nvolumes: {data: {}}",
+    );
+    ada.run("-p bank_db -f thief.yaml up -d")
+        .has_code(4)
+        .says(["volume bank_db_data does not belong"]);
+}
+
+fn others_do_not_see_a_private_stack(bob: &User) {
+    for command in [
+        "ps -A",
+        "ls",
+        "status",
+        "owner ls",
+        "secret ls",
+        "volume ls",
+        "network ls",
+        "node ls --format json",
+    ] {
+        bob.run(command).never_says("shop").never_says("error");
+    }
+    assert!(!bob.run("up -d").status.success());
+    let down = json!({"intent": {"do": "down", "options": {}}});
+    bob.post("/v1/stacks/shop", &down, "A: b").has_status(404);
+}
+
+/// Calls every operation of the OpenAPI document about a stack of another user.
+fn every_route_checks_the_role(viewer: &User, operator: &User) {
+    let document = viewer.ask("/v1/openapi.json", &[]).has_status(200).json();
+    let mut passed: [BTreeSet<String>; 3] = Default::default();
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let fill = |part| match part {
+            "{node}" => "h1",
+            "{service}" => "engine",
+            "{kind}" => "secret",
+            _ if part.starts_with('{') => "shop",
+            _ => part,
+        };
+        let path = path.split('/').map(fill).collect::<Vec<&str>>().join("/") + "?to=shop/web:80";
+        for (method, operation) in methods.as_object().unwrap() {
+            let (method, id) = (method.to_uppercase(), text(&operation["operationId"]));
+            let options = match method.as_str() {
+                // The head is enough, also of a stream.
+                "GET" => vec!["--head"],
+                _ => vec!["-X", &method, "--data", r#"{"name": "shop/own"}"#],
+            };
+            let answers = [
+                viewer.anonymous(&path, &options),
+                viewer.ask(&path, &options),
+                operator.ask(&path, &options),
+            ];
+            for (answer, passed) in answers.iter().zip(&mut passed) {
+                assert!(
+                    answer.status < 500 && !answer.body.contains("no such route"),
+                    "{id}: {}",
+                    answer.body
+                );
+                passed.extend((![401, 403, 404].contains(&answer.status)).then(|| id.clone()));
+            }
+        }
+    }
+    let set = |words: &str| BTreeSet::from_iter(words.split(' ').map(str::to_owned));
+    assert_eq!(passed[0], set("identity-configuration identity-keys"));
+    assert_eq!(passed[1], set(OPEN_TO_ALL));
+    assert_eq!(
+        passed[2],
+        set(&format!("{OPEN_TO_ALL} image-fetch image-refresh"))
+    );
+}
+
+fn viewers_see_no_values(ada: &User, eve: &User) {
+    ada.run("owner set shop --public").has_code(0);
+    eve.run("logs").has_code(0).says(["started"]);
+    eve.run("inspect shop-web-1")
+        .has_code(0)
+        .says(["PASSWORD"])
+        .never_says("value-of-a-variable");
+    ada.run("inspect shop-web-1").says(["value-of-a-variable"]);
+    for command in [
+        "cp web:/run/secrets/key copy",
+        "exec -T web true",
+        "stop",
+        "plan",
+    ] {
+        eve.run(command).says(["viewer"]);
+    }
+}
+
+fn tricks_do_not_pass(eve: &User) {
+    for path in [
+        "/v1//users",
+        "/v1/stacks/../users",
+        "/v1/stacks/%2e%2e%2fusers/x",
+        "/v1/users/",
+        "/V1/users",
+        "/v1/%75sers",
+    ] {
+        eve.ask(path, &[]).has_status(404);
+    }
+    for header in [
+        "X-Wharfie-Handed-On-By: h2",
+        "X-HTTP-Method-Override: GET",
+        "X-Forwarded-For: 127.0.0.1",
+    ] {
+        eve.post("/v1/stop", &json!({}), header).has_status(403);
+    }
+    let upgrade = ["-H", "Connection: upgrade", "-H", "Upgrade: wharfie-stream"];
+    eve.ask("/v1/nodes/h1/agent", &upgrade).has_status(403);
+    eve.ask("/v1/secrets/share", &["--data", "{}"])
+        .has_status(403);
+    let guess = || {
+        eve.anonymous("/v1/info", &["--oauth2-bearer", "wharfie_0123456789abcdef"])
+            .status
+    };
+    assert_eq!(guess(), 401);
+    // The count begins again every minute.
+    assert!((0..25).any(|_| guess() == 429));
+    let problem = eve.ask("/v1/users", &[]).has_status(403);
+    assert_eq!(problem.header("content-type"), "application/problem+json");
+    assert_eq!(problem.json()["detail"], problem.json()["what"]);
+}
+
+fn programs_get_pages_tags_keys_and_events(ada: &User, admin: &User, other: &Node) {
+    admin.machine.write("large.json", &" ".repeat(17 << 20));
+    let large = admin.curl(
+        "/v1/users",
+        &[
+            "--oauth2-bearer",
+            &admin.token(),
+            "--data-binary",
+            "@large.json",
+        ],
+    );
+    // The agent may close the connection while curl still sends.
+    let large = large.wait_for_exit();
+    assert!(
+        large.stdout.contains("16 MiB") || !large.status.success(),
+        "{large}"
+    );
+
+    let page = admin.ask("/v1/users?limit=3", &[]);
+    assert_eq!(
+        page.header("link"),
+        "</v1/users?limit=3&offset=3>; rel=\"next\""
+    );
+    assert_eq!(
+        admin.ask("/v1/users?limit=3&offset=3", &[]).json()[0]["name"],
+        "eve"
+    );
+
+    let token = ada.token();
+    let mut events = ada.curl("/v1/events", &["--oauth2-bearer", &token]);
+    events.says("event: start");
+    let seen = events.stdout();
+    let last = seen
+        .lines()
+        .find_map(|line| line.strip_prefix("id: "))
+        .unwrap();
+    drop(events);
+
+    let tag = format!(
+        "If-Match: {}",
+        ada.ask("/v1/stacks/shop", &[]).header("etag")
+    );
+    let change = |word: &str| json!({"intent": {"do": word, "services": []}});
+    assert!(
+        ada.post("/v1/stacks/shop", &change("stop"), &tag)
+            .has_status(200)
+            .body
+            .contains("\"done\"")
+    );
+    wait_until(|| {
+        ensure!(
+            format!(
+                "If-Match: {}",
+                ada.ask("/v1/stacks/shop", &[]).header("etag")
+            ) != tag
+        );
+        Ok(())
+    });
+    ada.post("/v1/stacks/shop", &change("start"), &tag)
+        .has_status(412);
+    let mut stale = change("start");
+    stale["if_revision"] = json!(999);
+    assert!(
+        ada.post("/v1/stacks/shop", &stale, "A: b")
+            .body
+            .contains("not 999")
+    );
+    ada.curl(
+        "/v1/events",
+        &[
+            "--oauth2-bearer",
+            &token,
+            "-H",
+            &format!("Last-Event-ID: {last}"),
+        ],
+    )
+    .says("\"state\":\"exited\"");
+
+    // The example of the manual.
+    ada.machine.write(
+        "plain.yaml",
+        &SHOP.replace("{file: key.txt}", "{external: true, name: own}"),
+    );
+    let project = ada.run("-f plain.yaml config --format json").json();
+    let up = json!({"intent": {"do": "up", "project": {"project": project}, "options": {}}});
+    let done = ada.post("/v1/stacks/shop", &up, "A: b").has_status(200);
+    assert!(
+        done.body.lines().last().unwrap().contains("\"done\""),
+        "{}",
+        done.body
+    );
+
+    let (request, key) = (json!({"user": "bob", "ttl": 600}), "Idempotency-Key: once");
+    let first = admin.post("/v1/tokens", &request, key).has_status(200);
+    assert_eq!(admin.post("/v1/tokens", &request, key).body, first.body);
+    admin
+        .post("/v1/tokens", &json!({"user": "eve", "ttl": 600}), key)
+        .has_status(422);
+    let url = format!("https://{}:7701", other.host.address());
+    User { url, ..*admin }
+        .post("/v1/tokens", &request, key)
+        .has_status(409);
+    assert_eq!(other.ok("token ls").stdout.matches("bob").count(), 2);
+}
+
+/// With the commands, and with `docker` at the port for its API.
+fn a_certificate_logs_in(eve: &User, node: &Node) {
+    node.ok("user add carl");
+    node.ok("token create carl --certificate --out carl");
+    let carl = User {
+        name: "carl",
+        url: eve.url.clone(),
+        ..*eve
+    };
+    carl.run(["context", "add", "prod", &carl.url, "--login", "carl"])
+        .has_code(0)
+        .says(["as carl (viewer)"]);
+    node.write("wharfie.toml", "docker-listen = 2376");
+    node.ok("reload");
+    let login = format!("DOCKER_CERT_PATH={}", node.path("carl").display());
+    let docker = |command: &[&str]| {
+        node.program(
+            "env",
+            &[
+                &[
+                    &login,
+                    "/usr/bin/docker",
+                    "--tlsverify",
+                    "-H",
+                    "tcp://localhost:2376",
+                ],
+                command,
+            ]
+            .concat()[..],
+        )
+    };
+    wait_until(|| {
+        let listed = docker(&["ps"]);
+        ensure!(listed.stdout.contains("shop-web-1"), "{listed}");
+        Ok(())
+    });
+    docker(&["stop", "shop-web-1"]).says(["viewer"]);
+    node.ok("user rm carl");
+    assert!(!docker(&["ps"]).status.success());
+}
+
+#[test]
+#[ignore = "make test-api"]
+fn api_commands_work_over_a_real_sshd() {
+    let Some(cluster) = Cluster::new(2, "shop", SHOP) else {
+        return;
+    };
+    let (server, laptop) = (cluster.node(1), cluster.node(2));
+    let dir = laptop.path("").display().to_string();
+    let programs = std::path::Path::new(wharfie()).parent().unwrap().display();
+    laptop.write("key.txt", "content-of-a-secret");
+    laptop
+        .program("ssh-keygen", ["-q", "-t", "ed25519", "-N", "", "-f", "id"])
+        .has_code(0);
+    laptop.write("sshd_config", &format!("HostKey {dir}id\nAuthorizedKeysFile {dir}id.pub\nStrictModes no\nPidFile none\nSetEnv PATH={programs}\n"));
+    laptop.write("bin/ssh", &format!("#!/bin/sh\nexec /usr/bin/ssh -F none -i {dir}id -o StrictHostKeyChecking=no -o UserKnownHostsFile={dir}known \"$@\"\n"));
+    laptop.program("chmod", "+x bin/ssh").has_code(0);
+    std::fs::create_dir_all("/run/sshd").unwrap();
+    let mut sshd = server.spawn(
+        "/usr/sbin/sshd",
+        &["-De", "-f", &format!("{dir}sshd_config")],
+    );
+    sshd.says("Server listening");
+
+    let wharfie = format!(
+        "env -u WHARFIE_SOCKET XDG_CONFIG_HOME={dir} PATH={dir}bin:$PATH {}",
+        wharfie()
+    );
+    let sh = |script: &str| laptop.program("sh", ["-c", &script.replace("WHARFIE", &wharfie)]);
+    let url = format!("ssh://root@{}", server.host.address());
+    sh(&format!("WHARFIE context add prod {url}/no/agent"))
+        .has_code(4)
+        .says(["cannot use the agent at /no/agent"]);
+    sh("WHARFIE context ls").never_says("prod");
+    sh(&format!(
+        "WHARFIE context add prod {url}{}",
+        agent_env(&server.host)[0].1.display()
+    ))
+    .has_code(0);
+    sh("WHARFIE up -d && WHARFIE exec -T web cat /run/secrets/key")
+        .has_code(0)
+        .says(["content-of-a-secret"]);
+    // The end of the input reaches the container.
+    sh("echo one two | WHARFIE exec -T web wc -w")
+        .has_code(0)
+        .says(["2"]);
+    sh("WHARFIE logs && WHARFIE node ls && WHARFIE down -v")
+        .has_code(0)
+        .says(["started", "h2"]);
+}
+
+/// Operations that end the test's own access, never end, or send packets to the addresses in their requests.
+const NOT_FUZZED: &str =
+    "^(agent-stop|user-rm|user-set|token-revoke|node-rm|events|firewall-follow|join|dns-check)$";
+
+#[test]
+#[ignore = "make test-api"]
+fn api_survives_schemathesis() {
+    let Some(cluster) = Cluster::new(1, "shop", SHOP) else {
+        return;
+    };
+    let node = cluster.node(1);
+    node.write("key.txt", "content");
+    node.ok("up -d");
+    let admin = User::add(node, node, "admin", "admin");
+    node.write("openapi.json", &admin.ask("/v1/openapi.json", &[]).body);
+    let program =
+        std::env::var("WHARFIE_SCHEMATHESIS").expect("`make test-api` sets WHARFIE_SCHEMATHESIS");
+    let header = format!("Authorization: Bearer {}", admin.token());
+    let mut command = node.host.command(program);
+    command.current_dir(node.path("")).env("NO_PROXY", "*");
+    command.args([
+        "run",
+        "openapi.json",
+        "--url",
+        &admin.url,
+        "--tls-verify",
+        "admin/ca.pem",
+        "-H",
+        &header,
+    ]);
+    command.args([
+        "--seed",
+        "1",
+        "--max-examples",
+        "10",
+        "--exclude-operation-id-regex",
+        NOT_FUZZED,
+    ]);
+    // A request of the right form may still be refused: no schema says what a cron expression or a zone file is.
+    command.args([
+        "--checks",
+        "all",
+        "--exclude-checks",
+        "positive_data_acceptance",
+    ]);
+    let output = command.output().unwrap();
+    let report = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "{report}");
+    println!("{report}");
+}

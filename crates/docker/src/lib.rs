@@ -28,6 +28,8 @@ mod relay;
 mod routes;
 mod splice;
 mod target;
+#[cfg(test)]
+mod tests;
 mod upstream;
 
 pub use check::host_access;

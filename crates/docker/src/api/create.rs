@@ -125,7 +125,12 @@ async fn look_up<'n>(call: &'n Call<'_>, references: &References) -> Result<Refe
         try_join_all(containers),
         try_join_all(networks),
         try_join_all(volumes)
-    )?;
+    )
+    .map_err(|error| match error.is_missing() {
+        // Clients take status 404 for a missing image, and pull it.
+        true => Error::invalid(error.message),
+        false => error,
+    })?;
     Ok(Referred {
         containers,
         networks,
@@ -360,6 +365,7 @@ async fn check_references(
                 )));
             }
             None => {
+                super::resources::require_unreserved(call, Kind::Volume, name).await?;
                 let labels = given
                     .iter()
                     .find(|(source, _)| source == name)

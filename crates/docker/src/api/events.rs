@@ -38,6 +38,9 @@ const NANOS: i64 = 1_000_000_000;
 /// The channel to all clients, while there are any.
 pub(crate) type Hub = Option<broadcast::Sender<Arc<Event>>>;
 
+/// The task that reads the events of a node.
+type Follower = JoinHandle<Option<()>>;
+
 /// An event of a node.
 #[derive(Debug)]
 pub(crate) struct Event {
@@ -184,8 +187,7 @@ fn subscribe(gateway: &Arc<Gateway>) -> broadcast::Receiver<Arc<Event>> {
 /// Keeps a stream to each node that answers, until the last client has left.
 async fn supervise(gateway: Arc<Gateway>, sender: broadcast::Sender<Arc<Event>>, began: i64) {
     // For each node: the task, and the time from which it has not passed on events.
-    let mut followers: HashMap<String, (Option<JoinHandle<Option<()>>>, Arc<AtomicI64>)> =
-        HashMap::new();
+    let mut followers: HashMap<String, (Option<Follower>, Arc<AtomicI64>)> = HashMap::new();
     loop {
         for node in gateway.cluster.nodes() {
             let start = || {
@@ -299,6 +301,28 @@ impl Subscription {
         }
     }
 
+    /// Returns when the only node of the subscription is away. Nothing else would tell its client.
+    async fn node_is_away(&self, gateway: &Gateway) -> String {
+        let Some(id) = &self.node else {
+            return std::future::pending().await;
+        };
+        loop {
+            tokio::time::sleep(RETRY_INTERVAL).await;
+            match gateway
+                .cluster
+                .nodes()
+                .into_iter()
+                .find(|node| node.id == *id)
+            {
+                Some(Node { away: None, .. }) => {}
+                Some(Node {
+                    away: Some(why), ..
+                }) => return why,
+                None => return "the node has left the cluster".to_owned(),
+            }
+        }
+    }
+
     /// Sends new events until the client leaves.
     async fn forward(
         &self,
@@ -310,17 +334,16 @@ impl Subscription {
             let event = tokio::select! {
                 event = events.recv() => event,
                 () = client.closed() => return,
+                why = self.node_is_away(gateway) => return end_with(client, Error::unavailable(why)).await,
             };
             let event = match event {
                 Ok(event) => event,
                 Err(RecvError::Closed) => return,
                 Err(RecvError::Lagged(missed)) => {
                     drop(events);
-                    let error = Error::unavailable(format!(
-                        "the client reads too slowly, and has missed {missed} events"
-                    ));
-                    let last = json!({"Type": "daemon", "Action": "error", "Actor": {"Attributes": {"error": error.message}}});
-                    return relay::fail(client, line_of(&last), &error).await;
+                    let why =
+                        format!("the client reads too slowly, and has missed {missed} events");
+                    return end_with(client, Error::unavailable(why)).await;
                 }
             };
             let is_new = self
@@ -336,6 +359,13 @@ impl Subscription {
             }
         }
     }
+}
+
+/// Ends a stream with an error. Its format has no place for one, so a last event gives the reason.
+async fn end_with(client: &Sender, error: Error) {
+    let actor = json!({"Attributes": {"error": error.message}});
+    let last = json!({"Type": "daemon", "Action": "error", "Actor": actor});
+    relay::fail(client, line_of(&last), &error).await;
 }
 
 /// The events that the Engines remember, in the order of their times.

@@ -3,7 +3,7 @@
 use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Map, Value};
-use wharfie_access::Action;
+use wharfie_access::{Action, Object};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::schedule::Readiness;
 
@@ -116,17 +116,16 @@ pub(crate) async fn create(call: &Call<'_>, kind: Kind) -> Result<Response> {
     let name = text(field(&body.value, "Name")).to_owned();
     call.note_object(&name);
     if kind == Kind::Network && field(&body.value, "Driver") == "overlay" && !call.is_pinned {
-        let why = "Swarm's overlay networks are not supported here: `wharfie network create` makes a network of all nodes";
+        let why = "Swarm's overlay networks are not supported here: `wharfie up` creates networks across nodes";
         return Err(Error::new(StatusCode::NOT_IMPLEMENTED, why));
     }
     if !call.is_admin() {
-        if kind == Kind::Network
-            && (!is_own_name(&name) || call.is_shared_network(&name) && !call.is_pinned)
-        {
+        if kind == Kind::Network && (!is_own_name(&name) || call.is_shared_network(&name)) {
             return Err(Error::forbidden(format!(
                 "the name {name:?} could stand for another network: choose a different one"
             )));
         }
+        require_unreserved(call, kind, &name).await?;
         call.take_ownership(&mut body.value).await?;
     }
     let labels = field(&body.value, "Labels");
@@ -156,6 +155,48 @@ pub(crate) async fn create(call: &Call<'_>, kind: Kind) -> Result<Response> {
         splice::mark(&mut created, &node.name);
     }
     Ok(json_response(StatusCode::CREATED, &created))
+}
+
+/// Refuses users other than admins a name that somebody else would take for their own network or volume: one that begins
+/// like those of another stack, or that another user has on a node which the request is not aimed at.
+pub(crate) async fn require_unreserved(call: &Call<'_>, kind: Kind, name: &str) -> Result<()> {
+    let cluster = &call.gateway.cluster;
+    let running = cluster.stack_images();
+    let stacks = running
+        .iter()
+        .map(|(stack, _)| stack)
+        .chain(call.owners.0.keys());
+    let prefixes = stacks.filter(|stack| {
+        name.strip_prefix(stack.as_str())
+            .is_some_and(|rest| rest.starts_with('_'))
+    });
+    let longest = prefixes.max_by_key(|stack| stack.len());
+    let mut is_reserved = longest.is_some_and(|stack| {
+        call.owners
+            .check(call.who, Action::Change, Object::Stack(stack))
+            .is_err()
+    });
+    if call.is_pinned {
+        let nodes = cluster.nodes();
+        let found = call
+            .look_up(
+                &nodes.iter().collect::<Vec<_>>(),
+                kind,
+                name,
+                &Query::default(),
+            )
+            .await?;
+        is_reserved |= found
+            .iter()
+            .any(|found| found.name() == name && !call.may(Action::Change, found.labels()));
+    }
+    match is_reserved {
+        true => Err(Error::forbidden(format!(
+            "the name {name} is reserved for a {} of somebody else: choose another one",
+            kind.word()
+        ))),
+        false => Ok(()),
+    }
 }
 
 fn named_node<'n>(call: &'n Call<'_>, name: &str) -> Result<Option<&'n Node>> {
@@ -240,7 +281,7 @@ pub(crate) async fn connect(call: &Call<'_>) -> Result<Response> {
     };
     let Some(network) = networks.iter().find(|network| is_there(network)) else {
         return Err(Error::conflict(format!(
-            "container {} is on node {}, which does not have network {}; `wharfie network create` makes a network of all nodes",
+            "container {} is on node {}, which does not have network {}; create the container with that network, which places it there",
             container.name(),
             container.node.name,
             call.name

@@ -288,6 +288,15 @@ fn unusual_requests(cluster: &Cluster, docker: &Docker<'_>) {
         );
     }
 
+    // With status 404, clients would pull the image.
+    let lost = json!({"Image": "busybox", "HostConfig": {"NetworkMode": "missing"}});
+    assert_eq!(
+        docker
+            .send(&Request::new("POST", "/containers/create").json(&lost))
+            .status,
+        400
+    );
+
     // A body that is cut short creates nothing, although its beginning is complete JSON.
     for head in [
         "POST /containers/create?name=cut",

@@ -164,8 +164,11 @@ fn no_way_to_the_host(root: &Docker<'_>, ada: &Docker<'_>, bob: &Docker<'_>) {
         "does not belong to ada",
     );
     bob.refused("create -v adas:/data busybox", "does not belong to bob");
-    bob.refused("create --volumes-from adas busybox", "No such container");
-    bob.refused("create --net adas busybox", "not found");
+    bob.refused(
+        "create --pull never --volumes-from adas busybox",
+        "No such container",
+    );
+    bob.refused("create --pull never --net adas busybox", "not found");
 
     // Names of images, and labels that a container inherits from its image.
     ada.node.write(
@@ -184,6 +187,7 @@ fn no_way_to_the_host(root: &Docker<'_>, ada: &Docker<'_>, bob: &Docker<'_>) {
     // The first who uses the name of a project owns it. What an admin adds there may still be out of reach.
     ada.ok("create -l com.docker.compose.project=blog --net none busybox");
     bob.refused("create -l com.docker.compose.project=blog busybox", "blog");
+    bob.refused("create -v blog_data:/data busybox", "is reserved");
     root.ok(format!(
         "create --name tool -l com.docker.compose.project=blog -v {dir}:/host busybox"
     )

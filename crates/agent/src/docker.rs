@@ -137,18 +137,20 @@ impl Cluster for Backend {
     }
 
     fn owners(&self) -> Arc<Owners> {
-        Arc::default()
+        self.0.access.owners()
     }
 
     fn claim_stack<'a>(
         &'a self,
-        _who: &'a Principal,
-        _stack: &'a str,
+        who: &'a Principal,
+        stack: &'a str,
     ) -> BoxFuture<'a, Result<(), Denied>> {
-        Box::pin(async { Err(Denied::Hidden) })
+        Box::pin(self.0.claim_stack(who, stack))
     }
 
-    fn audit(&self, _caller: &Caller, _action: &str, _object: &str, _status: u16) {}
+    fn audit(&self, caller: &Caller, action: &str, object: &str, status: u16) {
+        self.0.access.audit(caller, action, object, status);
+    }
 }
 
 fn engine_path(address: &str) -> &Path {

@@ -354,7 +354,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     tokio::spawn(stacks::follow(Arc::clone(&cluster), events, followed));
     streams.attach(&context.nodes);
     let docker = docker::router(&context);
-    agent.docker_socket.open(&settings, docker).await;
+    agent.docker_socket.open(&settings, docker.clone()).await;
     info!(
         version = env!("CARGO_PKG_VERSION"),
         stacks = stacks.workers().len(),
@@ -363,7 +363,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     );
     let apis = access::Apis {
         rest: http::router(Arc::clone(&agent)),
-        docker: axum::Router::new(),
+        docker,
     };
     let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());

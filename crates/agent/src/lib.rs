@@ -16,9 +16,11 @@
 //! ```
 
 mod accept;
+mod access;
 mod boot;
 mod context;
 mod detached;
+mod docker;
 mod dockermod;
 mod forward;
 mod guards;
@@ -38,6 +40,7 @@ mod metrics;
 mod network;
 mod nodes;
 mod observe;
+mod rest;
 mod secrets;
 mod stacks;
 mod templates;
@@ -64,6 +67,7 @@ use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Options, Replica, Store};
 use wharfie_host::Engine;
 
+use crate::access::AccessManager;
 use crate::context::Context;
 use crate::context::cache::DECIDED;
 use crate::dockermod::templates::Templates;
@@ -77,6 +81,7 @@ use crate::network::NetworkManager;
 use crate::nodes::peers::{ClusterPeers, IncomingConnections};
 use crate::nodes::{Nodes, Peers, proxy};
 use crate::observe::Observer;
+use crate::rest::Rest;
 use crate::secrets::SecretManager;
 use crate::stacks::StackManager;
 use crate::volumes::VolumeManager;
@@ -100,11 +105,15 @@ pub(crate) struct Agent {
     jobs: Arc<JobManager>,
     volumes: Arc<VolumeManager>,
     metrics: Arc<MetricsManager>,
+    access: Arc<AccessManager>,
+    rest: Arc<Rest>,
     log: log::Log,
     /// The cluster. Tests may connect agents in another way.
     cluster: Option<Arc<Cluster>>,
     /// Listener for DockerMod's protocol.
     dockermod: DockermodListener,
+    /// Socket for Docker's API.
+    docker_socket: docker::DockerSocket,
     /// Signalled when a client stops the agent.
     end: Notify,
     /// Held while the settings are reloaded.
@@ -151,9 +160,12 @@ impl Agent {
             images: Arc::clone(&images),
             ingress: Arc::clone(&ingress),
             stacks: Arc::clone(&stacks),
+            access: AccessManager::new(Arc::clone(&context), Arc::clone(&certificates)),
+            rest: Rest::new(Arc::clone(&stacks)),
             log,
             cluster,
             dockermod,
+            docker_socket: docker::DockerSocket::default(),
             end: Notify::new(),
             reloading: Mutex::default(),
         });
@@ -259,7 +271,9 @@ impl Agent {
             "node-name and cluster-… (after a restart of the agent)",
             new.cluster != old.cluster,
         );
+        note("api-listen, docker-listen or api-names", new.api != old.api);
         note("socket-group", new.socket_group != old.socket_group);
+        self.docker_socket.reload(&old, &new)?;
         if new.socket_group != old.socket_group {
             http::set_group(&new.socket, new.socket_group.as_deref())?;
         }
@@ -348,12 +362,19 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let followed = Arc::clone(&stacks);
     tokio::spawn(stacks::follow(Arc::clone(&cluster), events, followed));
     streams.attach(&context.nodes);
+    let docker = docker::router(&context);
+    agent.docker_socket.open(&settings, docker.clone()).await;
     info!(
         version = env!("CARGO_PKG_VERSION"),
         stacks = stacks.workers().len(),
         socket = %socket.display(),
         "agent started"
     );
+    let apis = access::Apis {
+        rest: http::router(Arc::clone(&agent)),
+        docker,
+    };
+    let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());
     let served = {
         let over = Arc::clone(&over);
@@ -380,8 +401,10 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     };
     info!(reason, "agent stops; containers keep running");
     // Remove the socket first, so that new clients start another agent.
+    agent.docker_socket.close();
     let _ = std::fs::remove_file(&socket);
     over.notify_one();
+    listeners.abort();
     let drained = async {
         context.close();
         lan::extend_for_shutdown(&agent.lan).await;
@@ -410,6 +433,7 @@ impl Agent {
                 || self.context.active_requests.load(Ordering::SeqCst) > 0
                 || !self.stacks.is_idle()
                 || self.dockermod.is_open()
+                || self.access.has_listeners()
             {
                 idle = Duration::ZERO;
                 continue;

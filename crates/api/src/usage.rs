@@ -1,10 +1,42 @@
-//! `GET /v1/usage`: the resources that nodes and containers use. Counters only grow: a rate is the difference of two
-//! answers.
+//! Queries for metrics, and the answer to `GET /v1/usage`: the resources that nodes and containers use. Counters only
+//! grow: a rate is the difference of two answers.
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// Query of `GET /metrics` and `GET /v1/usage`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub struct OfNode {
+    /// Name or id of the only node to report.
+    pub node: Option<String>,
+}
+
+/// Query of `GET /sd`.
+#[derive(Debug, Clone, Deserialize, JsonSchema)]
+pub struct Discover {
+    /// The kind of targets.
+    #[serde(default)]
+    pub targets: Targets,
+    /// The network that the scraper is on. Only containers on it are listed, with their addresses there.
+    pub network: Option<String>,
+}
+
+/// A kind of targets.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(inline)]
+pub enum Targets {
+    /// Containers with labels for Prometheus.
+    #[default]
+    Containers,
+    /// The metrics of each node, at its own address.
+    Nodes,
+    /// The metrics of each node, through this one.
+    NodesRelayed,
+}
+
 /// One node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct NodeUsage {
     /// Name.
@@ -25,7 +57,7 @@ pub struct NodeUsage {
 }
 
 /// One running container.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct ContainerUsage {
     /// Id.
@@ -46,7 +78,7 @@ pub struct ContainerUsage {
 }
 
 /// Usage of a host or a container.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct Counters {
     /// Processor time since it started, in nanoseconds.

@@ -9,9 +9,9 @@ use axum::http::header::HOST;
 use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::response::Response;
-use serde::Deserialize;
 use serde_json::Value;
 use wharfie_api::failure::Failure;
+use wharfie_api::usage::{Discover, Targets};
 use wharfie_api::{Node, host_of};
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::scrape::Scrape;
@@ -25,29 +25,9 @@ use crate::handler::reply;
 /// Port of a URL with `https` that names none.
 const HTTPS_PORT: u16 = 443;
 
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-enum Targets {
-    /// Containers with labels for Prometheus.
-    #[default]
-    Containers,
-    /// The metrics of each node, at its own address.
-    Nodes,
-    /// The metrics of each node, through this one.
-    NodesRelayed,
-}
-
-#[derive(Debug, Deserialize)]
-pub(super) struct Wanted {
-    #[serde(default)]
-    targets: Targets,
-    /// The network that the scraper is on.
-    network: Option<String>,
-}
-
 pub(super) async fn targets(
     State(manager): State<Arc<MetricsManager>>,
-    Query(wanted): Query<Wanted>,
+    Query(wanted): Query<Discover>,
     request: Request,
 ) -> Response {
     let (context, parts) = (&manager.context, request.into_parts().0);

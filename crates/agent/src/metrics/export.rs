@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::{MatchedPath, Request, State};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::middleware::Next;
@@ -48,12 +48,8 @@ pub(crate) async fn trace_request(
         return next.run(request).await;
     }
     let (method, path) = (request.method().as_str(), request.uri().path());
-    // Names of stacks and other objects come after the second segment.
-    let end = path
-        .match_indices('/')
-        .nth(2)
-        .map_or(path.len(), |(i, _)| i);
-    let name = format!("{method} {}", &path[..end]);
+    let route = request.extensions().get::<MatchedPath>();
+    let name = route.map_or_else(|| "HTTP".into(), |r| format!("{method} {}", r.as_str()));
     let mut span = tracer.begin_below(parent, &name, SpanKind::Server);
     span.set("http.request.method", method);
     span.set("url.path", path);

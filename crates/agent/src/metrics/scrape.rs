@@ -11,10 +11,10 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use serde::Deserialize;
 use wharfie_access::Object;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
+use wharfie_api::usage::OfNode;
 use wharfie_metrics::Reading;
 use wharfie_metrics::cadvisor::{self, METRICS, Metric};
 use wharfie_metrics::text::{Format, Text, Value, weight};
@@ -34,12 +34,6 @@ const LOADS: [(&str, &str); 3] = [
     ("wharfie_node_load5", "Load average of 5 minutes."),
     ("wharfie_node_load15", "Load average of 15 minutes."),
 ];
-
-/// Query that selects one node.
-#[derive(Debug, Deserialize)]
-pub(super) struct OfNode {
-    pub(super) node: Option<String>,
-}
 
 /// The failure of a node that answers 404.
 pub(super) fn too_old(node: &Node) -> Failure {

@@ -11,12 +11,12 @@ use wharfie_access::OWNER_LABEL;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
-use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
+use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
 use wharfie_core::labels;
 use wharfie_metrics::Sample;
 
 use super::MetricsManager;
-use super::scrape::{OfNode, too_old};
+use super::scrape::too_old;
 use super::view::View;
 use crate::handler::{MAX_BODY_BYTES, error_response};
 use crate::json::Json;

@@ -192,7 +192,7 @@ impl<'a> Frame<'a> {
 
 /// Shows the cluster: in place until Ctrl-C on a terminal, otherwise once.
 pub(super) async fn run(context: &Context, format: Listing, sort: Sort) -> Result<(), Failure> {
-    let agent = Client::new(context.socket());
+    let agent = context.agent();
     let mut interrupts = Interrupts::listen()?;
     tokio::select! {
         shown = show(&agent, format, sort) => shown,

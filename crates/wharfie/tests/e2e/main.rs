@@ -2,6 +2,7 @@
 //! `WHARFIE_SKIP_LAB=1` skips them.
 #![allow(clippy::unwrap_used)] // in tests, a panic is a failure
 
+mod access;
 mod agent_survival;
 mod applications;
 mod attached;
@@ -40,6 +41,9 @@ mod dependencies;
 mod director;
 mod director_faults;
 mod director_v6;
+mod docker_api;
+mod docker_api_clients;
+mod docker_api_roles;
 mod docker_settings;
 mod dockermod;
 mod dockermod_readme;

@@ -142,7 +142,9 @@ pub(crate) fn a_change_is_one_trace_across_nodes(cluster: &Cluster) {
             let names = collector.ancestry(start);
             ensure!(names.contains(&"stack up".to_owned()), "{names:?}");
             ensure!(
-                names.last().is_some_and(|root| root == "POST /v1/stacks"),
+                names
+                    .last()
+                    .is_some_and(|root| root == "POST /v1/stacks/{name}"),
                 "{names:?}"
             );
             ensure!(

@@ -135,8 +135,7 @@ fn containers_have_cadvisors_metrics(cluster: &Cluster) {
 
     // A restarted container has another process, and a new cgroup under the same name.
     let started = sample(&metrics, "container_start_time_seconds", &[WEB]).unwrap();
-    let restart = format!("/containers/{id}/restart?t=0");
-    h2.host.engine().api("POST", &restart, None).unwrap();
+    h2.ok("restart -t 0 web");
     wait_until(|| h1.host.http_get(&page));
     shows(
         h2,

@@ -44,7 +44,7 @@ fn query(server: &Client, query: &str, label: &str) -> Result<BTreeSet<String>> 
     Ok(series.iter().map(|s| text(&s["metric"][label])).collect())
 }
 
-/// Both formats are valid. The linter only minds two names that cAdvisor has chosen.
+/// Both formats are valid. The linter only minds three names that cAdvisor has chosen.
 fn formats_are_valid(node: &Node) {
     node.write("metrics.txt", &scrape(node, "").unwrap());
     let checked = node.program("sh", ["-c", "promtool check metrics < metrics.txt"]);
@@ -55,7 +55,12 @@ fn formats_are_valid(node: &Node) {
         .collect();
     assert_eq!(
         named,
-        ["cadvisor_version_info", "container_memory_failcnt"].into(),
+        [
+            "cadvisor_version_info",
+            "container_fs_inodes_total",
+            "container_memory_failcnt"
+        ]
+        .into(),
         "{checked}"
     );
     let (_, open) = get(node, "/metrics", "Accept: application/openmetrics-text").unwrap();

@@ -132,7 +132,7 @@ pub(crate) fn a_change_is_one_trace_across_nodes(cluster: &Cluster) {
         &format!("traceparent: 00-{TRACE}-{PARENT}-01"),
     )
     .unwrap();
-    let up = h1.start("up -d");
+    h1.ok("up -d");
     wait_until(|| {
         collector.receive()?;
         let spans = collector.spans.iter();
@@ -168,7 +168,6 @@ pub(crate) fn a_change_is_one_trace_across_nodes(cluster: &Cluster) {
         ensure!(collector.ancestry(on("h2")?) == ["GET /metrics"; 2]);
         Ok(())
     });
-    up.wait_for_exit().has_code(0);
     assert!(collector.spans.iter().all(|s| s["traceId"] != unsampled));
     assert!(
         collector.heads.contains("x-team: a b"),

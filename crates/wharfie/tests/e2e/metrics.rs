@@ -175,7 +175,11 @@ fn the_agents_parts_have_metrics(h1: &Node) {
         ensure!((status("shop.lan")?, status("other.lan")?) == (200, 404));
         Ok(())
     });
-    h1.run(["exec", &web_on(h1), "nslookup", "web"]);
+    wait_until(|| {
+        h1.run(["exec", &web_on(h1), "nslookup", "tasks.web"]);
+        ensure!(sample(&scrape(h1, "")?, "wharfie_dns_received_total", &[])? > 0.0);
+        Ok(())
+    });
     h1.ok("job run nightly");
     let (route, job) = (r#"route="shop/web""#, r#"stack="shop",job_name="nightly""#);
     shows(
@@ -215,7 +219,6 @@ fn the_agents_parts_have_metrics(h1: &Node) {
                 '>',
                 1e9,
             ),
-            ("wharfie_dns_received_total", &[], '>', 0.0),
             ("wharfie_job_last_run_succeeded", &[job], '=', 1.0),
             ("wharfie_job_next_run_timestamp_seconds", &[job], '>', 1e9),
             ("wharfie_store_objects", &[r#"kind="stack""#], '=', 1.0),

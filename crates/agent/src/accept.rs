@@ -8,7 +8,6 @@ use axum::Router;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
-use hyper_util::service::TowerToHyperService;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, warn};
@@ -70,7 +69,7 @@ impl LimitedServer {
                 debug!("{name}: {source} has too many connections");
                 continue;
             };
-            let service = TowerToHyperService::new(router.clone());
+            let service = with_extensions(router.clone(), (source, Origin::User));
             let connection = open.watch(http.serve_connection(TokioIo::new(stream), service));
             tokio::spawn(async move {
                 let done = match lifetime {

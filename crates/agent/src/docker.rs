@@ -4,26 +4,26 @@ use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use axum::Router;
 use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::CONTENT_TYPE;
-use axum::{Extension, Router};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::Notify;
 use tracing::warn;
-use wharfie_access::{Caller, Denied, Owners, Principal, Role};
+use wharfie_access::{Caller, Denied, Owners, Principal};
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::ENGINE;
 use wharfie_api::settings::Settings;
 use wharfie_api::{FetchImage, Fetching};
 use wharfie_core::{names, schedule};
-use wharfie_docker::{Cluster, Connection, Node};
+use wharfie_docker::{Cluster, Connection, Node, OnNode};
 
 use crate::context::Context;
 use crate::handler::ActiveRequest;
-use crate::nodes::proxy::forward_request;
+use crate::nodes::proxy::{forward_request, serve_as};
 use crate::{accept, http};
 
 /// Name of the socket, in the directory of the agent's own.
@@ -35,6 +35,21 @@ const WANTED_FILES: u64 = 16_384;
 /// the connections to the Engines and their streams of events.
 pub(crate) fn router(context: &Arc<Context>) -> Router {
     wharfie_docker::router(Arc::new(Backend(Arc::clone(context))))
+}
+
+/// A connection to the Engine of a node, on which each request passes the checks for a caller.
+pub(crate) fn checked_engine(
+    router: &Router,
+    caller: Caller,
+    node: &str,
+) -> wharfie_host::BoxedStream {
+    let (client, server) = tokio::io::duplex(crate::nodes::PIPE_BYTES);
+    tokio::spawn(serve_as(
+        Box::new(server),
+        router.clone(),
+        (caller, OnNode(node.to_owned())),
+    ));
+    Box::new(client)
 }
 
 struct Backend(Arc<Context>);
@@ -120,7 +135,10 @@ impl Cluster for Backend {
     }
 
     fn stack_images(&self) -> Vec<(String, String)> {
-        let mut images = Vec::new();
+        // An image of such a name is started as root. Operators own no stack without a name.
+        let dom0 = self.0.settings.borrow().boot.dom0.clone();
+        let dom0 = dom0.into_iter().chain(["dom0".to_owned()]);
+        let mut images: Vec<_> = dom0.map(|image| (String::new(), image)).collect();
         for (name, entry) in self.0.cache.stacks() {
             let project = &entry.stack.project;
             let services = project
@@ -210,11 +228,7 @@ impl DockerSocket {
             .map(|now| now.max(WANTED_FILES.min(files.maximum.unwrap_or(u64::MAX))));
         // With fewer files, clients wait for each other sooner.
         let _ = setrlimit(Resource::Nofile, files);
-        let root = Caller {
-            principal: Arc::new(Principal::new("root", Role::Admin)),
-            source: SOCKET_NAME.into(),
-        };
-        let (router, end) = (router.layer(Extension(root)), Arc::clone(&self.end));
+        let end = Arc::clone(&self.end);
         tokio::spawn(accept::serve_local(
             listener,
             router,

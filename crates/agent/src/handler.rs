@@ -19,7 +19,6 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
-use wharfie_access::Caller;
 use wharfie_api::Fault;
 use wharfie_api::failure::Failure;
 
@@ -28,7 +27,7 @@ use crate::json::Json;
 /// Largest request body, in bytes. It must hold a whole project.
 pub(crate) const MAX_BODY_BYTES: usize = 16 << 20;
 
-/// Where a request comes from. Listeners attach it, like the [`Caller`].
+/// Where a request comes from. Listeners attach it, like the [`Caller`](wharfie_access::Caller).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     /// The agent's own socket.
@@ -43,14 +42,17 @@ pub(crate) enum Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IfRevision(pub(crate) Option<u64>);
 
-/// Serves routes with a caller and another extension on each request.
+/// Serves routes with two extensions on each request.
 pub(crate) fn with_extensions(
     router: Router,
-    (caller, other): (Caller, impl Clone + Send + Sync + 'static),
+    (one, other): (
+        impl Clone + Send + Sync + 'static,
+        impl Clone + Send + Sync + 'static,
+    ),
 ) -> impl Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send> {
     let router = TowerToHyperService::new(router);
     service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(caller.clone());
+        request.extensions_mut().insert(one.clone());
         request.extensions_mut().insert(other.clone());
         router.call(request)
     })

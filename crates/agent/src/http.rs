@@ -5,15 +5,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{Path as UrlPath, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
+use axum::{Extension, Router};
 use futures_util::{Stream, StreamExt};
 use hyper::body::Body as _;
 use tokio::net::{UnixListener, UnixStream};
+use wharfie_access::Caller;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE};
 use wharfie_api::secrets::{Restore, RotateKeys};
@@ -202,6 +203,7 @@ async fn all_nodes(State(agent): State<Arc<Agent>>) -> Json<Vec<Node>> {
 async fn connect_service(
     State(agent): State<Arc<Agent>>,
     UrlPath((name, service)): UrlPath<(String, String)>,
+    (Extension(caller), Extension(origin)): (Extension<Caller>, Extension<Origin>),
     request: Request,
 ) -> Response {
     let node = match agent.context.nodes.find(&name) {
@@ -213,8 +215,9 @@ async fn connect_service(
         return error_response(StatusCode::NOT_FOUND, failure);
     }
     let active_request = ActiveRequest::new(&agent.context.active_requests);
-    if service == ENGINE && request.extensions().get() == Some(&Origin::User) {
-        return StatusCode::FORBIDDEN.into_response();
+    if service == ENGINE && origin == Origin::User {
+        let engine = crate::docker::checked_engine(&agent.docker, caller, &node.id);
+        return proxy::switch_to(engine, request, active_request);
     }
     proxy::upgrade(
         &agent.context.nodes,

@@ -3,7 +3,7 @@
 //! Each part owns its state and depends only on those below it:
 //!
 //! ```text
-//! http, members, dockermod    what clients ask for
+//! http, members, dockermod ─▶ rest, access, docker    what clients ask for; the check of each call, logins, Docker's API
 //! observe    the Engine's events and the node's report      volumes    moves of local volumes
 //! jobs       schedules, runs and notifications
 //! stacks     requests, reconcile loops, placement, rollouts
@@ -106,6 +106,8 @@ pub(crate) struct Agent {
     cluster: Option<Arc<Cluster>>,
     /// Listener for DockerMod's protocol.
     dockermod: DockermodListener,
+    /// Docker's API, for all of its listeners.
+    docker: axum::Router,
     /// Socket for Docker's API.
     docker_socket: docker::DockerSocket,
     /// Signalled when a client stops the agent.
@@ -126,8 +128,10 @@ impl Agent {
         let report = tokio::sync::watch::Sender::default();
         let nodes = Arc::new(Nodes::new(peers, report.subscribe()));
         let templates = Templates::new(Arc::clone(&replica), Arc::clone(&nodes));
-        let dockermod = DockermodListener::new(Service::new(Arc::clone(&nodes) as _, templates));
-        let context = Context::open(replica, settings, nodes)?;
+        let context = Context::open(replica, settings, Arc::clone(&nodes))?;
+        let docker = docker::router(&context);
+        let users = dockermod::Users::new(Arc::clone(&context), docker.clone());
+        let dockermod = DockermodListener::new(Service::new(nodes, templates).with_users(users));
         let networks = NetworkManager::open(Arc::clone(&context))?;
         let zone = ZoneManager::new(Arc::clone(&networks));
         let lan = LanManager::new(Arc::clone(&networks), Arc::clone(&zone));
@@ -157,6 +161,7 @@ impl Agent {
             log,
             cluster,
             dockermod,
+            docker,
             docker_socket: docker::DockerSocket::default(),
             end: Notify::new(),
             reloading: Mutex::default(),
@@ -353,8 +358,10 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let followed = Arc::clone(&stacks);
     tokio::spawn(stacks::follow(Arc::clone(&cluster), events, followed));
     streams.attach(&context.nodes);
-    let docker = docker::router(&context);
-    agent.docker_socket.open(&settings, docker.clone()).await;
+    agent
+        .docker_socket
+        .open(&settings, agent.docker.clone())
+        .await;
     info!(
         version = env!("CARGO_PKG_VERSION"),
         stacks = stacks.workers().len(),
@@ -363,7 +370,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     );
     let apis = access::Apis {
         rest: http::router(Arc::clone(&agent)),
-        docker,
+        docker: agent.docker.clone(),
     };
     let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());

@@ -26,6 +26,7 @@ use crate::{Fault, FaultKind, Info, Message, Planned, Request};
 pub struct Client {
     socket: PathBuf,
     remote: Option<Arc<Remote>>,
+    is_admin: Arc<tokio::sync::OnceCell<bool>>,
 }
 
 /// An agent on another machine.
@@ -58,6 +59,7 @@ impl Client {
         Self {
             socket,
             remote: None,
+            is_admin: Arc::default(),
         }
     }
 
@@ -66,12 +68,25 @@ impl Client {
         Self {
             socket: PathBuf::new(),
             remote: Some(Arc::new(remote)),
+            is_admin: Arc::default(),
         }
     }
 
     /// Whether the agent is on another machine.
     pub fn is_remote(&self) -> bool {
         self.remote.is_some()
+    }
+
+    /// Whether the client may do everything. It may, unless it has logged in as a user with another role.
+    pub async fn is_admin(&self) -> Result<bool, Failure> {
+        let ask = async || match &self.remote {
+            Some(remote) if remote.url.starts_with("https") => Ok(self
+                .get::<wharfie_access::Principal>("/v1/whoami")
+                .await?
+                .is_admin()),
+            _ => Ok(true),
+        };
+        self.is_admin.get_or_try_init(ask).await.copied()
     }
 
     /// Opens a stream through the agent, by an upgrade of the HTTP connection.

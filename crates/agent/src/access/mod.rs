@@ -19,7 +19,7 @@ use crate::context::Context;
 use crate::ingress::CertificateManager;
 
 pub(crate) use listeners::{Apis, listen};
-pub(crate) use session::Guesses;
+pub(crate) use session::{Guesses, bearer};
 
 /// Users, and the listeners for them.
 pub(crate) struct AccessManager {

@@ -1,16 +1,14 @@
 //! Finds a container on any node by its id, an id prefix, or its name.
 
-use serde_json::Value;
-
-/// A container in an Engine's list.
+/// A container in a node's report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ListedContainer {
     /// Index of the node.
     pub(super) node: usize,
     /// Id of the container.
     pub(super) id: String,
-    /// Names, each with a leading slash.
-    names: Vec<String>,
+    /// Name, without a leading slash.
+    pub(super) name: String,
 }
 
 /// Result of a search.
@@ -24,34 +22,11 @@ pub(super) enum Match {
     Several(Vec<ListedContainer>),
 }
 
-/// Parses an Engine's list of containers (`GET /containers/json`).
-pub(super) fn parse_containers(node: usize, list: &[u8]) -> Option<Vec<ListedContainer>> {
-    let list: Vec<Value> = serde_json::from_slice(list).ok()?;
-    let container = |value: &Value| {
-        let names = value["Names"].as_array();
-        Some(ListedContainer {
-            node,
-            id: value["Id"].as_str()?.to_owned(),
-            names: names
-                .into_iter()
-                .flatten()
-                .filter_map(|n| n.as_str().map(str::to_owned))
-                .collect(),
-        })
-    };
-    Some(list.iter().filter_map(container).collect())
-}
-
-/// Whether this is a full id. Then the first container that has it is the right one.
-pub(super) fn is_full_id(id: &str) -> bool {
-    id.len() == 64 && id.bytes().all(|b| b.is_ascii_hexdigit())
-}
-
 /// Finds the container with this id, else with this name, else with this id prefix.
 pub(super) fn find_container(reference: &str, containers: &[ListedContainer]) -> Match {
-    let name = format!("/{}", reference.trim_start_matches('/'));
+    let name = reference.trim_start_matches('/');
     let rules: [&dyn Fn(&ListedContainer) -> bool; 3] =
-        [&|c| c.id == reference, &|c| c.names.contains(&name), &|c| {
+        [&|c| c.id == reference, &|c| c.name == name, &|c| {
             c.id.starts_with(reference)
         }];
     for rule in rules {
@@ -72,28 +47,23 @@ pub(super) fn find_container(reference: &str, containers: &[ListedContainer]) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use serde_json::json;
 
     fn containers() -> Vec<ListedContainer> {
-        let list = |node, list: Value| parse_containers(node, list.to_string().as_bytes()).unwrap();
-        let mut all = list(
-            0,
-            json!([
-                {"Id": "abc1", "Names": ["/web"]},
-                {"Id": "abd2", "Names": ["/db", "/web/db"]},
-            ]),
-        );
-        all.extend(list(
-            1,
-            json!([
-                {"Id": "bcd3", "Names": ["/web"]},
-                {"Id": "cde4", "Names": ["/abc"]},
-                {"Id": "abd2", "Names": ["/db"]},
-                {"Id": "ff", "Names": null},
-                {"Id": "ff01", "Names": []},
-            ]),
-        ));
-        all
+        let all = [
+            (0, "abc1", "web"),
+            (0, "abd2", "db"),
+            (1, "bcd3", "web"),
+            (1, "cde4", "abc"),
+            (1, "abd2", "db"),
+            (1, "ff", "x"),
+            (1, "ff01", "y"),
+        ];
+        all.map(|(node, id, name)| ListedContainer {
+            node,
+            id: id.to_owned(),
+            name: name.to_owned(),
+        })
+        .into()
     }
 
     fn ids(reference: &str) -> Vec<String> {
@@ -118,17 +88,5 @@ mod tests {
         );
         assert_eq!(ids("ff"), ["ff"], "an id takes precedence over a prefix");
         assert!(ids("nope").is_empty());
-    }
-
-    #[test]
-    fn full_ids() {
-        assert!(is_full_id(&"0a".repeat(32)));
-        assert!(!is_full_id(&"0g".repeat(32)));
-        assert!(!is_full_id("0a"));
-    }
-
-    #[test]
-    fn an_error_object_is_not_a_list() {
-        assert!(parse_containers(0, br#"{"message": "x"}"#).is_none());
     }
 }

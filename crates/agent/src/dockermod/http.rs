@@ -1,18 +1,23 @@
 //! HTTP side of the protocol: checks the token and reads requests, which are `POST /` with a JSON object.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::request::Parts;
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use serde_json::Value;
 use tokio::sync::Semaphore;
+use wharfie_access::directory::TOKEN_PREFIX;
+use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::settings::listen::Token;
 
+use crate::access::bearer;
 use crate::json::Json;
 
 use super::reply;
@@ -66,31 +71,42 @@ impl HttpState {
         *required = token;
     }
 
-    /// The refusal, if the client has no valid token.
-    fn refuse(&self, headers: &HeaderMap) -> Option<Response> {
-        let Some(token) = self.token() else {
+    /// Who the client is, and whether that is a user of the cluster. The error is the refusal.
+    fn login(&self, head: &Parts) -> Result<(Caller, bool), Box<Response>> {
+        let address = head
+            .extensions
+            .get::<SocketAddr>()
+            .map(|peer| peer.ip().to_canonical().to_string());
+        let source: Arc<str> = address.unwrap_or_default().into();
+        let (sent, required) = (bearer(&head.headers), self.token());
+        let of_user = sent.filter(|token| token.starts_with(TOKEN_PREFIX.as_bytes()));
+        let is_admitted = match &required {
+            Some(token) => sent.is_some_and(|sent| token.is(sent)),
             // Any web page in a browser on this host could send requests. Browsers mark them with `Origin`.
-            return headers.contains_key(header::ORIGIN).then(|| {
+            None if of_user.is_none() && head.headers.contains_key(header::ORIGIN) => {
                 let message = "requests from web pages are refused unless `dockermod-token` is set";
-                error(StatusCode::FORBIDDEN, message)
-            });
+                return Err(Box::new(error(StatusCode::FORBIDDEN, message)));
+            }
+            None => of_user.is_none(),
         };
-        let authorization = headers.get(header::AUTHORIZATION).map(|v| v.as_bytes());
-        if authorization.and_then(bearer).is_some_and(|s| token.is(s)) {
-            return None;
+        if is_admitted {
+            let principal = Arc::new(Principal::new("port:dockermod", Role::Admin));
+            return Ok((Caller { principal, source }, false));
         }
-        let message = "a token is required: send the header `Authorization: Bearer …`";
-        let mut refused = error(StatusCode::UNAUTHORIZED, message);
-        let how = header::HeaderValue::from_static("Bearer");
-        refused.headers_mut().insert(header::WWW_AUTHENTICATE, how);
-        Some(refused)
+        let user = self
+            .service
+            .users
+            .as_ref()
+            .zip(sent)
+            .and_then(|(users, token)| users.login(token, source));
+        user.map(|caller| (caller, true)).ok_or_else(|| {
+            let message = "a token is required: send the header `Authorization: Bearer …`";
+            let mut refused = error(StatusCode::UNAUTHORIZED, message);
+            let how = header::HeaderValue::from_static("Bearer");
+            refused.headers_mut().insert(header::WWW_AUTHENTICATE, how);
+            Box::new(refused)
+        })
     }
-}
-
-/// The token in an `Authorization` header (RFC 6750, section 2.1).
-fn bearer(value: &[u8]) -> Option<&[u8]> {
-    let (scheme, token) = value.split_at_checked(7)?;
-    scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
 }
 
 /// The routes.
@@ -101,10 +117,10 @@ pub(super) fn router(state: HttpState) -> Router {
         .with_state(state)
 }
 
-async fn about(State(state): State<HttpState>, headers: HeaderMap) -> Response {
-    match state.refuse(&headers) {
-        Some(refused) => refused,
-        None => ABOUT.into_response(),
+async fn about(State(state): State<HttpState>, head: Parts) -> Response {
+    match state.login(&head) {
+        Ok(_) => ABOUT.into_response(),
+        Err(refused) => *refused,
     }
 }
 
@@ -117,9 +133,10 @@ async fn not_found() -> Response {
 
 async fn handle_action(State(state): State<HttpState>, request: Request<Body>) -> Response {
     let (head, body) = request.into_parts();
-    if let Some(refused) = state.refuse(&head.headers) {
-        return refused;
-    }
+    let (caller, is_user) = match state.login(&head) {
+        Ok(login) => login,
+        Err(refused) => return *refused,
+    };
     let body = axum::body::to_bytes(body, MAX_BODY_BYTES);
     let body = match tokio::time::timeout(BODY_TIMEOUT, body).await {
         Ok(Ok(body)) => body,
@@ -146,7 +163,7 @@ async fn handle_action(State(state): State<HttpState>, request: Request<Body>) -
     // A separate task completes the action even if the client disconnects.
     let work = tokio::spawn(async move {
         let _permit = state.permits.acquire().await;
-        state.service.reply(&request).await
+        state.service.reply_to(caller, is_user, &request).await
     });
     match work.await {
         Ok(reply) => Json(reply).into_response(),

@@ -5,6 +5,7 @@
 //! [`service`] selects the nodes ([`find`], [`pool`]) and queries their Engines ([`engine`]). [`reply`]
 //! returns the Engines' answers unchanged. [`legacy`] converts create requests of the Engine of 2014 into the
 //! current form. [`nodes`] is the interface to the cluster, and [`templates`] stores the templates.
+//! [`users`] puts the requests of users behind the checks of their roles.
 
 mod engine;
 mod find;
@@ -19,6 +20,8 @@ mod service;
 pub(crate) mod templates;
 #[cfg(test)]
 mod tests;
+mod users;
 
 pub(crate) use listener::DockermodListener;
 pub(crate) use service::Service;
+pub(crate) use users::Users;

@@ -4,6 +4,7 @@ use std::io;
 
 use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
+use wharfie_core::report::ReportedContainer;
 
 use crate::nodes::Nodes;
 pub(crate) use wharfie_api::nodes::{AGENT, ENGINE};
@@ -31,6 +32,9 @@ pub(crate) trait NodeAccess: Send + Sync + 'static {
     /// All nodes, including the local one.
     fn nodes(&self) -> Vec<Node>;
 
+    /// The containers in the last report of the node with this id.
+    fn containers(&self, node: &str) -> Vec<ReportedContainer>;
+
     /// Connects to a service of the node with this id.
     ///
     /// # Errors
@@ -53,6 +57,13 @@ impl NodeAccess for Nodes {
             me: node.me,
         })
         .collect()
+    }
+
+    fn containers(&self, node: &str) -> Vec<ReportedContainer> {
+        let report = self.by_id(node).and_then(|node| self.report_of(&node));
+        report
+            .map(|report| report.containers.clone())
+            .unwrap_or_default()
     }
 
     fn open<'a>(

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::stream::{self, FuturesUnordered, StreamExt};
+use futures_util::stream::{self, StreamExt};
 use hyper::Method;
 use serde_json::{Map, Value, json};
 use tracing::{info, warn};
+use wharfie_access::Caller;
 use wharfie_api::Fetching;
 
 use super::engine::{self, EngineRequest, EngineResponse};
@@ -16,10 +17,13 @@ use super::nodes::{Node, NodeAccess};
 use super::pool::Pool;
 use super::request::{Action, ContainerAction, Resource, Source};
 use super::templates::Templates;
-use super::{legacy, reply};
+use super::{Users, legacy, reply};
 
 /// Containers that one request creates at a time.
 const PARALLEL_CREATES: usize = 16;
+
+/// Pause between two searches for a container that no report has yet.
+const REPORT_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Time in which an Engine must answer.
 #[derive(Debug, Clone, Copy)]
@@ -43,10 +47,12 @@ impl Default for Timeouts {
 }
 
 /// Answers DockerMod requests.
+#[derive(Clone)]
 pub(crate) struct Service {
     nodes: Arc<dyn NodeAccess>,
     templates: Templates,
-    pool: Pool,
+    pool: Arc<Pool>,
+    pub(super) users: Option<Arc<Users>>,
     timeouts: Timeouts,
 }
 
@@ -56,9 +62,16 @@ impl Service {
         Self {
             nodes,
             templates,
-            pool: Pool::default(),
+            pool: Arc::default(),
+            users: None,
             timeouts: Timeouts::default(),
         }
+    }
+
+    /// Also accepts the tokens of users, and writes the audit trail.
+    pub(crate) fn with_users(mut self, users: Users) -> Self {
+        self.users = Some(Arc::new(users));
+        self
     }
 
     #[cfg(test)]
@@ -67,7 +80,52 @@ impl Service {
         self
     }
 
-    /// Answers a request.
+    /// Answers the request of a user, or of a client that the settings of the port admit as an admin.
+    pub(super) async fn reply_to(
+        &self,
+        caller: Caller,
+        is_user: bool,
+        request: &Map<String, Value>,
+    ) -> Value {
+        let (Some(users), Ok(action)) = (&self.users, Action::parse(request)) else {
+            return self.reply(request).await;
+        };
+        let is_about_nodes = matches!(action, Action::Register(_) | Action::Unregister(_));
+        if is_user && !is_about_nodes {
+            let nodes = users.nodes_for(caller);
+            return Self {
+                nodes,
+                ..self.clone()
+            }
+            .execute(action)
+            .await;
+        }
+        let only_reads = matches!(
+            action,
+            Action::List(..) | Action::OnContainer(_, ContainerAction::Inspect)
+        );
+        let (reply, status) = match caller.principal.is_admin() {
+            true => (self.execute(action).await, 200),
+            false => (
+                reply::error("only admins may include and exclude nodes"),
+                403,
+            ),
+        };
+        if !only_reads {
+            let field = |name: &str| request.get(name).and_then(Value::as_str);
+            let action = format!("dockermod {}", field("action").unwrap_or_default());
+            let object = ["id", "template", "image", "hostname"]
+                .into_iter()
+                .find_map(field);
+            users
+                .context
+                .access
+                .audit(&caller, &action, object.unwrap_or_default(), status);
+        }
+        reply
+    }
+
+    /// Answers a request without a check.
     pub(super) async fn reply(&self, request: &Map<String, Value>) -> Value {
         match Action::parse(request) {
             Ok(action) => self.execute(action).await,
@@ -228,28 +286,26 @@ impl Service {
     async fn find_container(&self, reference: &str) -> Result<(Node, String), Value> {
         // Includes unregistered nodes, since their containers still exist.
         let nodes: Vec<Node> = self.nodes.nodes().into_iter().filter(|n| n.up).collect();
-        let request = self.query("/containers/json?all=1");
-        let one = |(index, node)| {
-            let request = &request;
-            async move {
-                let answer = self
-                    .send(node, request)
-                    .await
-                    .filter(EngineResponse::is_success);
-                answer.and_then(|a| find::parse_containers(index, &a.body))
-            }
+        let search = || {
+            let reported = nodes.iter().enumerate().flat_map(|(node, of)| {
+                let containers = self.nodes.containers(&of.id).into_iter();
+                containers.map(move |c| ListedContainer {
+                    node,
+                    id: c.id,
+                    name: c.name,
+                })
+            });
+            find::find_container(reference, &reported.collect::<Vec<_>>())
         };
-        let mut lists: FuturesUnordered<_> = nodes.iter().enumerate().map(one).collect();
-        let mut containers: Vec<ListedContainer> = Vec::new();
-        while let Some(list) = lists.next().await {
-            containers.extend(list.unwrap_or_default());
-            // A full id is unique, so the other nodes need not answer.
-            if find::is_full_id(reference) && containers.iter().any(|c| c.id == reference) {
-                break;
-            }
+        // No Engine is asked. A container that was just created is in the next report of its node.
+        let deadline = tokio::time::Instant::now() + self.timeouts.query;
+        let mut found = search();
+        while found == Match::Nothing && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(REPORT_POLL_INTERVAL).await;
+            found = search();
         }
         let name = |index: usize| nodes.get(index).map_or("", |n| n.name.as_str());
-        match find::find_container(reference, &containers) {
+        match found {
             Match::One(container) => match nodes.get(container.node) {
                 Some(node) => Ok((node.clone(), container.id)),
                 None => Err(reply::no_such_id()),
@@ -293,13 +349,28 @@ impl Service {
                 match self.send(node, &post("/stop", grace)).await {
                     // 304: the container was not running.
                     Some(answer) if answer.is_success() || answer.status == 304 => delete(),
-                    Some(answer) => return reply::engine_response(&answer, &node.name),
-                    None => return reply::no_such_id(),
+                    Some(answer) if !is_missing(&answer) => {
+                        return reply::engine_response(&answer, &node.name);
+                    }
+                    _ => return reply::no_such_id(),
                 }
             }
         };
-        or_no_such_id(self.forward(node, &request).await)
+        // The container may be gone since the report, or hidden from the user.
+        let answer = self
+            .send(node, &request)
+            .await
+            .filter(|answer| !is_missing(answer));
+        or_no_such_id(answer.map(|answer| reply::engine_response(&answer, &node.name)))
     }
+}
+
+/// Whether an Engine says that a container does not exist. It also answers 404 if a network or image is missing.
+fn is_missing(answer: &EngineResponse) -> bool {
+    answer.status == 404
+        && String::from_utf8_lossy(&answer.body)
+            .to_lowercase()
+            .contains("no such container")
 }
 
 /// Reply of one of several nodes.

@@ -21,7 +21,7 @@ use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 
 /// Buffer size of a connection within this process, in bytes.
-const PIPE_BYTES: usize = 64 << 10;
+pub(crate) const PIPE_BYTES: usize = 64 << 10;
 
 /// Connection to the other nodes. Tests have their own implementation.
 pub(crate) trait Peers: Send + Sync + 'static {

@@ -141,7 +141,14 @@ pub(super) async fn engine_through(agent: &Client, node: &Node) -> Result<Engine
             stream.map_err(|failure| std::io::Error::other(Fault::from(failure).what))
         })
     });
-    let engine = Engine::connect_through(dialer, &format!("node {}", node.name)).await?;
+    let label = format!("node {}", node.name);
+    let (engine, is_admin) =
+        tokio::join!(Engine::connect_through(dialer, &label), agent.is_admin());
+    let engine = match is_admin? {
+        true => engine?,
+        // BuildKit can reach the host.
+        false => engine?.with_builder(wharfie_host::Builder::Classic),
+    };
     Ok(match agent.socket().parent() {
         Some(dir) => engine.with_runtime_dir(dir),
         None => engine,

@@ -163,6 +163,7 @@ fn users_do_what_their_roles_allow_and_no_more() {
     tricks_do_not_pass(&eve);
     programs_get_pages_tags_keys_and_events(&ada, &admin, h2);
     a_certificate_logs_in(&eve, h3);
+    dockermod_instances_have_owners(&ada, &bob, h3);
 
     // A revoked token also ends what its user has open.
     let mut logs = eve.start("logs -f");
@@ -214,6 +215,36 @@ fn an_operator_works_on_her_stack(ada: &User) {
     ada.run("run --rm -T web echo once")
         .has_code(0)
         .says(["once"]);
+    ada.machine
+        .write("built/Dockerfile", "FROM busybox\nRUN echo built >/file");
+    ada.machine.write(
+        "built/compose.yaml",
+        "services: {job: {build: ., command: cat /file}}",
+    );
+    ada.run("-f built/compose.yaml up")
+        .has_code(0)
+        .says(["| built"]);
+    ada.run("-f built/compose.yaml down").has_code(0);
+    ada.machine
+        .program(
+            "/usr/bin/docker",
+            [
+                "-H",
+                &ada.machine.host.docker_host(),
+                "create",
+                "busybox",
+                "true",
+            ],
+        )
+        .has_code(0);
+    for name in ["busybox", "dom0"] {
+        ada.machine.write(
+            "built/taken.yaml",
+            &format!("services: {{job: {{build: ., image: {name}}}}}"),
+        );
+        ada.run("-f built/taken.yaml build")
+            .says(["which others use"]);
+    }
     ada.run("secret create shop/own key.txt").has_code(0);
     ada.run("secret create shared key.txt")
         .has_code(4)
@@ -470,6 +501,43 @@ fn programs_get_pages_tags_keys_and_events(ada: &User, admin: &User, other: &Nod
         .post("/v1/tokens", &request, key)
         .has_status(409);
     assert_eq!(other.ok("token ls").stdout.matches("bob").count(), 2);
+}
+
+fn dockermod_instances_have_owners(ada: &User, bob: &User, node: &Node) {
+    node.write(
+        "wharfie.toml",
+        "dockermod-listen = 8080\ndockermod-token = 'auto'",
+    );
+    node.ok("reload");
+    let ask = |user: &User, request: Value| {
+        let (token, body) = (user.token(), request.to_string());
+        node.program(
+            "curl",
+            [
+                "-s",
+                "--noproxy",
+                "*",
+                "--oauth2-bearer",
+                &token,
+                "--data",
+                &body,
+                "localhost:8080",
+            ],
+        )
+    };
+    let create = |config| json!({"action": "create-raw-container", "body": {"Image": "busybox", "Cmd": ["true"], "HostConfig": config}});
+    assert_eq!(
+        ask(ada, create(json!({"Privileged": true}))).json()["statusCode"],
+        403
+    );
+    let id = text(&ask(ada, create(json!({}))).json()["Response"]["Body"]["Id"]);
+    let delete = json!({"action": "delete-container", "id": id});
+    ask(bob, json!({"action": "list-containers", "all": true}))
+        .says(["statusCode"])
+        .never_says(&id);
+    ask(bob, delete.clone()).says(["no such id"]);
+    ask(bob, json!({"action": "unregister", "hostname": "h1"})).says(["only admins"]);
+    assert_eq!(ask(ada, delete).json()["statusCode"], 204);
 }
 
 /// With the commands, and with `docker` at the port for its API.

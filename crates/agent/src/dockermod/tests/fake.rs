@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex};
 use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
+use wharfie_core::report::ReportedContainer;
 
 use crate::dockermod::nodes::{Node, NodeAccess, Stream};
 
@@ -100,6 +101,16 @@ impl NodeAccess for FakeNodes {
     fn nodes(&self) -> Vec<Node> {
         let nodes = self.nodes.lock().unwrap();
         nodes.iter().map(|(n, _)| n.clone()).collect()
+    }
+
+    fn containers(&self, node: &str) -> Vec<ReportedContainer> {
+        let engine = self.engines[node].lock().unwrap();
+        let reported = engine.containers.iter().map(|c| ReportedContainer {
+            id: c.id.clone(),
+            name: c.name.clone(),
+            ..ReportedContainer::default()
+        });
+        reported.collect()
     }
 
     fn open<'a>(

@@ -26,15 +26,18 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 	@scripts/test
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip traefik::
 
 test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a container
 	@scripts/prerequisites boot
 	$(CARGO) test --locked --workspace --test e2e -- --ignored boot_
 
-test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy, and hold 20,000 idle connections
+test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, and hold 20,000 idle connections
 	@scripts/prerequisites ingress
+	@scripts/peers traefik
 	$(CARGO) test --locked --workspace --test proxy -- --ignored --nocapture --test-threads 1
+	WHARFIE_TRAEFIK=$${WHARFIE_TRAEFIK:-$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/traefik} \
+		$(CARGO) test --locked --workspace --test e2e -- --ignored traefik::
 
 SEEDS ?= 150
 sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more)
@@ -50,6 +53,7 @@ docs: ## write the documents that are generated from the code
 
 bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/prerequisites bench
+	@scripts/peers traefik caddy envoy
 	@scripts/bench
 	@scripts/bench-images
 	@scripts/bench-cluster

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::fields::Fields;
 use crate::framing::Frame;
@@ -90,6 +91,9 @@ pub(crate) struct Patience {
     pub(crate) source: Duration,
     /// Until the other side takes what is sent.
     pub(crate) sink: Duration,
+    /// If set, pauses of the source add up to `source`, and each byte makes up for this much of them. So a source that
+    /// trickles fails like one that stops.
+    pub(crate) per_byte: Option<Duration>,
 }
 
 async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
@@ -103,7 +107,7 @@ pub(crate) async fn relay(
     sink: &mut impl Sink,
     patience: Patience,
 ) -> Result<u64, RelayError> {
-    let mut bytes = 0;
+    let (mut bytes, mut paused) = (0, Duration::ZERO);
     let trailers = loop {
         let next = poll_fn(|context| Poll::Ready(body.poll_frame(context))).await;
         let frame = match next {
@@ -111,12 +115,20 @@ pub(crate) async fn relay(
             Poll::Pending => {
                 let flushed = within(patience.sink, sink.flush()).await;
                 flushed.map_err(RelayError::Sink)?;
-                within(patience.source, poll_fn(|context| body.poll_frame(context))).await
+                let (since, left) = (Instant::now(), patience.source.saturating_sub(paused));
+                let frame = within(left, poll_fn(|context| body.poll_frame(context))).await;
+                paused += since.elapsed();
+                frame
             }
         };
         match frame.map_err(RelayError::Source)? {
             Some(Frame::Data(data)) => {
                 bytes += data.len() as u64;
+                let count = u32::try_from(data.len()).unwrap_or(u32::MAX);
+                let made_up = patience
+                    .per_byte
+                    .map_or(paused, |each| each.saturating_mul(count));
+                paused = paused.saturating_sub(made_up);
                 let sent = within(patience.sink, sink.data(data)).await;
                 sent.map_err(RelayError::Sink)?;
             }

@@ -5,21 +5,22 @@ mod http2;
 pub(crate) mod http3;
 mod joined;
 mod settings;
+mod stream;
 mod writer;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::io::AsyncRead;
+use wharfie_core::ingress::Limits;
 
+pub(crate) use self::stream::ClientStream;
 use self::writer::Writer;
 use crate::exchange::Peer;
 use crate::head::ResponseHead;
 use crate::reader::Reader;
 use crate::state::Shared;
 
-/// How long a connection may wait for its next request.
-pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Time for the head of a request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -28,6 +29,11 @@ pub(crate) const MAX_STREAMS: u32 = 250;
 
 /// Beginning of HTTP/2 connections, if they do not agree on it with TLS (RFC 9113 section 3.4).
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// How long a connection may wait for its next request.
+fn idle_timeout(limits: &Limits) -> Duration {
+    Duration::from_secs(limits.idle_secs.into())
+}
 
 /// The field that tells a client of HTTP/3 (RFC 7838). `None` if the response, or its route, has another one.
 fn alternative(
@@ -55,22 +61,30 @@ where
     R: AsyncRead + Unpin + Send + 'static,
     W: Writer + 'static,
 {
-    let mut reader = Reader::new(reader);
+    let limits = shared.state().settings.limits;
+    let mut reader = Reader::new(reader).with_max_head(limits.header_bytes as usize);
     let is_http2 = match http2 {
         Some(known) => known,
         None => {
             let first = reader.begins_with(HTTP2_PREFACE);
-            tokio::time::timeout(IDLE_TIMEOUT, first)
+            tokio::time::timeout(idle_timeout(&limits), first)
                 .await
-                .unwrap_or(false)
+                .ok()?
         }
     };
     match is_http2 {
         true => {
-            http2::serve(joined::Joined::new(reader, writer), peer, shared).await;
+            // The box keeps HTTP/1 connections small.
+            Box::pin(http2::serve(
+                joined::Joined::new(reader, writer),
+                peer,
+                shared,
+                limits,
+            ))
+            .await;
             None
         }
-        false => http1::serve(reader, writer, peer, shared).await,
+        false => http1::serve(reader, writer, peer, shared, idle_timeout(&limits)).await,
     }
 }
 

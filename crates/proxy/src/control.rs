@@ -2,9 +2,11 @@
 //!
 //! Each connection carries one request and one reply, both as a line of JSON.
 
+use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, IoSlice, IoSliceMut, Write};
 use std::mem::MaybeUninit;
-use std::os::fd::{AsFd, OwnedFd};
+use std::net::SocketAddr;
+use std::os::fd::{BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream as StdUnixStream;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,8 +16,9 @@ use rustix::net::{
     SendAncillaryMessage, SendFlags,
 };
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
+use wharfie_edge::forward::Port;
 
 use crate::config::{Config, Listen};
 use crate::counters::RouteCounts;
@@ -25,8 +28,11 @@ use crate::server::Server;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after a failed `accept`.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Listeners that can be passed on.
-const MAX_LISTENERS: usize = 64;
+/// Sockets that are passed on in one message.
+const SOCKETS_PER_MESSAGE: usize = 64;
+/// The content of a message with sockets: more of them follow, or the reply does.
+const MORE: u8 = b'+';
+const LAST: u8 = b'\n';
 
 /// A request to the proxy.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -46,7 +52,7 @@ pub enum Request {
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Reply {
-    /// Version of the program.
+    /// Identifies the build of the program.
     pub version: String,
     /// Number of open connections.
     pub connections: usize,
@@ -56,6 +62,10 @@ pub struct Reply {
     pub failed_forwards: Vec<(u16, String)>,
     /// The listeners that come with this, after [`Request::TakeOver`].
     pub listeners: Vec<Listen>,
+    /// The forwarded ports whose sockets follow those of the listeners.
+    pub forwards: Vec<Port>,
+    /// The addresses behind the targets of routes, after [`Request::Status`].
+    pub services: BTreeMap<String, Vec<SocketAddr>>,
     /// The configuration in use, after [`Request::TakeOver`].
     pub config: Option<Box<Config>>,
     /// The requests of each route, after [`Request::Status`].
@@ -81,55 +91,78 @@ pub async fn ask(socket: &Path, request: &Request) -> io::Result<Reply> {
     tokio::time::timeout(REQUEST_TIMEOUT, asked).await?
 }
 
-/// Takes configuration and listeners of a running proxy. There are none if none runs.
-fn take_over(socket: &Path) -> io::Result<(Config, Vec<(Listen, OwnedFd)>)> {
+/// What a proxy gets from the one before it.
+#[derive(Default)]
+struct Inherited {
+    config: Config,
+    listeners: Vec<(Listen, OwnedFd)>,
+    forwards: BTreeMap<Port, OwnedFd>,
+}
+
+/// Takes configuration and sockets of a running proxy. There are none if none runs.
+fn take_over(socket: &Path) -> io::Result<Inherited> {
     let Ok(mut stream) = StdUnixStream::connect(socket) else {
-        return Ok(Default::default());
+        return Ok(Inherited::default());
     };
     stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
     let mut request = serde_json::to_vec(&Request::TakeOver)?;
     request.push(b'\n');
     stream.write_all(&request)?;
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_LISTENERS))];
-    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-    let mut mark = [0; 1];
-    let flags = RecvFlags::CMSG_CLOEXEC;
-    rustix::net::recvmsg(
-        &stream,
-        &mut [IoSliceMut::new(&mut mark)],
-        &mut ancillary,
-        flags,
-    )?;
-    let sockets = ancillary.drain().flat_map(|message| match message {
-        RecvAncillaryMessage::ScmRights(sockets) => sockets.collect(),
-        _ => Vec::new(),
-    });
-    let sockets: Vec<OwnedFd> = sockets.collect();
+    let mut sockets = Vec::new();
+    while receive_sockets(&stream, &mut sockets)? == MORE {}
     let mut reply = String::new();
     BufReader::new(stream).read_line(&mut reply)?;
-    let reply: Reply = serde_json::from_str(&reply)?;
-    let config = reply.config.map(|c| *c).unwrap_or_default();
-    Ok((config, reply.listeners.into_iter().zip(sockets).collect()))
+    // A configuration of another version may be unreadable. The agent sends one at once, so only the sockets matter.
+    let mut reply: serde_json::Value = serde_json::from_str(&reply)?;
+    let config = reply.get_mut("config").map(serde_json::Value::take);
+    let reply: Reply = serde_json::from_value(reply)?;
+    let mut sockets = sockets.into_iter();
+    Ok(Inherited {
+        config: config
+            .and_then(|c| serde_json::from_value(c).ok())
+            .unwrap_or_default(),
+        listeners: reply.listeners.into_iter().zip(&mut sockets).collect(),
+        forwards: reply.forwards.into_iter().zip(sockets).collect(),
+    })
 }
 
-/// Sends a byte with the listeners.
-fn pass_on(stream: &UnixStream, sockets: &[impl AsFd]) -> io::Result<()> {
-    let borrowed: Vec<_> = sockets
-        .iter()
-        .take(MAX_LISTENERS)
-        .map(AsFd::as_fd)
-        .collect();
-    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_LISTENERS))];
-    let mut ancillary = SendAncillaryBuffer::new(&mut space);
-    if !borrowed.is_empty() {
-        ancillary.push(SendAncillaryMessage::ScmRights(&borrowed));
+/// Receives one message with sockets, and returns its content.
+fn receive_sockets(stream: &StdUnixStream, sockets: &mut Vec<OwnedFd>) -> io::Result<u8> {
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_PER_MESSAGE))];
+    let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+    let mut mark = [0; 1];
+    let content = &mut [IoSliceMut::new(&mut mark)];
+    rustix::net::recvmsg(stream, content, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+    for message in ancillary.drain() {
+        if let RecvAncillaryMessage::ScmRights(received) = message {
+            sockets.extend(received);
+        }
     }
-    rustix::net::sendmsg(
-        stream,
-        &[IoSlice::new(b"\n")],
-        &mut ancillary,
-        SendFlags::NOSIGNAL,
-    )?;
+    Ok(mark[0])
+}
+
+/// Sends sockets, in as many messages as they need.
+async fn pass_on(stream: &UnixStream, sockets: &[BorrowedFd<'_>]) -> io::Result<()> {
+    let messages = sockets.chunks(SOCKETS_PER_MESSAGE).map(|some| (some, MORE));
+    let messages: Vec<_> = messages.chain([(&[][..], LAST)]).collect();
+    for (some, mark) in messages {
+        let send = || {
+            let mut space =
+                [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_PER_MESSAGE))];
+            let mut ancillary = SendAncillaryBuffer::new(&mut space);
+            if !some.is_empty() {
+                ancillary.push(SendAncillaryMessage::ScmRights(some));
+            }
+            let mark = [mark];
+            Ok(rustix::net::sendmsg(
+                stream,
+                &[IoSlice::new(&mark)],
+                &mut ancillary,
+                SendFlags::NOSIGNAL,
+            )?)
+        };
+        stream.async_io(Interest::WRITABLE, send).await?;
+    }
     Ok(())
 }
 
@@ -140,8 +173,9 @@ fn pass_on(stream: &UnixStream, sockets: &[impl AsFd]) -> io::Result<()> {
 pub async fn run(socket: PathBuf, version: String) -> io::Result<()> {
     let former = socket.clone();
     let taken = tokio::task::spawn_blocking(move || take_over(&former)).await;
-    let (config, sockets) = taken.map_err(io::Error::other)??;
-    let mut server = Server::start(config, sockets)?;
+    let inherited = taken.map_err(io::Error::other)??;
+    let mut server = Server::start(inherited.config, inherited.listeners)?;
+    server.inherit_forwards(inherited.forwards);
     // The name changes hands at once, so that there is always a proxy behind it.
     let new = socket.with_extension(format!("proxy.{}", std::process::id()));
     let _ = std::fs::remove_file(&new);
@@ -203,14 +237,17 @@ async fn answer(stream: UnixStream, server: &mut Server, version: &str) -> io::R
         }
         Request::Status => {
             reply.routes = server.counts();
+            reply.services.clone_from(&server.config().services);
             Next::Continue
         }
         Request::TakeOver => {
-            let (listeners, sockets): (Vec<_>, Vec<_>) = server.sockets().unzip();
-            pass_on(&stream, &sockets)?;
-            drop(sockets);
+            let (listeners, mut sockets): (Vec<_>, Vec<_>) = server.sockets().unzip();
+            for (port, socket) in server.forwarded_sockets() {
+                reply.forwards.push(port);
+                sockets.push(socket);
+            }
+            pass_on(&stream, &sockets).await?;
             reply.listeners = listeners;
-            server.release_forwards();
             reply.config = Some(Box::new(server.config().clone()));
             Next::Close
         }

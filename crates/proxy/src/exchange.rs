@@ -4,6 +4,7 @@ mod http1;
 mod http2;
 mod pages;
 mod path;
+mod peer;
 mod request;
 #[cfg(test)]
 mod upload_tests;
@@ -11,9 +12,8 @@ mod upload_tests;
 use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -32,59 +32,26 @@ use crate::service::Open;
 use crate::state::State;
 use crate::upstream::Connection;
 use path::{merge_slashes, normalize};
+pub(crate) use peer::Peer;
 use request::Origin;
 
 /// Time that a task has for the head of its response, from the end of the upload.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Pauses in requests, and in responses: streams of events may be silent for long. Clients have less time to take what is
-/// sent than tasks, which may be busy.
-const UPLOAD: Patience = Patience {
+/// Pauses in streams of gRPC requests, and in responses: streams of events may be silent for long. Clients have less time
+/// to take what is sent than tasks, which may be busy.
+const STREAMED_UPLOAD: Patience = Patience {
     source: Duration::from_secs(60 * 60),
     sink: Duration::from_secs(60 * 60),
+    per_byte: None,
 };
 const DOWNLOAD: Patience = Patience {
-    source: Duration::from_secs(60 * 60),
     sink: Duration::from_secs(60),
+    ..STREAMED_UPLOAD
 };
+/// Other uploads must not stay below 500 bytes per second.
+const UPLOAD_TIME_PER_BYTE: Duration = Duration::from_millis(2);
 /// Tasks that are tried for one request.
 const MAX_TRIES: usize = 3;
-
-/// The other end of a client's connection.
-#[derive(Debug, Clone)]
-pub(crate) struct Peer {
-    pub(crate) address: IpAddr,
-    pub(crate) tls: bool,
-    /// The address, and the port that it connected to, as text for the tasks.
-    address_text: String,
-    port_text: String,
-    /// Whether the port serves HTTP/3 too, if the client could use that.
-    http3: Option<Arc<AtomicBool>>,
-}
-
-impl Peer {
-    pub(crate) fn new(address: IpAddr, tls: bool, port: u16) -> Self {
-        let address = address.to_canonical();
-        Self {
-            address,
-            tls,
-            address_text: address.to_string(),
-            port_text: port.to_string(),
-            http3: None,
-        }
-    }
-
-    /// Offers the client HTTP/3 as long as this is true.
-    pub(crate) fn with_http3(mut self, is_open: Arc<AtomicBool>) -> Self {
-        self.http3 = Some(is_open);
-        self
-    }
-
-    /// The port at which the client may use HTTP/3.
-    pub(crate) fn http3_port(&self) -> Option<&str> {
-        let is_open = self.http3.as_ref()?.load(Relaxed);
-        is_open.then_some(&self.port_text)
-    }
-}
 
 /// Sends a response to a client, in its version of HTTP.
 pub(crate) trait Responder: Send {
@@ -125,6 +92,8 @@ enum Attempt {
     Failed(io::Error, bool),
     /// The body of the request is malformed, or the request cannot be written in the task's version of HTTP.
     Invalid,
+    /// The client sends its body too slowly.
+    Slow,
 }
 
 impl Attempt {
@@ -132,6 +101,7 @@ impl Attempt {
     fn of_broken_upload(error: &io::Error, can_answer: bool) -> Self {
         match error.get_ref() {
             Some(cause) if can_answer && cause.is::<Refusal>() => Self::Invalid,
+            _ if can_answer && error.kind() == io::ErrorKind::TimedOut => Self::Slow,
             _ => Self::Ended(Ended::Broken, 499, 0),
         }
     }
@@ -157,7 +127,7 @@ impl UploadEnd {
         self.0.get() == Some(&true)
     }
 
-    /// Returns when the head of the response is overdue. An upload takes any time; [`UPLOAD`] limits its pauses.
+    /// Returns when the head of the response is overdue. An upload takes any time; only its pauses are limited.
     async fn response_overdue(&self) {
         self.0.wait().await;
         tokio::time::sleep(RESPONSE_TIMEOUT).await;
@@ -397,6 +367,15 @@ impl Request<'_> {
         pairs.find(|(n, _)| n == name).map(|(_, value)| value)
     }
 
+    /// How long the client's body may pause.
+    fn upload_patience(&self) -> Patience {
+        Patience {
+            source: self.origin.body_timeout,
+            per_byte: Some(UPLOAD_TIME_PER_BYTE),
+            ..STREAMED_UPLOAD
+        }
+    }
+
     /// Sends the request to one task after the other, until one answers.
     async fn send<B: Body, R: Responder>(
         &self,
@@ -412,13 +391,13 @@ impl Request<'_> {
             // The task of the client's session, or else one of the service whose turn it is.
             let session = cookie.and_then(|cookie| {
                 let mut services = self.route.services();
-                services.find_map(|(s, protocol)| Some((s.find(cookie, &tried)?, protocol)))
+                services.find_map(|(s, target)| Some((s.find(cookie, &tried)?, target)))
             });
             let by_turn = || {
                 let mut services = self.route.services();
-                services.find_map(|(s, protocol)| Some((s.pick(&tried)?, protocol)))
+                services.find_map(|(s, target)| Some((s.pick(&tried)?, target)))
             };
-            let Some((backend, protocol)) = session.or_else(by_turn) else {
+            let Some((backend, target)) = session.or_else(by_turn) else {
                 break;
             };
             let new_cookie = match &self.route.route.sticky {
@@ -430,16 +409,27 @@ impl Request<'_> {
             let mut changes = self.changes.response.clone();
             changes.extend(new_cookie.as_deref().map(|c| ("+set-cookie", c)));
             let open = Open::new(Arc::clone(&backend));
-            let attempt = match protocol {
-                Protocol::Http => self.over_http1(open, body, &mut responder, &changes).await,
+            let header = target
+                .proxy_protocol
+                .map(|version| self.origin.proxy_header(version));
+            let attempt = match target.protocol {
+                Protocol::Http => {
+                    self.over_http1(open, header, body, &mut responder, &changes)
+                        .await
+                }
+                // The box keeps the futures of all other requests small.
                 Protocol::H2c => {
-                    self.over_http2(&backend, body, &mut responder, &changes)
+                    Box::pin(self.over_http2(&backend, header, body, &mut responder, &changes))
                         .await
                 }
             };
             match attempt {
                 Attempt::Ended(Ended::Broken, ..) if body.exceeded && responder.is_some() => {
                     refusal = Some(Answer::new(413, "The request is too large.\n"));
+                    break;
+                }
+                Attempt::Slow => {
+                    refusal = Some(Answer::new(408, "The request takes too long.\n"));
                     break;
                 }
                 Attempt::Invalid => {

@@ -7,7 +7,7 @@ use std::fmt;
 
 use crate::fields::{Fields, Kind, words};
 
-/// Longest head, in bytes.
+/// Longest head of a response, in bytes. That of requests is a setting.
 pub(crate) const MAX_HEAD_BYTES: usize = 64 << 10;
 /// Most fields in a head.
 const MAX_FIELDS: usize = 128;
@@ -88,17 +88,27 @@ pub(crate) fn find_end(
     from: usize,
     needs_cr: bool,
 ) -> Result<Option<usize>, Refusal> {
+    find_end_within(bytes, from, needs_cr, MAX_HEAD_BYTES)
+}
+
+/// The same with another limit for the length.
+pub(crate) fn find_end_within(
+    bytes: &[u8],
+    from: usize,
+    needs_cr: bool,
+    max_bytes: usize,
+) -> Result<Option<usize>, Refusal> {
     for at in memchr::memchr_iter(b'\n', &bytes[from..]) {
         let at = from + at;
         let line = bytes[..at].strip_suffix(b"\r");
         if line.is_none() && needs_cr {
             return Err(invalid("a line does not end with CR and LF"));
         }
-        if line.unwrap_or(&bytes[..at]).ends_with(b"\n") && at < MAX_HEAD_BYTES {
+        if line.unwrap_or(&bytes[..at]).ends_with(b"\n") && at < max_bytes {
             return Ok(Some(at + 1));
         }
     }
-    match bytes.len() > MAX_HEAD_BYTES {
+    match bytes.len() > max_bytes {
         true => Err(Refusal {
             status: 431,
             why: "the header fields are too large",

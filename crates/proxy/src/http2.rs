@@ -70,38 +70,64 @@ impl Body for Http2Body {
 }
 
 /// The other side of a body over HTTP/2.
-pub(crate) struct Http2Sink(pub(crate) Option<SendStream<Bytes>>);
+pub(crate) struct Http2Sink {
+    /// Unset if the message has no body.
+    stream: Option<SendStream<Bytes>>,
+    /// The latest content. If it is the last, its frame also ends the stream.
+    waiting: Bytes,
+}
 
-impl Sink for Http2Sink {
-    async fn data(&mut self, mut data: Bytes) -> io::Result<()> {
-        let Some(stream) = &mut self.0 else {
+impl Http2Sink {
+    pub(crate) fn new(stream: Option<SendStream<Bytes>>) -> Self {
+        Self {
+            stream,
+            waiting: Bytes::new(),
+        }
+    }
+
+    /// Sends the content that waits, as the receiver's window allows.
+    async fn send(&mut self, ends: bool) -> io::Result<()> {
+        let mut data = std::mem::take(&mut self.waiting);
+        let Some(stream) = self.stream.as_mut().filter(|_| ends || !data.is_empty()) else {
             return Ok(());
         };
-        while !data.is_empty() {
+        loop {
             stream.reserve_capacity(data.len());
-            let capacity = poll_fn(|context| stream.poll_capacity(context)).await;
-            let capacity = capacity.ok_or(io::ErrorKind::ConnectionReset)?;
-            let part = data.split_to(capacity.map_err(failed)?.min(data.len()));
-            stream.send_data(part, false).map_err(failed)?;
+            let capacity = stream.capacity();
+            if capacity >= data.len() {
+                return stream.send_data(data, ends).map_err(failed);
+            }
+            if capacity > 0 {
+                stream
+                    .send_data(data.split_to(capacity), false)
+                    .map_err(failed)?;
+                continue;
+            }
+            let more = poll_fn(|context| stream.poll_capacity(context)).await;
+            more.ok_or(io::ErrorKind::ConnectionReset)?
+                .map_err(failed)?;
         }
+    }
+}
+
+impl Sink for Http2Sink {
+    async fn data(&mut self, data: Bytes) -> io::Result<()> {
+        self.send(false).await?;
+        self.waiting = data;
         Ok(())
     }
 
     async fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        self.send(false).await
     }
 
     async fn end(&mut self, trailers: Option<Fields>) -> io::Result<()> {
-        let Some(stream) = &mut self.0 else {
+        self.send(trailers.is_none()).await?;
+        let (Some(stream), Some(fields)) = (&mut self.stream, trailers) else {
             return Ok(());
         };
-        match trailers {
-            None => stream.send_data(Bytes::new(), true).map_err(failed),
-            Some(fields) => {
-                let mut map = HeaderMap::new();
-                add_fields(&mut map, fields.iter());
-                stream.send_trailers(map).map_err(failed)
-            }
-        }
+        let mut map = HeaderMap::new();
+        add_fields(&mut map, fields.iter());
+        stream.send_trailers(map).map_err(failed)
     }
 }

@@ -14,9 +14,11 @@ use quinn::{
 use socket2::{Domain, Socket, Type};
 use tokio::sync::watch;
 
-use crate::client::{IDLE_TIMEOUT, MAX_STREAMS};
+use crate::client::MAX_STREAMS;
 use crate::upstream::WINDOW_BYTES;
 
+/// A connection ends after this time without a packet of the client.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 /// Pause after a failed attempt to open a port.
 const OPEN_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time in which a former process frees its port. After that it belongs to another program, which must not lose it when it

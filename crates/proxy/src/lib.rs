@@ -19,6 +19,7 @@ mod exchange;
 mod fields;
 mod framing;
 mod head;
+mod health;
 mod http2;
 mod http3;
 mod proxy_protocol;

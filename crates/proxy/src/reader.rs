@@ -27,6 +27,7 @@ thread_local! {
 pub(crate) struct Reader<R> {
     io: R,
     buffer: BytesMut,
+    max_head_bytes: usize,
 }
 
 /// Why no head could be read.
@@ -45,7 +46,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         Self {
             io,
             buffer: BytesMut::new(),
+            max_head_bytes: head::MAX_HEAD_BYTES,
         }
+    }
+
+    pub(crate) fn with_max_head(mut self, bytes: usize) -> Self {
+        self.max_head_bytes = bytes;
+        self
     }
 
     /// Whether everything that was received has been used.
@@ -110,7 +117,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     async fn fill_head(&mut self, is_request: bool) -> Result<usize, HeadError> {
         let mut seen = 0;
         loop {
-            let end = head::find_end(&self.buffer, seen, is_request);
+            let end = head::find_end_within(&self.buffer, seen, is_request, self.max_head_bytes);
             if let Some(end) = end.map_err(HeadError::Refused)? {
                 return Ok(end);
             }

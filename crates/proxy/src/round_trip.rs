@@ -37,6 +37,7 @@ async fn forward(mut bytes: &[u8]) -> Option<Message> {
     let patience = Patience {
         source: PATIENCE,
         sink: PATIENCE,
+        per_byte: None,
     };
     let mut body = Http1Body::new(&mut reader, head.length);
     relay(&mut body, &mut sink, patience).await.ok()?;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use wharfie_core::ingress::filter::{Compress, ErrorPages};
-use wharfie_core::ingress::{Filter, Protocol, Route};
+use wharfie_core::ingress::{Filter, Route, Target};
 use wharfie_edge::client_of;
 
 use crate::auth;
@@ -22,7 +22,7 @@ const MAX_COUNTED_CLIENTS: usize = 100_000;
 pub(crate) struct ActiveRoute {
     pub(crate) route: Route,
     /// The services, with the sum of the weights up to each of them.
-    targets: Vec<(usize, Arc<Service>, Protocol)>,
+    targets: Vec<(usize, Arc<Service>, Target)>,
     turn: AtomicUsize,
     pub(crate) counters: Arc<RouteCounters>,
     /// Pages for errors.
@@ -156,7 +156,7 @@ impl ActiveRoute {
             sum += target.weight.unwrap_or(1) as usize;
             let service = services.get(&target.to_string());
             let service = service.cloned().unwrap_or_default();
-            targets.push((sum, service, target.protocol));
+            targets.push((sum, service, target.clone()));
         }
         let pages = route.filters.iter().filter_map(|filter| match filter {
             Filter::ErrorPages(pages) => Some(Pages::new(pages, &route, services)),
@@ -182,7 +182,7 @@ impl ActiveRoute {
     }
 
     /// The services in the order in which they are tried: first the one whose turn it is by the weights.
-    pub(crate) fn services(&self) -> impl Iterator<Item = (&Arc<Service>, Protocol)> {
+    pub(crate) fn services(&self) -> impl Iterator<Item = (&Arc<Service>, &Target)> {
         let sum = self.targets.last().map_or(0, |(sum, ..)| *sum).max(1);
         let turn = match self.targets.len() {
             0 | 1 => 0,
@@ -192,7 +192,7 @@ impl ActiveRoute {
         let first = self.targets.iter().position(|(up_to, ..)| turn < *up_to);
         let (before, from) = self.targets.split_at(first.unwrap_or(0));
         let all = from.iter().chain(before);
-        all.map(|(_, service, protocol)| (service, *protocol))
+        all.map(|(_, service, target)| (service, target))
     }
 
     /// Whether this is an earlier version of a route: the one for the same requests.

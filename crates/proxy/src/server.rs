@@ -1,35 +1,35 @@
 //! Listeners and threads. Each thread accepts connections and serves them to their end.
 
+mod accept;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, TcpListener};
-use std::os::fd::{AsFd, OwnedFd};
+use std::net::{SocketAddr, TcpListener};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::time::Duration;
 
 use quinn::Incoming;
 use socket2::{Domain, Socket, Type};
-use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
+use wharfie_edge::ConnectionLimiter;
 use wharfie_edge::forward::{Forwards, Port, Targets};
-use wharfie_edge::{ConnectionLimiter, ConnectionPermit};
 
-use crate::client;
+use self::accept::{Context, Listener, serve_http3};
 use crate::config::{Config, Listen};
-use crate::exchange::Peer;
 use crate::http3;
-use crate::proxy_protocol;
 use crate::state::{Shared, State};
 use crate::tls;
 
-/// Time for the handshake of TLS, and for the header of a load balancer.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Pause after a failed `accept`, for example because no file descriptors are left.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often a closed proxy looks whether its connections have ended.
+const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Owner of the listeners. Sockets share a port only if they have the same owner (socket(7), `SO_REUSEPORT`), and no
+/// program runs as this user.
+const LISTENER_UID: u32 = 65_533;
 /// Connections that may wait to be accepted, on each socket.
 const BACKLOG: i32 = 4_096;
 /// Connections if the limit for open files allows more.
@@ -57,37 +57,25 @@ struct Listening {
     _stop: watch::Sender<()>,
 }
 
-/// A socket for one thread.
-struct Listener {
-    socket: TcpListener,
-    tls: bool,
-    port: u16,
-    /// Whether clients can use HTTP/3 at the same port.
-    http3: Arc<AtomicBool>,
-    stopped: watch::Receiver<()>,
-}
-
-/// Counts a connection as long as it exists.
-struct Guard {
-    _permit: ConnectionPermit,
-    open: Arc<AtomicUsize>,
-}
-
-impl Drop for Guard {
-    fn drop(&mut self) {
-        self.open.fetch_sub(1, SeqCst);
+/// A socket that is not bound yet. IPv6 sockets serve IPv6 only.
+fn new_socket(address: SocketAddr) -> io::Result<Socket> {
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
+    if address.is_ipv6() {
+        socket.set_only_v6(true)?;
     }
+    socket.set_reuse_address(true)?;
+    Ok(socket)
 }
 
-/// Opens sockets for an address. IPv6 sockets serve IPv6 only.
+/// Opens sockets for an address. They share it with each other, and with no other program.
 fn bind(address: SocketAddr, count: usize) -> io::Result<Vec<TcpListener>> {
+    // Without `SO_REUSEPORT` this fails if any program listens there.
+    new_socket(address)?.bind(&address.into())?;
     let mut sockets: Vec<TcpListener> = Vec::new();
     for _ in 0..count {
-        let socket = Socket::new(Domain::for_address(address), Type::STREAM.cloexec(), None)?;
-        if address.is_ipv6() {
-            socket.set_only_v6(true)?;
-        }
-        socket.set_reuse_address(true)?;
+        let socket = new_socket(address)?;
+        // Only root can do this. It keeps out programs that start later.
+        let _ = std::os::unix::fs::fchown(&socket, Some(LISTENER_UID), None);
         socket.set_reuse_port(true)?;
         // Accepted connections inherit this (tcp(7)).
         socket.set_tcp_nodelay(true)?;
@@ -124,6 +112,7 @@ impl Server {
             context: Context {
                 tls: TlsAcceptor::from(Arc::new(tls)),
                 limiter: ConnectionLimiter::new(total, total / 2),
+                per_client: total / 2,
                 open: Arc::default(),
                 shared,
             },
@@ -148,6 +137,8 @@ impl Server {
                 .spawn(move || runtime.block_on(work))?;
             server.workers.push(sender);
         }
+        let checks = crate::health::check_tasks(Arc::clone(&server.context.shared));
+        let _ = server.workers[0].send(Box::pin(checks));
         let mut by_address: BTreeMap<Listen, Vec<TcpListener>> = BTreeMap::new();
         for (listen, socket) in opened {
             by_address.entry(listen).or_default().push(socket.into());
@@ -201,9 +192,16 @@ impl Server {
             .collect()
     }
 
-    /// Frees the forwarded ports for another process. Open connections continue.
-    pub(crate) fn release_forwards(&mut self) {
-        self.forwards = Forwards::default();
+    /// Forwards the configured ports with the sockets of another process.
+    pub(crate) fn inherit_forwards(&mut self, sockets: BTreeMap<Port, OwnedFd>) {
+        self.forwards = Forwards::inheriting(sockets);
+        // The agent learns of failures with its next configuration.
+        self.forward();
+    }
+
+    /// The sockets of forwarded ports, for a process that takes over.
+    pub(crate) fn forwarded_sockets(&self) -> impl Iterator<Item = (Port, BorrowedFd<'_>)> {
+        self.forwards.sockets()
     }
 
     /// Has all threads accept connections from these sockets.
@@ -251,7 +249,9 @@ impl Server {
                 let _ = incoming.retry();
                 return;
             }
-            let Some(guard) = context.admit(incoming.remote_address().ip()) else {
+            let Some(guard) =
+                context.admit(incoming.remote_address().ip(), &context.shared.state())
+            else {
                 incoming.refuse();
                 return;
             };
@@ -290,9 +290,9 @@ impl Server {
     }
 
     /// The sockets, for a process that takes over.
-    pub(crate) fn sockets(&self) -> impl Iterator<Item = (Listen, impl AsFd)> {
+    pub(crate) fn sockets(&self) -> impl Iterator<Item = (Listen, BorrowedFd<'_>)> {
         let all = self.listeners.iter();
-        all.flat_map(|(listen, listening)| listening.sockets.iter().map(|s| (*listen, s)))
+        all.flat_map(|(listen, listening)| listening.sockets.iter().map(|s| (*listen, s.as_fd())))
     }
 
     /// The address of a listener whose port the kernel chose.
@@ -323,126 +323,14 @@ impl Server {
     /// Accepts nothing more, and returns when the open connections have ended.
     pub async fn close(&mut self) {
         self.listeners.clear();
+        self.forwards.set(&BTreeMap::new());
         self.context.shared.close();
-        while self.connections() > 0 {
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    }
-}
-
-/// The parts of the proxy that all threads share.
-#[derive(Clone)]
-struct Context {
-    shared: Arc<Shared>,
-    tls: TlsAcceptor,
-    limiter: Arc<ConnectionLimiter>,
-    open: Arc<AtomicUsize>,
-}
-
-impl Context {
-    /// Counts a connection. `None` if there are too many, of this client or of all.
-    fn admit(&self, client: IpAddr) -> Option<Guard> {
-        let permit = self.limiter.take(client)?;
-        self.open.fetch_add(1, SeqCst);
-        Some(Guard {
-            _permit: permit,
-            open: Arc::clone(&self.open),
-        })
-    }
-
-    async fn accept(self, listener: Listener) {
-        let Listener {
-            socket,
-            tls,
-            port,
-            http3,
-            mut stopped,
-        } = listener;
-        let Ok(socket) = tokio::net::TcpListener::from_std(socket) else {
-            return;
-        };
         loop {
-            let accepted = tokio::select! {
-                accepted = socket.accept() => accepted,
-                _ = stopped.changed() => return,
-            };
-            let (stream, from) = match accepted {
-                Ok(accepted) => accepted,
-                Err(error) => {
-                    tracing::debug!(%error, "accepting a connection failed");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                    continue;
-                }
-            };
-            let Some(guard) = self.admit(from.ip()) else {
-                continue;
-            };
-            let shared = Arc::clone(&self.shared);
-            let tls = tls.then(|| (self.tls.clone(), Arc::clone(&http3)));
-            tokio::spawn(async move {
-                // A failed handshake concerns only the client.
-                let _ = serve(stream, (from, port), tls, shared).await;
-                drop(guard);
-            });
+            // The first pause is for connections that a thread is just accepting.
+            tokio::time::sleep(CLOSE_POLL_INTERVAL).await;
+            if self.connections() == 0 && !self.forwards.is_in_use() {
+                return;
+            }
         }
     }
-}
-
-/// Serves a connection. `tls` comes with whether the port is open for HTTP/3 too.
-async fn serve(
-    mut stream: tokio::net::TcpStream,
-    (from, port): (SocketAddr, u16),
-    tls: Option<(TlsAcceptor, Arc<AtomicBool>)>,
-    shared: Arc<Shared>,
-) -> io::Result<()> {
-    let is_balancer = {
-        let state = shared.state();
-        let mut balancers = state.settings.proxy_protocol.iter();
-        balancers.any(|r| r.contains(&from.ip().to_canonical()))
-    };
-    let mut address = from;
-    if is_balancer {
-        let said = tokio::time::timeout(HANDSHAKE_TIMEOUT, proxy_protocol::read(&mut stream)).await;
-        address = said??.unwrap_or(from);
-    }
-    let mut peer = Peer::new(address.ip(), tls.is_some(), port);
-    let Some((tls, http3)) = tls else {
-        let (reader, writer) = stream.into_split();
-        if let Some(writer) = client::serve(reader, writer, peer, None, shared).await {
-            // Closing the socket is enough; dropping the half would end its direction first, with another system call.
-            writer.forget();
-        }
-        return Ok(());
-    };
-    if !is_balancer {
-        // Balancers lead only TCP here.
-        peer = peer.with_http3(http3);
-    }
-    let mut stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??;
-    let protocol = stream.get_ref().1.alpn_protocol();
-    if protocol == Some(tls::CHALLENGE_PROTOCOL) {
-        return stream.shutdown().await;
-    }
-    let http2 = protocol == Some(b"h2");
-    let (reader, writer) = tokio::io::split(stream);
-    match client::serve(reader, writer, peer, Some(http2), shared).await {
-        Some(mut writer) => writer.shutdown().await,
-        None => Ok(()),
-    }
-}
-
-async fn serve_http3(
-    incoming: Incoming,
-    port: u16,
-    shared: Arc<Shared>,
-    stopped: watch::Receiver<()>,
-    guard: Guard,
-) {
-    let peer = Peer::new(incoming.remote_address().ip(), true, port);
-    if let Ok(connecting) = incoming.accept()
-        && let Ok(Ok(connection)) = tokio::time::timeout(HANDSHAKE_TIMEOUT, connecting).await
-    {
-        client::http3::serve(connection, peer, shared, stopped).await;
-    }
-    drop(guard);
 }

@@ -22,6 +22,8 @@ pub(crate) struct Backend {
     failures: AtomicU32,
     /// Until when it gets no requests if others can have them.
     paused_until: AtomicU64,
+    /// Number of health checks that it fails. It gets requests only without any.
+    pub(crate) failed_checks: AtomicUsize,
 }
 
 /// All tasks that the proxy knows, so that what is known of a task survives changes of routes.
@@ -66,7 +68,13 @@ impl Backend {
             open: AtomicUsize::new(0),
             failures: AtomicU32::new(0),
             paused_until: AtomicU64::new(0),
+            failed_checks: AtomicUsize::new(0),
         }
+    }
+
+    /// Whether it may get a request that these tasks have failed.
+    fn is_candidate(&self, tried: &[SocketAddr]) -> bool {
+        !tried.contains(&self.address) && self.failed_checks.load(Relaxed) == 0
     }
 
     /// Notes that it refused a connection or broke one.
@@ -100,19 +108,18 @@ impl Service {
     /// The task that a cookie leads to, unless it was tried.
     pub(crate) fn find(&self, cookie: &str, tried: &[SocketAddr]) -> Option<Arc<Backend>> {
         let mut own = self.backends.iter().filter(|b| b.cookie == cookie);
-        own.find(|b| !tried.contains(&b.address)).cloned()
+        own.find(|b| b.is_candidate(tried)).cloned()
     }
 
     /// The task for the next request: the one with the fewest open requests. Tasks in `tried` are left out.
     pub(crate) fn pick(&self, tried: &[SocketAddr]) -> Option<Arc<Backend>> {
         let count = self.backends.len();
-        let is_new = |b: &Arc<Backend>| !tried.contains(&b.address);
         let first = self.turn.fetch_add(1, Relaxed);
         let mut best: Option<(bool, usize, &Arc<Backend>)> = None;
         let mut now = None;
         for i in 0..count {
             let backend = &self.backends[(first + i) % count];
-            if !is_new(backend) {
+            if !backend.is_candidate(tried) {
                 continue;
             }
             let until = backend.paused_until.load(Relaxed);

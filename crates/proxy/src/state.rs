@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Weak};
 
 use tokio::sync::watch;
-use wharfie_core::ingress::{AccessLog, Settings};
+use wharfie_core::ingress::{AccessLog, Route, Settings, Target};
 use wharfie_edge::relay::Relay;
 
 use crate::access_log::{AccessLogger, Line};
@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::counters::RouteCounters;
 use crate::route::ActiveRoute;
 use crate::router::Router;
-use crate::service::{Backends, Service};
+use crate::service::{Backend, Backends, Service};
 use crate::tls::Certificates;
 
 /// One version of the configuration.
@@ -34,6 +34,10 @@ pub(crate) struct State {
     held: BTreeMap<String, Relay>,
     /// Tasks of services that may sleep.
     pub(crate) sleepers: Vec<SocketAddr>,
+    /// Whether a route tells its tasks about clients with a PROXY header.
+    pub(crate) sends_proxy_headers: bool,
+    /// The tasks with a health check.
+    pub(crate) checked: BTreeMap<(SocketAddr, Target), Arc<Backend>>,
     /// The version in use, for requests that wait. All versions share it.
     pub(crate) latest: watch::Sender<Weak<State>>,
 }
@@ -76,7 +80,20 @@ impl State {
             }
         };
         let forwarded = config.forwards.iter().filter(|f| f.udp);
+        let targets = || config.routes.iter().flat_map(Route::all_targets);
+        let mut checked = BTreeMap::new();
+        for target in targets().filter(|t| t.health.is_some()) {
+            let tasks = services
+                .get(&target.to_string())
+                .into_iter()
+                .flat_map(|s| &s.backends);
+            // Checks would keep a service awake.
+            let tasks = tasks.filter(|task| !config.sleepers.contains(&task.address));
+            checked.extend(tasks.map(|task| ((task.address, target.clone()), Arc::clone(task))));
+        }
         Self {
+            sends_proxy_headers: targets().any(|t| t.proxy_protocol.is_some()),
+            checked,
             settings: config.settings.clone(),
             certificates: Certificates::new(&config.certificates),
             by_name,
@@ -96,6 +113,14 @@ impl State {
     /// Whether an address belongs to a proxy whose fields are believed.
     pub(crate) fn trusts(&self, address: IpAddr) -> bool {
         self.settings.trusted.iter().any(|r| r.contains(&address))
+    }
+
+    /// Whether an address belongs to a load balancer that sends PROXY headers.
+    pub(crate) fn is_balancer(&self, address: IpAddr) -> bool {
+        self.settings
+            .proxy_protocol
+            .iter()
+            .any(|r| r.contains(&address))
     }
 
     /// Whether a UDP port is for HTTP/3. Without a certificate nobody could use it.
@@ -161,6 +186,11 @@ impl Shared {
         let state = Arc::new(state);
         self.state.send_replace(Arc::clone(&state));
         state.latest.send_replace(Arc::downgrade(&state));
+    }
+
+    /// This version of the configuration, and the following ones.
+    pub(crate) fn versions(&self) -> watch::Receiver<Arc<State>> {
+        self.state.subscribe()
     }
 
     /// Returns when a version of the configuration fulfils a condition.

@@ -8,8 +8,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
+use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use wharfie_core::ingress::ProxyProtocol;
+use wharfie_edge::forward::ClientHeader;
 
 use crate::http2::failed;
 use crate::reader::Reader;
@@ -23,8 +26,9 @@ pub(crate) const IDLE_LIFETIME: Duration = Duration::from_secs(50);
 /// After this time a connection is only used for requests that may be repeated: Node.js closes connections after 5 s, and
 /// a request that is under way then is lost.
 pub(crate) const SURE_LIFETIME: Duration = Duration::from_secs(2);
-/// Unused connections that a thread keeps to one task.
-const MAX_IDLE: usize = 256;
+/// Unused connections that a thread keeps to one task. A few HTTP/2 clients have hundreds of requests open, which
+/// end together.
+const MAX_IDLE: usize = 1_024;
 /// Window for the bodies of one HTTP/2 stream, in bytes.
 pub(crate) const WINDOW_BYTES: u32 = 1 << 20;
 
@@ -35,6 +39,14 @@ pub(crate) struct Connection {
     pub(crate) writer: OwnedWriteHalf,
     /// Whether it served a request before.
     pub(crate) reused: bool,
+}
+
+/// The PROXY header that begins a connection.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct ProxyHeader {
+    pub(crate) version: ProxyProtocol,
+    /// Source and destination of the client's connection. Unset for a request of the proxy itself.
+    pub(crate) ends: Option<(SocketAddr, SocketAddr)>,
 }
 
 struct Idle {
@@ -120,19 +132,30 @@ async fn remove_old() {
     }
 }
 
-async fn open(address: SocketAddr) -> io::Result<TcpStream> {
+async fn open(address: SocketAddr, header: Option<ProxyHeader>) -> io::Result<TcpStream> {
     let stream = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
-    let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let mut stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     stream.set_nodelay(true)?;
     // Otherwise connections to a task that vanished would stay for ever.
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE_TIME);
     socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    if let Some(ProxyHeader { version, ends }) = header {
+        let (from, to) = ends.unwrap_or((stream.local_addr()?, address));
+        let version = match version {
+            ProxyProtocol::V1 => ClientHeader::V1,
+            ProxyProtocol::V2 => ClientHeader::V2,
+        };
+        stream.write_all(&version.bytes(from, to)).await?;
+    }
     Ok(stream)
 }
 
 /// Opens an HTTP/1 connection.
-pub(crate) async fn connect(address: SocketAddr) -> io::Result<Connection> {
-    let (reader, writer) = open(address).await?.into_split();
+pub(crate) async fn connect(
+    address: SocketAddr,
+    header: Option<ProxyHeader>,
+) -> io::Result<Connection> {
+    let (reader, writer) = open(address, header).await?.into_split();
     Ok(Connection {
         reader: Reader::new(reader),
         writer,
@@ -140,15 +163,19 @@ pub(crate) async fn connect(address: SocketAddr) -> io::Result<Connection> {
     })
 }
 
-/// An HTTP/2 connection, which all requests of this thread share.
-pub(crate) async fn http2(address: SocketAddr) -> io::Result<SendRequest<Bytes>> {
+/// An HTTP/2 connection, which all requests of this thread share. One with a header ends with its request.
+pub(crate) async fn http2(
+    address: SocketAddr,
+    header: Option<ProxyHeader>,
+) -> io::Result<SendRequest<Bytes>> {
     let known = POOL.with_borrow(|pool| pool.http2.get(&address).cloned());
-    if let Some(known) = known
+    let is_shared = header.is_none();
+    if let Some(known) = known.filter(|_| is_shared)
         && let Ok(ready) = known.ready().await
     {
         return Ok(ready);
     }
-    let stream = open(address).await?;
+    let stream = open(address, header).await?;
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
@@ -157,8 +184,12 @@ pub(crate) async fn http2(address: SocketAddr) -> io::Result<SendRequest<Bytes>>
     tokio::spawn(async move {
         // Each request notices a failure itself.
         let _ = connection.await;
-        POOL.with_borrow_mut(|pool| pool.http2.remove(&address));
+        if is_shared {
+            POOL.with_borrow_mut(|pool| pool.http2.remove(&address));
+        }
     });
-    POOL.with_borrow_mut(|pool| pool.http2.insert(address, sender.clone()));
+    if is_shared {
+        POOL.with_borrow_mut(|pool| pool.http2.insert(address, sender.clone()));
+    }
     sender.ready().await.map_err(failed)
 }

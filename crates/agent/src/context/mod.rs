@@ -8,6 +8,7 @@ mod director;
 mod drain;
 mod networks;
 mod notify;
+mod ports;
 mod reached;
 mod sleep;
 mod snapshot;
@@ -37,6 +38,7 @@ pub(crate) use cache::StateCache;
 pub(crate) use director::{DirectorObjects, is_of_director};
 pub(crate) use networks::{NetworkObjects, addressed, holder_of, is_of_networks};
 pub(crate) use notify::{Busy, BusyStacks, ContainerEvent, Notifications, ReportChanges};
+pub(crate) use ports::PORT_OWNER_PATH;
 pub(crate) use reached::{Reached, ReachedServices, ServiceName};
 pub(crate) use sleep::{Sleeper, Sleepers};
 

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use wharfie_compose::model::Service;
 use wharfie_core::Stack;
@@ -19,8 +18,6 @@ use super::{IngressManager, Services};
 use crate::context::ServiceName;
 use crate::network::HeldServices;
 
-/// Time for the address of a server outside of the cluster.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The target of the route to the index page.
 const INDEX_PAGE: &str = "index page";
 
@@ -58,6 +55,7 @@ impl IngressManager {
             },
             acme: settings.acme.clone(),
             http_port: settings.http,
+            files: settings.certificate_files.clone(),
         });
         let (certificates, challenges) = self.certificates.for_proxy().await;
         routes.splice(0..0, challenges);
@@ -73,18 +71,16 @@ impl IngressManager {
             routes.push(index_page());
         }
         let targets = routes.iter().flat_map(Route::all_targets);
-        for target in targets.chain(&forwarded) {
-            let name = target.to_string();
-            if !target.service.contains('/') && !services.contains_key(&name) {
-                let found = tokio::net::lookup_host(&target.service);
-                let found = tokio::time::timeout(LOOKUP_TIMEOUT, found).await;
-                let found = found.ok().and_then(Result::ok).map(Iterator::collect);
-                // If the resolver is away, the last addresses are the best guess.
-                let last = || Some(self.current()?.services.get(&name)?.clone());
-                let found = found.or_else(last).unwrap_or_default();
-                services.insert(name, found);
-            }
-        }
+        let outside = targets
+            .chain(&forwarded)
+            .filter(|t| !t.service.contains('/'));
+        let outside = outside
+            .map(ToString::to_string)
+            .filter(|name| !services.contains_key(name));
+        let outside = self
+            .lookups
+            .addresses(outside.collect(), super::lookups::resolve);
+        services.extend(outside);
         let forwards = ambassadors
             .into_values()
             .map(|a| forward(&a, |to| self.destinations(to, a.udp, &services)));

@@ -3,6 +3,8 @@
 mod certificates;
 mod config;
 mod connect;
+mod lookups;
+mod ports;
 mod process;
 mod relay;
 mod routes;
@@ -23,6 +25,7 @@ use crate::context::cache::IngressObjects;
 use crate::context::{Context, Reached, ServiceName};
 use crate::network::{HeldServices, NetworkManager, STARTUP_POLL_INTERVAL};
 use certificates::Wanted;
+use lookups::Lookups;
 
 pub(crate) use certificates::{Authority, CertificateManager, maintain as maintain_certificates};
 pub(crate) use routes::routes as api;
@@ -49,6 +52,8 @@ pub(crate) struct IngressManager {
     listening: OnceCell<()>,
     /// The services behind routes, which this node needs a way to.
     reached: Mutex<BTreeMap<ServiceName, Reached>>,
+    /// The addresses of servers outside of the cluster.
+    lookups: Lookups,
     /// The last routes, with what they were made from.
     table: Mutex<Option<(TableSources, Arc<Table>)>>,
 }
@@ -75,7 +80,9 @@ impl IngressManager {
         networks: Arc<NetworkManager>,
         certificates: Arc<CertificateManager>,
     ) -> Arc<Self> {
+        let context = Arc::clone(&networks.context);
         Arc::new(Self {
+            lookups: Lookups::new(move || context.notify.ingress.notify_one()),
             context: Arc::clone(&networks.context),
             networks,
             certificates,
@@ -127,6 +134,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     let mut checked = tokio::time::Instant::now();
     // An agent before this one may have left a proxy.
     let mut is_off = false;
+    manager.lookups.assume(manager.services_of_proxy().await);
     loop {
         let settings = manager.context.ingress_settings();
         if settings.is_none() && manager.context.ambassadors().is_empty() {

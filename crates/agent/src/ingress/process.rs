@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tracing::info;
@@ -13,12 +15,25 @@ use wharfie_proxy::control::{self, Reply, Request};
 use super::IngressManager;
 use crate::detached;
 
-const VERSION: &str = env!("CARGO_PKG_VERSION");
 /// Time that a new process has to answer.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// Identifies this build of the program. Builds share version numbers, and a hash would read the whole file, so this
+/// describes the file. A needless take-over after it was copied does no harm.
+static BUILD: LazyLock<String> = LazyLock::new(|| {
+    let file = std::fs::metadata("/proc/self/exe");
+    let file = file.map(|f| format!("{}-{}-{}", f.ino(), f.size(), f.mtime()));
+    format!("{}+{}", env!("CARGO_PKG_VERSION"), file.unwrap_or_default())
+});
+
 impl IngressManager {
+    /// The addresses that a running proxy has for the targets of its routes.
+    pub(super) async fn services_of_proxy(&self) -> super::Services {
+        let reply = control::ask(&self.socket(), &Request::Status).await;
+        reply.map(|r| r.services).unwrap_or_default()
+    }
+
     /// The control socket, beside the agent's.
     fn socket(&self) -> PathBuf {
         self.context
@@ -43,14 +58,18 @@ impl IngressManager {
         let socket = self.socket();
         let request = Request::Configure(Box::new(config.clone()));
         let mut reply = control::ask(&socket, &request).await.ok();
-        if reply.as_ref().is_none_or(|r| r.version != VERSION) {
+        if reply.as_ref().is_none_or(|r| r.version != *BUILD) {
             info!("the proxy starts");
             let log = self.context.state_dir().join("proxy.log");
-            detached::start("proxy", &[socket.as_os_str()], &log)?;
+            detached::start(
+                "proxy",
+                &[socket.as_os_str(), "--build".as_ref(), BUILD.as_ref()],
+                &log,
+            )?;
             let deadline = tokio::time::Instant::now() + START_TIMEOUT;
             loop {
                 match control::ask(&socket, &request).await {
-                    Ok(new) if new.version == VERSION => {
+                    Ok(new) if new.version == *BUILD => {
                         reply = Some(new);
                         break;
                     }
@@ -109,6 +128,7 @@ impl IngressManager {
             info!("the proxy was stopped, since there are no routes");
         }
         self.set_current(None);
+        self.lookups.clear();
         self.context.set_open_ports(BTreeSet::new());
     }
 }

@@ -18,8 +18,8 @@ use wharfie_core::ingress::{
     self, ADDED, INGRESS, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
 };
 
-use super::{IngressManager, connect, sleep};
-use crate::context::Puts;
+use super::{IngressManager, connect, ports, sleep};
+use crate::context::{PORT_OWNER_PATH, Puts};
 use crate::handler::reply;
 use crate::json::Json;
 
@@ -36,6 +36,7 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
         .route("/v1/ingress/certificates", post(import))
         .route("/v1/ingress/routes/{name}", put(add).delete(remove))
         .route(sleep::USAGE_PATH, post(sleep::usage))
+        .route(PORT_OWNER_PATH, post(ports::owner))
         .route("/v1/connect", get(connect::connect))
         .route("/v1/ambassadors", get(list_ambassadors))
         .route(
@@ -57,11 +58,7 @@ async fn set(
 }
 
 async fn release(State(manager): State<Arc<IngressManager>>) -> Response {
-    reply(
-        manager
-            .write(SETTINGS, None::<&Settings>, "ingress release")
-            .await,
-    )
+    reply(manager.release().await)
 }
 
 async fn add(
@@ -141,8 +138,9 @@ impl IngressManager {
     }
 
     /// Checks and stores new settings.
-    async fn set(&self, request: SetIngress) -> Result<(), Failure> {
-        let new = &request.settings;
+    async fn set(&self, mut request: SetIngress) -> Result<(), Failure> {
+        let new = &mut request.settings;
+        new.limits.check().map_err(Failure::usage)?;
         if new.http == new.https {
             return Err(Failure::usage("HTTP and HTTPS need different ports"));
         }
@@ -161,36 +159,23 @@ impl IngressManager {
                     .help("remove it, or choose another port with --http or --https"),
             );
         }
-        // The ports of a running proxy are its own.
-        let before = self.context.ingress_settings();
-        let had = before.iter().flat_map(|s| [s.http, s.https]);
-        let had: Vec<u16> = had.collect();
-        for port in [new.http, new.https]
-            .into_iter()
-            .filter(|p| *p != 0 && !had.contains(p))
-        {
-            let page = self
-                .context
-                .cache
-                .director()
-                .settings
-                .as_ref()
-                .map(|d| d.page);
-            let free = tokio::net::TcpListener::bind(("0.0.0.0", port)).await;
-            let taken = free.is_err_and(|e| e.kind() == std::io::ErrorKind::AddrInUse);
-            if taken && page != Some(port) {
-                let engine = self.context.engine().ok();
-                let owner = wharfie_host::port_owner(port, engine.as_ref()).await;
-                return Err(
-                    Failure::failed(format!("{owner} has port {port} of this node"))
-                        .help("stop it, or choose another port with --http or --https"),
-                );
-            }
+        self.context.check_proxy_ports(new).await?;
+        self.certificates
+            .claim_files(&mut new.certificate_files)
+            .await?;
+        if !request.dry_run {
+            self.write(SETTINGS, Some(&*new), "ingress init").await?;
+            self.certificates
+                .remove_files_from(new.certificate_files.len())
+                .await?;
         }
-        match request.dry_run {
-            true => Ok(()),
-            false => self.write(SETTINGS, Some(new), "ingress init").await,
-        }
+        Ok(())
+    }
+
+    async fn release(&self) -> Result<(), Failure> {
+        self.write(SETTINGS, None::<&Settings>, "ingress release")
+            .await?;
+        self.certificates.remove_files_from(0).await
     }
 
     async fn add(&self, name: &str, route: Route) -> Result<(), Failure> {
@@ -209,6 +194,7 @@ impl IngressManager {
         if let Some(clash) = table.clashes.iter().find(own) {
             return Err(Failure::failed(clash.to_string()));
         }
+        self.context.check_proxy_ports(&settings).await?;
         self.write(&format!("{ADDED}{name}"), Some(&route), "ingress add")
             .await
     }
@@ -249,30 +235,12 @@ impl IngressManager {
             let own = !new.udp && self.context.has_proxy_port(new.port);
             own.then(|| "the HTTP proxy".to_owned())
         });
-        let before = all.get(name).map(|a| (a.port, a.udp));
-        let owner = match owner {
-            // The proxy may have the port already, for this ambassador.
-            None if before != Some((new.port, new.udp)) => {
-                self.program_with_port(new.port, new.udp).await
-            }
-            owner => owner,
-        };
         if let Some(owner) = owner {
             return Err(Failure::failed(format!("{owner} has port {}", new.port)));
         }
+        self.context.check_ambassador_port(new).await?;
         self.write(&format!("{AMBASSADOR}{name}"), Some(new), "ambassador")
             .await
-    }
-
-    /// The program of this node that has a port.
-    async fn program_with_port(&self, port: u16, udp: bool) -> Option<String> {
-        let error = match udp {
-            true => tokio::net::UdpSocket::bind(("0.0.0.0", port)).await.err(),
-            false => tokio::net::TcpListener::bind(("0.0.0.0", port)).await.err(),
-        };
-        error.filter(|e| e.kind() == std::io::ErrorKind::AddrInUse)?;
-        let engine = self.context.engine().ok();
-        Some(wharfie_host::port_owner(port, engine.as_ref()).await)
     }
 
     async fn remove_ambassador(&self, name: &str) -> Result<(), Failure> {

@@ -17,16 +17,16 @@ use super::objects::SecretObject;
 
 /// Watches the directories of followed files.
 #[derive(Default)]
-pub(super) struct FileWatch {
+pub(crate) struct FileWatch {
     watcher: Option<RecommendedWatcher>,
     directories: BTreeSet<PathBuf>,
     /// Signalled when something in them changes.
-    pub(super) changed: Arc<Notify>,
+    pub(crate) changed: Arc<Notify>,
 }
 
 impl FileWatch {
     /// Watches these directories, and no others.
-    fn set(&mut self, directories: BTreeSet<PathBuf>) {
+    pub(crate) fn set(&mut self, directories: BTreeSet<PathBuf>) {
         if directories == self.directories {
             return;
         }

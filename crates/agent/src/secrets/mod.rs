@@ -28,7 +28,7 @@ use wharfie_core::secrets::Kind;
 
 use crate::context::Context;
 use crate::identity::IdentityManager;
-use files::FileWatch;
+pub(crate) use files::FileWatch;
 use share::Readable;
 
 pub(crate) use http::routes;

@@ -96,6 +96,12 @@ impl StackManager {
             }
             _ => Puts::new(),
         };
+        if let Some(stack) = after.as_ref().filter(|_| spread) {
+            self.context
+                .check_stack_ports(stack, before)
+                .await
+                .map_err(one)?;
+        }
         Ok(Decided {
             name: name.to_owned(),
             intent,

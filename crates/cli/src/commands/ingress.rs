@@ -1,26 +1,23 @@
 //! `wharfie ingress`: HTTP routes to services.
 
+mod init;
+
 use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use clap::{Args, Subcommand, ValueEnum};
-use ipnet::IpNet;
+use clap::{Args, Subcommand};
 use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_api::ingress::{
-    Explained, ImportedCertificate, IngressLine, IngressStatus, SetIngress,
-};
-use wharfie_core::ingress::definition::{self, added};
-use wharfie_core::ingress::{AccessLog, Acme, Filter, LabelKind, Route, Settings, Tls};
+use wharfie_api::ingress::{Explained, ImportedCertificate, IngressLine, IngressStatus};
+use wharfie_core::ingress::definition::added;
+use wharfie_core::ingress::{Filter, Route, Tls};
 
+use self::init::Init;
 use crate::context::Context;
 use crate::control::Control;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
-
-/// Directory of Let's Encrypt.
-const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
 /// Leads HTTP requests to services, by host and path.
 ///
@@ -45,58 +42,6 @@ enum What {
     Renew(Renew),
     Import(Import),
     Release(Release),
-}
-
-/// Switches the proxy on, or changes its settings. Options that are not given stay as they are.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  wharfie ingress init\n  wharfie ingress init --http 8080 --https 8443\n  wharfie ingress init --labels traefik,nginx-proxy,caddy\n  wharfie ingress init --access-log json"
-)]
-struct Init {
-    /// Port for HTTP on each node; 0 for none [default: 80]
-    #[arg(long, value_name = "PORT")]
-    http: Option<u16>,
-    /// Port for HTTPS on each node; 0 for none [default: 443]
-    #[arg(long, value_name = "PORT")]
-    https: Option<u16>,
-    /// Tools whose labels and variables define routes: traefik, nginx-proxy, caddy; or none
-    #[arg(long, value_name = "TOOL", value_delimiter = ',')]
-    labels: Vec<Tool>,
-    /// Proxy whose X-Forwarded headers are believed, as an address or a range (repeatable)
-    #[arg(long, value_name = "RANGE", value_parser = range)]
-    trust: Vec<IpNet>,
-    /// Load balancer that begins each connection with a PROXY header (repeatable)
-    #[arg(long, value_name = "RANGE", value_parser = range)]
-    proxy_protocol: Vec<IpNet>,
-    /// Access log on each node, in access.log of the state directory
-    #[arg(long, value_enum, value_name = "FORMAT")]
-    access_log: Option<Log>,
-    /// Order certificates for public names with this mail address, and accept the authority's terms; or none
-    #[arg(long, value_name = "MAIL")]
-    acme: Option<String>,
-    /// Directory URL of the authority [default: that of Let's Encrypt]
-    #[arg(long, value_name = "URL")]
-    acme_server: Option<String>,
-    /// File with the root certificate that the authority's own server is verified with [default: those of the system]
-    #[arg(long, value_name = "FILE")]
-    acme_roots: Option<PathBuf>,
-}
-
-/// A tool whose conventions define routes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Tool {
-    Traefik,
-    NginxProxy,
-    Caddy,
-    None,
-}
-
-/// Format of the access log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum Log {
-    Off,
-    Json,
-    Combined,
 }
 
 /// Lists the routes.
@@ -177,11 +122,6 @@ struct Import {
 #[command(after_help = "Example:\n  wharfie ingress release")]
 struct Release {}
 
-fn range(text: &str) -> Result<IpNet, String> {
-    definition::range(text)
-        .ok_or_else(|| "write an address or a range, as in 10.0.0.0/8".to_owned())
-}
-
 impl Ingress {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         match &self.what {
@@ -203,107 +143,6 @@ impl Ingress {
                 let agent = context.agent();
                 agent.delete::<()>("/v1/ingress").await
             }
-        }
-    }
-}
-
-impl Init {
-    async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let control = Control::acting(context).await?;
-        let agent = control.agent();
-        let before: IngressStatus = agent.get("/v1/ingress").await?;
-        let mut settings = before.settings.unwrap_or_default();
-        self.apply_to(&mut settings);
-        self.set_authority(&mut settings)?;
-        let request = SetIngress {
-            settings,
-            dry_run: context.dry_run(),
-        };
-        agent.put::<()>("/v1/ingress", &request).await?;
-        let Settings { http, https, .. } = request.settings;
-        output::line(&format!(
-            "{}every node answers HTTP at port {http} and HTTPS at port {https}",
-            if context.dry_run() {
-                "dry run, nothing was changed: "
-            } else {
-                ""
-            }
-        ))
-    }
-
-    fn set_authority(&self, settings: &mut Settings) -> Result<(), Failure> {
-        match self.acme.as_deref() {
-            Some("none") => settings.acme = None,
-            Some(mail) if !mail.contains('@') => {
-                return Err(
-                    Failure::usage(format!("--acme: {mail:?} is not a mail address"))
-                        .help("authorities write to it if something is wrong with a certificate"),
-                );
-            }
-            Some(mail) => {
-                let acme = settings.acme.get_or_insert_with(|| Acme {
-                    directory: LETS_ENCRYPT.to_owned(),
-                    ..Acme::default()
-                });
-                mail.clone_into(&mut acme.email);
-            }
-            None => {}
-        }
-        if self.acme_server.is_none() && self.acme_roots.is_none() {
-            return Ok(());
-        }
-        let acme = settings.acme.as_mut().ok_or_else(|| {
-            Failure::usage("--acme-server and --acme-roots need --acme with a mail address")
-        })?;
-        if let Some(url) = &self.acme_server {
-            if !url.starts_with("https://") {
-                return Err(Failure::usage(format!(
-                    "--acme-server: {url:?} is no URL with https"
-                )));
-            }
-            if acme.directory != *url {
-                // The root certificate belongs to the former authority.
-                acme.roots.clear();
-            }
-            acme.directory.clone_from(url);
-        }
-        if let Some(file) = &self.acme_roots {
-            let read = std::fs::read_to_string(file);
-            acme.roots = read
-                .map_err(|e| Failure::usage(format!("{} cannot be read: {e}", file.display())))?;
-            if !acme.roots.contains("BEGIN CERTIFICATE") {
-                return Err(Failure::usage(format!(
-                    "{} has no certificate in PEM format",
-                    file.display()
-                )));
-            }
-        }
-        Ok(())
-    }
-
-    fn apply_to(&self, settings: &mut Settings) {
-        settings.http = self.http.unwrap_or(settings.http);
-        settings.https = self.https.unwrap_or(settings.https);
-        if !self.labels.is_empty() {
-            let kinds = self.labels.iter().filter_map(|tool| match tool {
-                Tool::Traefik => Some(LabelKind::Traefik),
-                Tool::NginxProxy => Some(LabelKind::NginxProxy),
-                Tool::Caddy => Some(LabelKind::Caddy),
-                Tool::None => None,
-            });
-            settings.labels = kinds.collect();
-        }
-        if !self.trust.is_empty() {
-            settings.trusted.clone_from(&self.trust);
-        }
-        if !self.proxy_protocol.is_empty() {
-            settings.proxy_protocol.clone_from(&self.proxy_protocol);
-        }
-        match self.access_log {
-            None => {}
-            Some(Log::Off) => settings.access_log = AccessLog::Off,
-            Some(Log::Json) => settings.access_log = AccessLog::Json,
-            Some(Log::Combined) => settings.access_log = AccessLog::Combined,
         }
     }
 }
@@ -550,27 +389,6 @@ fn read_acme_json(text: &str) -> Result<Vec<ImportedCertificate>, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn options_that_are_not_given_keep_their_values() {
-        #[derive(clap::Parser)]
-        struct Line {
-            #[command(flatten)]
-            init: Init,
-        }
-        let mut settings = Settings::default();
-        let mut apply = |line: &str| {
-            let words = ["init"].into_iter().chain(line.split_whitespace());
-            let read = <Line as clap::Parser>::try_parse_from(words).unwrap();
-            read.init.apply_to(&mut settings);
-            settings.clone()
-        };
-        apply("--http 8080 --labels traefik,caddy --trust 10.0.0.1");
-        let both = apply("--https 8443");
-        assert_eq!((both.http, both.https, both.labels.len()), (8080, 8443, 2));
-        assert_eq!(both.trusted[0].to_string(), "10.0.0.1/32");
-        assert!(apply("--labels none").labels.is_empty());
-    }
 
     #[test]
     fn routes_are_checked() {

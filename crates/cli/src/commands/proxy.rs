@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use rustix::process::{Resource, getrlimit, setrlimit};
 use wharfie_api::failure::Failure;
 
 /// Forwards HTTP requests to the services of the cluster. Agents start this if there are routes.
@@ -13,6 +14,9 @@ pub(crate) struct Proxy {
     /// Socket for its configuration
     #[arg(value_name = "SOCKET")]
     socket: PathBuf,
+    /// Name of this build, by which the agent recognizes the process
+    #[arg(long, value_name = "NAME", default_value = env!("CARGO_PKG_VERSION"))]
+    build: String,
 }
 
 impl Proxy {
@@ -21,8 +25,11 @@ impl Proxy {
         // Detach from the agent's session, so that the proxy outlives the agent. This fails if the process already leads a
         // session.
         let _ = rustix::process::setsid();
-        let version = env!("CARGO_PKG_VERSION").to_owned();
-        let ended = wharfie_proxy::control::run(self.socket, version).await;
+        // The number of connections follows from this limit, and the soft one is often 1,024.
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        let _ = setrlimit(Resource::Nofile, files);
+        let ended = wharfie_proxy::control::run(self.socket, self.build).await;
         ended.map_err(|e| Failure::failed(format!("the proxy: {e}")))
     }
 }

@@ -4,16 +4,21 @@ use std::future::poll_fn;
 use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 
-use super::{HEAD_TIMEOUT, IDLE_TIMEOUT, Writer, alternative};
+use super::{HEAD_TIMEOUT, Writer, alternative};
 use crate::body::{Http1Sink, LEFTOVER_TIMEOUT, MAX_LEFTOVER_BYTES, skip};
 use crate::exchange::{self, Ended, Peer, Responder, Switched};
 use crate::fields::Kind;
 use crate::head::{Length, Refusal, ResponseHead, Version};
 use crate::reader::{HeadError, Http1Body, Reader};
 use crate::state::Shared;
+
+/// How long a connection waits for its last request after another process has taken over. A client that is sending
+/// one just then would lose it if the connection ended at once.
+const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Sends responses as HTTP/1.
 struct Http1Responder<'c, W> {
@@ -120,6 +125,7 @@ pub(super) async fn serve<R, W>(
     mut writer: W,
     peer: Peer,
     shared: Arc<Shared>,
+    idle: Duration,
 ) -> Option<W>
 where
     R: AsyncRead + Unpin + Send,
@@ -128,14 +134,15 @@ where
     let mut closing = shared.closing();
     loop {
         let mut keep_alive = !*closing.borrow_and_update();
+        let idle = if keep_alive {
+            idle
+        } else {
+            idle.min(LAST_REQUEST_TIMEOUT)
+        };
         let head = tokio::select! {
             biased;
-            head = reader.request(IDLE_TIMEOUT, HEAD_TIMEOUT) => head,
-            // An idle connection ends when another process takes over. A request that has begun is still served.
-            _ = closing.changed(), if keep_alive => match reader.is_empty() {
-                true => return Some(writer),
-                false => continue,
-            },
+            head = reader.request(idle, HEAD_TIMEOUT) => head,
+            _ = closing.changed(), if keep_alive => continue,
         };
         keep_alive &= !*closing.borrow();
         let head = match head {
@@ -144,7 +151,7 @@ where
             Err(error) => {
                 let refusal = match error {
                     HeadError::Refused(refusal) => refusal,
-                    _ if reader.is_empty() => return None,
+                    _ if reader.is_empty() => return Some(writer),
                     _ => Refusal {
                         status: 408,
                         why: "the request took too long",
@@ -181,7 +188,7 @@ where
             }
             Ended::Broken => return None,
             Ended::Switched(switched) => {
-                relay(reader, writer, *switched, &shared).await;
+                Box::pin(relay(reader, writer, *switched, &shared)).await;
                 return None;
             }
         }

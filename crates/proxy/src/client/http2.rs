@@ -8,10 +8,12 @@ use bytes::Bytes;
 use h2::server::{Builder, SendResponse};
 use h2::{Reason, RecvStream};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::time::Instant;
+use wharfie_core::ingress::Limits;
 
-use super::{IDLE_TIMEOUT, MAX_STREAMS, alternative};
+use super::{MAX_STREAMS, alternative, idle_timeout};
 use crate::exchange::{self, Peer, Responder};
-use crate::head::{Length, MAX_HEAD_BYTES, RequestHead, ResponseHead, Version, is_authority};
+use crate::head::{Length, RequestHead, ResponseHead, Version, is_authority};
 use crate::http2::{Http2Body, Http2Sink, add_fields, failed, fields_of};
 use crate::state::Shared;
 use crate::upstream::WINDOW_BYTES;
@@ -31,6 +33,7 @@ pub(super) fn response(
     let status = http::StatusCode::from_u16(head.status);
     *response.status_mut() = status.map_err(io::Error::other)?;
     let fields = response.headers_mut();
+    fields.reserve(head.fields.iter().size_hint().0 + changes.len());
     add_fields(fields, head.fields.iter());
     for (name, value) in changes {
         let (added, name) = match name.strip_prefix('+') {
@@ -72,54 +75,65 @@ impl Responder for Http2Responder<'_> {
             response.headers_mut().insert(name, value);
         }
         let stream = self.stream.send_response(response, ends);
-        Ok(Http2Sink(Some(stream.map_err(failed)?).filter(|_| !ends)))
+        Ok(Http2Sink::new(
+            Some(stream.map_err(failed)?).filter(|_| !ends),
+        ))
     }
 }
 
 /// Serves the requests of a connection, all at the same time.
-pub(super) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>)
+pub(super) async fn serve<S>(stream: S, peer: Peer, shared: Arc<Shared>, limits: Limits)
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
     let mut builder = Builder::new();
     builder
         .max_concurrent_streams(MAX_STREAMS)
-        .max_header_list_size(u32::try_from(MAX_HEAD_BYTES).unwrap_or(u32::MAX))
+        .max_header_list_size(limits.header_bytes)
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(4 * WINDOW_BYTES);
-    let handshake = tokio::time::timeout(IDLE_TIMEOUT, builder.handshake(stream)).await;
+    let idle = idle_timeout(&limits);
+    let handshake = tokio::time::timeout(idle, builder.handshake(stream)).await;
     let Ok(Ok(mut connection)) = handshake else {
         return;
     };
-    let peer = Arc::new(peer);
     let mut stop = shared.closing();
-    let mut closing = *stop.borrow_and_update();
-    if closing {
-        connection.graceful_shutdown();
-    }
+    let client = Arc::new((peer, shared));
+    // Both futures serve all requests, so that a request registers nothing with the runtime.
+    let stopped = async { drop(stop.wait_for(|is_closing| *is_closing).await) };
+    let timer = tokio::time::sleep(idle);
+    tokio::pin!(stopped, timer);
+    let (mut closing, mut last_request) = (false, Instant::now());
     loop {
-        let accepted = tokio::select! {
-            accepted = tokio::time::timeout(IDLE_TIMEOUT, connection.accept()) => accepted,
-            _ = stop.changed(), if !closing => {
-                closing = true;
-                connection.graceful_shutdown();
+        tokio::select! {
+            biased;
+            accepted = connection.accept() => {
+                let Some(Ok((request, respond))) = accepted else {
+                    return;
+                };
+                last_request = Instant::now();
+                // The runtime copies a future several times, so it gets a box.
+                tokio::spawn(Box::pin(answer(request, respond, Arc::clone(&client))));
                 continue;
             }
-        };
-        match accepted {
-            Ok(Some(Ok((request, respond)))) => {
-                let (shared, peer) = (Arc::clone(&shared), Arc::clone(&peer));
-                tokio::spawn(async move { answer(request, respond, &peer, &shared).await });
-            }
-            Ok(None | Some(Err(_))) => return,
-            Err(_) if connection.has_streams() => {}
-            // The client does not even answer that the connection ends.
-            Err(_) if closing => return,
-            Err(_) => {
-                closing = true;
-                connection.graceful_shutdown();
+            () = &mut stopped, if !closing => {}
+            () = &mut timer => {
+                if connection.has_streams() {
+                    last_request = Instant::now();
+                }
+                if last_request.elapsed() < idle {
+                    timer.as_mut().reset(last_request + idle);
+                    continue;
+                }
+                if closing {
+                    // The client does not even answer that the connection ends.
+                    return;
+                }
+                timer.as_mut().reset(Instant::now() + idle);
             }
         }
+        closing = true;
+        connection.graceful_shutdown();
     }
 }
 
@@ -154,9 +168,9 @@ pub(super) fn read_head<B>(request: &http::Request<B>, length: Length) -> Option
 async fn answer(
     request: http::Request<RecvStream>,
     mut respond: SendResponse<Bytes>,
-    peer: &Peer,
-    shared: &Shared,
+    client: Arc<(Peer, Arc<Shared>)>,
 ) {
+    let (peer, shared) = &*client;
     let length = request.headers().get(http::header::CONTENT_LENGTH);
     let length = length.and_then(|l| l.to_str().ok()?.parse().ok());
     let length = match (request.body().is_end_stream(), length) {

@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::http2::{read_head, response};
-use super::{HEAD_TIMEOUT, IDLE_TIMEOUT};
+use super::{HEAD_TIMEOUT, idle_timeout};
 use crate::body::{Body, Sink};
 use crate::exchange::{self, Peer, Responder};
 use crate::fields::Fields;
 use crate::framing::Frame;
-use crate::head::{Length, MAX_HEAD_BYTES, ResponseHead};
+use crate::head::{Length, ResponseHead};
 use crate::http2::{add_fields, fields_of};
 use crate::http3::GOAWAY_GRACE;
 use crate::state::Shared;
@@ -165,7 +165,8 @@ pub(crate) async fn serve(
     mut stopped: watch::Receiver<()>,
 ) {
     let mut builder = h3::server::builder();
-    builder.max_field_section_size(MAX_HEAD_BYTES as u64);
+    let limits = shared.state().settings.limits;
+    builder.max_field_section_size(limits.header_bytes.into());
     let connection = h3_quinn::Connection::new(connection);
     let Ok(mut connection) = builder.build(connection).await else {
         return;
@@ -177,7 +178,7 @@ pub(crate) async fn serve(
     loop {
         let patience = match closing && requests.is_empty() {
             true => GOAWAY_GRACE,
-            false => IDLE_TIMEOUT,
+            false => idle_timeout(&limits),
         };
         tokio::select! {
             accepted = tokio::time::timeout(patience, connection.accept()) => match accepted {

@@ -2,16 +2,20 @@
 
 use std::future::poll_fn;
 use std::io;
+use std::time::Duration;
 
 use super::{
-    Attempt, DOWNLOAD, Ended, Request, Responder, Switched, UPLOAD, UploadEnd, both, gone,
-    is_idempotent,
+    Attempt, DOWNLOAD, Ended, Request, Responder, Switched, UploadEnd, both, gone, is_idempotent,
 };
 use crate::body::{Body, Http1Sink, relay, skip};
 use crate::head::{Length, ResponseHead};
 use crate::reader::{HeadError, Http1Body, Reader};
 use crate::service::Open;
-use crate::upstream::{self, SURE_LIFETIME};
+use crate::upstream::{self, ProxyHeader, SURE_LIFETIME};
+
+/// Time after which the proxy watches whether a client without keep-alive still waits. Most responses come earlier, so
+/// their connections need no registration with epoll.
+const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// Results of the two directions of a request.
 enum Received {
@@ -33,6 +37,7 @@ impl Request<'_> {
     pub(super) async fn over_http1<B: Body, R: Responder>(
         &self,
         open: Open,
+        header: Option<ProxyHeader>,
         body: &mut B,
         responder: &mut Option<R>,
         changes: &[(&str, &str)],
@@ -45,11 +50,15 @@ impl Request<'_> {
         } else {
             SURE_LIFETIME
         };
-        let mut kept = upstream::take(address, at_most);
+        // A connection with a header belongs to one client.
+        let is_shared = header.is_none();
+        let mut kept = is_shared
+            .then(|| upstream::take(address, at_most))
+            .flatten();
         loop {
             let mut connection = match kept.take() {
                 Some(connection) => connection,
-                None => match upstream::connect(address).await {
+                None => match Box::pin(upstream::connect(address, header)).await {
                     Ok(connection) => connection,
                     // Nothing was sent, so any request can go to another task.
                     Err(error) => return Attempt::Failed(error, true),
@@ -64,16 +73,17 @@ impl Request<'_> {
                     Ok(()) => tokio::select! {
                         biased;
                         received = self.receive(&mut connection.reader, &upload, responder, changes) => received,
-                        () = poll_fn(|context| body.poll_gone(context)) => {
+                        () = self.client_gone(body) => {
                             return Attempt::Ended(Ended::Broken, 499, 0);
                         }
                     },
                     Err(error) => Err(ReceiveError::Task(error)),
                 }
             } else {
-                let send = relay(body, &mut sink, UPLOAD);
+                // The box keeps the futures of requests without a body small.
+                let send = relay(body, &mut sink, self.upload_patience());
                 let receive = self.receive(&mut connection.reader, &upload, responder, changes);
-                let received = match both(send, receive, &upload).await {
+                let received = match Box::pin(both(send, receive, &upload)).await {
                     Ok(received) => received,
                     Err(error) => return Attempt::of_broken_upload(&error, responder.is_some()),
                 };
@@ -86,7 +96,7 @@ impl Request<'_> {
             };
             match received {
                 Ok(Received::Response(status, bytes, reusable)) => {
-                    if reusable && connection.reader.is_empty() {
+                    if is_shared && reusable && connection.reader.is_empty() {
                         upstream::keep(address, connection);
                     }
                     return Attempt::Ended(Ended::Answered(true), status, bytes);
@@ -111,6 +121,14 @@ impl Request<'_> {
                 }
             }
         }
+    }
+
+    /// Returns when the client has closed its connection.
+    async fn client_gone<B: Body>(&self, body: &mut B) {
+        if !self.head.keep_alive {
+            tokio::time::sleep(WATCH_DELAY).await;
+        }
+        poll_fn(|context| body.poll_gone(context)).await;
     }
 
     /// Receives the response, and sends it to the client.

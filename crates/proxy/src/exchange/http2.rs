@@ -3,13 +3,14 @@
 use std::io;
 
 use super::{
-    Attempt, DOWNLOAD, Ended, Request, Responder, UPLOAD, UploadEnd, both, gone, is_idempotent,
+    Attempt, DOWNLOAD, Ended, Request, Responder, STREAMED_UPLOAD, UploadEnd, both, gone,
+    is_idempotent,
 };
 use crate::body::{Body, RelayError, relay};
 use crate::head::{Length, ResponseHead};
 use crate::http2::{Http2Body, Http2Sink, failed, fields_of};
 use crate::service::Backend;
-use crate::upstream;
+use crate::upstream::{self, ProxyHeader};
 
 impl Request<'_> {
     fn http2_head(&self) -> Result<http::Request<()>, http::Error> {
@@ -38,6 +39,7 @@ impl Request<'_> {
     pub(super) async fn over_http2<B: Body, R: Responder>(
         &self,
         backend: &Backend,
+        header: Option<ProxyHeader>,
         body: &mut B,
         responder: &mut Option<R>,
         changes: &[(&str, &str)],
@@ -46,7 +48,7 @@ impl Request<'_> {
             Ok(request) => request,
             Err(_) => return Attempt::Invalid,
         };
-        let mut sender = match upstream::http2(backend.address).await {
+        let mut sender = match upstream::http2(backend.address, header).await {
             Ok(sender) => sender,
             Err(error) => return Attempt::Failed(error, true),
         };
@@ -55,8 +57,12 @@ impl Request<'_> {
             Ok(sent) => sent,
             Err(error) => return Attempt::Failed(failed(error), true),
         };
-        let mut sink = Http2Sink(Some(stream).filter(|_| !no_body));
-        let send = relay(body, &mut sink, UPLOAD);
+        let mut sink = Http2Sink::new(Some(stream).filter(|_| !no_body));
+        let patience = match self.head.length {
+            Length::Known(_) => self.upload_patience(),
+            _ => STREAMED_UPLOAD,
+        };
+        let send = relay(body, &mut sink, patience);
         let upload = UploadEnd::new(self.head.length);
         let receive = self.receive_http2(response, &upload, responder, changes);
         let received = match both(send, receive, &upload).await {

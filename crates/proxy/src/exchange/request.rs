@@ -2,11 +2,15 @@
 
 use std::borrow::Cow;
 use std::net::IpAddr;
+use std::time::Duration;
+
+use wharfie_core::ingress::ProxyProtocol;
 
 use super::{Peer, Request};
 use crate::fields::{Fields, Kind, words};
 use crate::head::Length;
 use crate::state::State;
+use crate::upstream::ProxyHeader;
 
 /// The client of a request. If the peer is a trusted proxy, the request's fields tell more than the connection.
 pub(super) struct Origin<'p> {
@@ -17,6 +21,8 @@ pub(super) struct Origin<'p> {
     pub(super) client: IpAddr,
     /// Whether the client uses TLS.
     pub(super) tls: bool,
+    /// How long the client may pause in a body.
+    pub(super) body_timeout: Duration,
 }
 
 impl<'p> Origin<'p> {
@@ -27,6 +33,7 @@ impl<'p> Origin<'p> {
             trusted,
             client: peer.address,
             tls: peer.tls,
+            body_timeout: Duration::from_secs(state.settings.limits.body_secs.into()),
         };
         if trusted {
             origin.client = client_address(state, peer.address, fields);
@@ -34,6 +41,17 @@ impl<'p> Origin<'p> {
             origin.tls = scheme.map_or(peer.tls, |s| s.eq_ignore_ascii_case(b"https"));
         }
         origin
+    }
+
+    /// The header that tells a task about this client.
+    pub(super) fn proxy_header(&self, version: ProxyProtocol) -> ProxyHeader {
+        // A trusted proxy does not tell the port of its client.
+        let is_peer = self.client == self.peer.address;
+        let port = if is_peer { self.peer.source_port } else { 0 };
+        ProxyHeader {
+            version,
+            ends: Some(((self.client, port).into(), self.peer.destination)),
+        }
     }
 }
 

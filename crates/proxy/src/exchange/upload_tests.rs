@@ -1,6 +1,8 @@
 //! Uploads that take longer than the time for a response, with a virtual clock.
 
 use std::sync::Arc;
+use std::task::Poll;
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -8,7 +10,9 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use wharfie_core::ingress::{Protocol, Route, Rule, Target, Tls};
 
 use super::{Peer, RESPONSE_TIMEOUT};
+use crate::body::{Http1Sink, Patience, relay};
 use crate::config::Config;
+use crate::framing::Frame;
 use crate::state::{Shared, State};
 
 const HEAD: &[u8] = b"POST / HTTP/1.1\r\nHost: a\r\nContent-Length: 12\r\n\r\n";
@@ -76,7 +80,9 @@ async fn upload_slowly(protocol: Protocol, task_answers: bool) -> String {
     let (clock_hold, released) = std::sync::mpsc::channel::<()>();
     tokio::task::spawn_blocking(move || released.recv());
     let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let shared = Arc::new(Shared::new(State::new(&config(&task, protocol), None)));
+    let mut config = config(&task, protocol);
+    config.settings.limits.body_secs = 24 * 3_600;
+    let shared = Arc::new(Shared::new(State::new(&config, None)));
     let (mut client, server) = tokio::io::duplex(1 << 10);
     let (reader, writer) = tokio::io::split(server);
     let peer = Peer::new([127, 0, 0, 1].into(), false, 80);
@@ -112,4 +118,51 @@ async fn an_upload_that_makes_progress_has_no_deadline() {
 async fn a_task_that_is_silent_after_an_upload_times_out() {
     assert_eq!(upload_slowly(Protocol::Http, false).await, "504");
     assert_eq!(upload_slowly(Protocol::H2c, false).await, "504");
+}
+
+/// A body that sends a piece every 10 seconds, 100 times.
+struct Trickle {
+    piece: usize,
+    left: usize,
+    pause: tokio::time::Interval,
+}
+
+impl crate::body::Body for Trickle {
+    fn poll_frame(
+        &mut self,
+        context: &mut std::task::Context<'_>,
+    ) -> Poll<std::io::Result<Option<Frame>>> {
+        std::task::ready!(self.pause.poll_tick(context));
+        self.left -= 1;
+        Poll::Ready(Ok(
+            (self.left > 0).then(|| Frame::Data(vec![0; self.piece].into()))
+        ))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_body_that_trickles_fails_after_about_a_minute() {
+    let patience = Patience {
+        source: Duration::from_secs(60),
+        per_byte: Some(super::UPLOAD_TIME_PER_BYTE),
+        ..super::STREAMED_UPLOAD
+    };
+    for (piece, pieces_left) in [(1, 93), (5_000, 0)] {
+        let pause = tokio::time::interval(Duration::from_secs(10));
+        let (mut body, mut written) = (
+            Trickle {
+                piece,
+                left: 100,
+                pause,
+            },
+            Vec::new(),
+        );
+        let done = relay(
+            &mut body,
+            &mut Http1Sink::new(&mut written, Vec::new(), false),
+            patience,
+        )
+        .await;
+        assert_eq!((done.is_ok(), body.left), (pieces_left == 0, pieces_left));
+    }
 }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod clients;
 mod hostile;
 mod http3;
 mod idle;
@@ -9,8 +10,7 @@ mod malformed;
 mod peers;
 mod responses;
 mod support;
-
-use std::time::Duration;
+mod take_over;
 
 use bytes::Bytes;
 use rustls_pki_types::CertificateDer;
@@ -453,60 +453,6 @@ async fn a_stalled_client_does_not_delay_others() {
     let mut slow = proxy.connect().await;
     slow.write_all(b"GET / HTTP/1.1\r\nHos").await.unwrap();
     assert!(get(&proxy, "/").await.ends_with("a GET /"));
-}
-
-#[tokio::test]
-async fn a_new_process_takes_over_without_a_failed_request() {
-    let task = Task::start(say("a")).await;
-    let config = config(&[("/", &[&task])]);
-    let dir = std::env::temp_dir().join(format!("wharfie-proxy-{}", std::process::id()));
-    std::fs::create_dir_all(&dir).unwrap();
-    let socket = dir.join("control");
-    let run = |version: &str| {
-        tokio::spawn(wharfie_proxy::control::run(
-            socket.clone(),
-            version.to_owned(),
-        ))
-    };
-    let configure = async || {
-        let request = wharfie_proxy::control::Request::Configure(Box::new(config.clone()));
-        loop {
-            match wharfie_proxy::control::ask(&socket, &request).await {
-                Ok(reply) => return reply,
-                Err(_) => tokio::time::sleep(Duration::from_millis(5)).await,
-            }
-        }
-    };
-    let first = run("1");
-    let reply = configure().await;
-    assert_eq!((reply.version.as_str(), reply.failed.len()), ("1", 0));
-    let port = support::PORT_OF_TAKE_OVER;
-    let mut kept = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    // Otherwise the second process might accept it.
-    while configure().await.connections == 0 {}
-    let load = tokio::spawn(async move {
-        for _ in 0..500 {
-            let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-            stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await.unwrap();
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).await.unwrap();
-            assert!(answer.ends_with("a GET /"), "{answer:?}");
-        }
-    });
-    let second = run("2");
-    while configure().await.version != "2" {}
-    load.await.unwrap();
-    // The first process ends with its last connection.
-    assert!(!first.is_finished());
-    kept.write_all(b"GET / HTTP/1.1\r\nHost: a\r\n\r\n")
-        .await
-        .unwrap();
-    let mut answer = String::new();
-    kept.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.ends_with("a GET /"), "{answer:?}");
-    first.await.unwrap().unwrap();
-    second.abort();
-    std::fs::remove_dir_all(&dir).unwrap();
 }
 
 #[tokio::test]

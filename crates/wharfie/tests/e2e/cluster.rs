@@ -157,7 +157,25 @@ impl Node {
 
     /// The same, with additional environment variables.
     pub(crate) fn spawn_agent_with_env(&self, environment: &[(&str, &str)]) {
-        let mut command = self.host.command(&self.stack.program);
+        self.spawn_program(&self.stack.program, environment);
+    }
+
+    /// Replaces the agent with a copy of its program, which counts as another build.
+    #[track_caller]
+    pub(crate) fn upgrade_agent(&self) {
+        let copy = self.host.dir().join("upgraded").display().to_string();
+        // A file that this process had open for writing might not start: other threads fork meanwhile.
+        self.host
+            .machine()
+            .run("cp", [self.stack.program.as_str(), &copy])
+            .unwrap();
+        self.stop_agent();
+        self.spawn_program(&copy, &[]);
+        self.wait_for_agent();
+    }
+
+    fn spawn_program(&self, program: &str, environment: &[(&str, &str)]) {
+        let mut command = self.host.command(program);
         let engine = format!("unix://{}", self.host.engine().socket().display());
         command
             .args(["agent", "--engine", &engine, "--config"])

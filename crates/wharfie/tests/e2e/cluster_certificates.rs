@@ -3,10 +3,14 @@
 use std::fs;
 
 use anyhow::{Result, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use wharfie_lab::{Client, Spawned};
 
+use crate::acme::{DUE_SERIAL, OtherAuthority, add_renewal_info};
 use crate::cluster::{Cluster, Node};
 use crate::echo::http_echo_service;
+use crate::jobs::wait_for_output;
 use crate::stack::wait_until;
 
 const SHOP: &str = concat!(
@@ -20,6 +24,8 @@ const SHOP: &str = concat!(
 struct Authority {
     machine: Client,
     pebble: Spawned,
+    /// URL of its directory.
+    directory: String,
 }
 
 impl Authority {
@@ -48,8 +54,14 @@ impl Authority {
             .env("PEBBLE_VA_SLEEPTIME", "3")
             // Each order has to prove again whose the name is.
             .env("PEBBLE_AUTHZREUSE", "0");
+        let pebble = machine.spawn(pebble).unwrap();
+        let directory = wait_until(|| {
+            let text = machine.run("curl", ["-sSk", &format!("https://{own}:14000/dir")])?;
+            Ok(serde_json::from_str(&text)?)
+        });
         Self {
-            pebble: machine.spawn(pebble).unwrap(),
+            pebble,
+            directory: add_renewal_info(&machine, &certified, directory),
             machine,
         }
     }
@@ -114,7 +126,8 @@ fn another_node_finishes_the_order_of_one_that_died() {
     let server = authority.machine.dir().join("server.pem");
     let address = authority.machine.address();
     let init = format!(
-        "ingress init --acme it@example.org --acme-server https://{address}:14000/dir --acme-roots {}",
+        "ingress init --acme it@example.org --acme-server {} --acme-roots {}",
+        authority.directory,
         server.display()
     );
     third.ok(init.as_str());
@@ -168,4 +181,54 @@ fn another_node_finishes_the_order_of_one_that_died() {
         );
         Ok(())
     });
+
+    // Traefik's certificates are served, and renewed when the authority says so.
+    let other = OtherAuthority::new();
+    let imported = [("kept", &[7][..]), ("due", &DUE_SERIAL)].map(|(host, serial)| {
+        let name = format!("{host}.example.org");
+        let [certificate, key] = other.issue(&name, serial).map(|pem| STANDARD.encode(pem));
+        serde_json::json!({"domain": {"main": name}, "certificate": certificate, "key": key})
+    });
+    h1.write(
+        "acme.json",
+        &serde_json::json!({"le": {"Certificates": imported}}).to_string(),
+    );
+    h1.ok("ingress import acme.json")
+        .says(["kept.example.org, due.example.org"]);
+    for host in ["kept", "due"] {
+        h1.ok(format!("dns add {host} A {}", second.host.address()).as_str());
+        h1.ok(format!("ingress add {host} {host}.example.org --to 127.0.0.1:9").as_str());
+    }
+    wait_until(|| authority.get(third, "due.example.org", &root));
+    wait_until(|| authority.get(third, "kept.example.org", &other.root));
+    issued(4);
+
+    check_files(&cluster, &authority);
+}
+
+/// A certificate in files of one node is served by the others, also after a tool has renewed it.
+fn check_files(cluster: &Cluster, client: &Authority) {
+    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    let [first, second] = [(); 2].map(|()| OtherAuthority::new());
+    let [certificate, key] = first.issue("shop.lan", &[1]);
+    let [renewed, new_key] = second.issue("shop.lan", &[2]);
+    h2.write("live/chain.pem", &certificate);
+    h2.write("live/key.pem", &new_key);
+    let init = "ingress init --certificate live/chain.pem,live/key.pem";
+    h2.fails(2, init)
+        .says(["the private key does not belong to it"]);
+    h2.write("live/key.pem", &key);
+    h2.ok(init);
+    wait_until(|| client.get(h3, "shop.lan", &first.root));
+    h3.ok("ingress explain https://shop.lan")
+        .says(["live/chain.pem"]);
+    // Half a renewal changes nothing.
+    h2.write("live/chain.pem", &renewed);
+    wait_for_output(h1, "status", "the former certificate stays in use");
+    client.get(h3, "shop.lan", &first.root).unwrap();
+    h2.write("live/key.pem", &new_key);
+    wait_until(|| client.get(h3, "shop.lan", &second.root));
+    h3.ok("ingress init --certificate none");
+    let own = h1.ok("ingress ca").stdout;
+    wait_until(|| client.get(h1, "shop.lan", &own));
 }

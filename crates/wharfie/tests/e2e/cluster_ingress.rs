@@ -1,22 +1,24 @@
 //! HTTP routes: every node's proxy leads to the tasks of all nodes.
 
 use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
+use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use wharfie_lab::Client;
+use wharfie_lab::{Client, Request};
 
+use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Node};
 use crate::echo::http_echo_service;
 use crate::grpc::GrpcEcho;
-use crate::stack::wait_until;
+use crate::load::without_failed_requests;
+use crate::stack::{agent_env, wait_until};
+use crate::websocket::{self, WebSocket};
 
 const FRONT: &str = concat!(
     http_echo_service!("exec httpd -f -h /w"),
-    "x-wharfie: {ambassadors: {file: {port: 18502, to: 'orders:80'}}}
+    "x-wharfie: {ambassadors: {file: {port: 18502, to: 'orders:80'}, talk: {port: 18504, to: 'chat:8081'}}}
 services:
   balance:
     <<: *serve
@@ -27,25 +29,11 @@ services:
     deploy: {replicas: 2, update_config: {order: start-first}}
     x-wharfie: {ingress: {path: /balance, strip-prefix: true}}
   sales: {<<: *serve, hostname: sales, expose: [80], x-wharfie: {ingress: {path: /sales, strip-prefix: true}}}
-  orders: {<<: *serve, hostname: orders, x-wharfie: {ingress: {path: /orders, strip-prefix: true}}}
+  orders: {<<: *serve, hostname: orders, x-wharfie: {ingress: {path: /orders, strip-prefix: true, max-body: 1k, rate-limit: {requests: 1000, per: 2s}}}}
   stable: {<<: *serve, hostname: stable, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 3}}}
   canary: {<<: *serve, hostname: canary, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 1}}}
   grpc: {<<: *serve, x-wharfie: {ingress: {path: /test.Echo, port: 50051, protocol: h2c}}}
-  chat:
-    <<: *serve
-    x-wharfie: {ingress: /chat}
-    command:
-      - sh
-      - -c
-      - |
-        cat >/echo <<'END'
-        #!/bin/sh
-        while read -r line && [ $${#line} -gt 1 ]; do :; done
-        printf 'HTTP/1.1 101 Switching Protocols\\r\\nConnection: Upgrade\\r\\nUpgrade: websocket\\r\\n\\r\\n'
-        exec cat
-        END
-        chmod +x /echo
-        while :; do nc -l -p 80 -e /echo; done
+  chat: {<<: *serve, x-wharfie: {ingress: {path: /chat, port: 8081}}}
 "
 );
 
@@ -83,6 +71,21 @@ fn every_node_leads_to_all_services() {
     };
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
     h1.fails(1, "ingress ls").says(["wharfie ingress init"]);
+    // A program of another node has a port.
+    let program = h3
+        .host
+        .machine()
+        .inside(|| TcpListener::bind("0.0.0.0:443"));
+    let program = program.unwrap().unwrap();
+    let owner = format!("(process {}) has port 443 on node h3", std::process::id());
+    for command in [
+        "up -d",
+        "ingress init",
+        "ambassador add a --port 443 --to 127.0.0.1:9",
+    ] {
+        h1.fails(1, command).says([owner.as_str()]);
+    }
+    drop(program);
     h1.ok("up -d");
     for node in cluster.nodes() {
         for name in ["balance", "sales", "orders"] {
@@ -106,30 +109,17 @@ fn every_node_leads_to_all_services() {
 
     check_grpc(&cluster);
 
-    // Neither an update nor the death of an agent costs a request, or an open connection of another service.
-    let mut chat = open_chat(h2);
-    let stopped = Arc::new(AtomicBool::new(false));
-    let counts = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
-    std::thread::scope(|scope| {
-        scope.spawn(|| {
-            while !stopped.load(Ordering::Relaxed) {
-                let good = ask(h2, "/balance").is_ok_and(|(status, _)| status == 200);
-                counts[usize::from(!good)].fetch_add(1, Ordering::Relaxed);
-            }
-        });
-        h1.write(
-            "compose.yaml",
-            &FRONT.replace("VERSION: '1'", "VERSION: '2'"),
-        );
-        h1.ok("up -d");
-        h2.kill_agent();
-        h2.start_agent();
-        cluster.wait_until_all_up();
-        stopped.store(true, Ordering::Relaxed);
-    });
-    assert_eq!(say(&mut chat, "still there?"), "still there?");
-    let [good, bad] = [0, 1].map(|i| counts[i].load(Ordering::Relaxed));
-    assert!(good > 20 && bad == 0, "{good} good, {bad} bad");
+    // Limits of a route.
+    let post = |size: usize| {
+        let request = Request::new("POST", "/orders/cgi-bin/who").body(vec![b'x'; size]);
+        let url = format!("http://{}", h1.host.address());
+        h1.host.machine().http(&url, &request).unwrap().status
+    };
+    assert_eq!([post(10), post(1_025)], [200, 413]);
+    h1.fails(2, "ingress init --max-header 10")
+        .says(["between 1k and 1m"]);
+
+    check_changes_under_load(&cluster);
 
     // Nobody else gets these requests, or the proxy's port.
     let other = |text: &str| h3.write("other/compose.yaml", text);
@@ -221,37 +211,60 @@ fn check_grpc(cluster: &Cluster) {
     }
 }
 
-/// Opens a WebSocket through the proxy of a node.
-fn open_chat(node: &Node) -> BufReader<TcpStream> {
-    let request =
-        "GET /chat HTTP/1.1\r\nHost: shop\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n";
-    wait_until(|| {
-        let address = (node.host.address(), 80);
-        let stream = node
-            .host
-            .machine()
-            .tcp_connect(address, Duration::from_secs(5))?;
-        let mut stream = BufReader::new(stream);
-        stream.get_mut().write_all(request.as_bytes())?;
-        let mut line = String::new();
-        stream.read_line(&mut line)?;
-        ensure!(line.starts_with("HTTP/1.1 101"), "{line}");
-        while line != "\r\n" {
-            line.clear();
-            stream.read_line(&mut line)?;
-        }
-        Ok(stream)
-    })
+/// The build of a node's proxy.
+fn proxy_build(node: &Node) -> Result<String> {
+    let [(_, socket), _] = agent_env(&node.host);
+    let mut control = UnixStream::connect(socket.with_extension("proxy"))?;
+    control.write_all(b"\"status\"\n")?;
+    let reply: serde_json::Value = serde_json::from_reader(control)?;
+    Ok(reply["version"].to_string())
 }
 
-/// Sends a line, and returns the reply.
-fn say(chat: &mut BufReader<TcpStream>, text: &str) -> String {
-    chat.get_mut()
-        .write_all(format!("{text}\n").as_bytes())
-        .unwrap();
-    let mut reply = String::new();
-    chat.read_line(&mut reply).unwrap();
-    reply.trim_end().to_owned()
+/// Neither an update, nor the death of an agent, nor a new proxy costs a request or an open connection.
+fn check_changes_under_load(cluster: &Cluster) {
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    let serve = |node| websocket::serve(node, "front-chat-1", 8081, 4).ok();
+    wait_until(|| cluster.nodes().iter().find_map(serve).context("no task"));
+    // The ambassador's connections from the loopback address pass the proxy's process.
+    let open = || {
+        [80, 18504].map(|port| {
+            let connect = || {
+                h2.host
+                    .machine()
+                    .tcp_connect((Ipv4Addr::LOCALHOST, port), WAIT_TIMEOUT)
+            };
+            wait_until(|| WebSocket::open(connect()?, "/chat"))
+        })
+    };
+    let mut sockets = open();
+    sockets.iter_mut().for_each(WebSocket::check);
+    let build = proxy_build(h2).unwrap();
+    without_failed_requests(cluster.nodes(), "/balance/cgi-bin/who", || {
+        h1.write(
+            "compose.yaml",
+            &FRONT.replace("VERSION: '1'", "VERSION: '2'"),
+        );
+        h1.ok("up -d");
+        h2.kill_agent();
+        h2.start_agent();
+        cluster.wait_until_all_up();
+        assert_eq!(proxy_build(h2).unwrap(), build);
+        h2.upgrade_agent();
+        wait_until(|| {
+            ensure!(
+                proxy_build(h2)? != build,
+                "the former proxy still has the ports"
+            );
+            Ok(())
+        });
+        cluster.wait_until_all_up();
+    });
+    // The former process has to stay for the ambassador's connection alone, too.
+    for mut socket in sockets.into_iter().chain(open()) {
+        socket.check();
+        socket.close();
+        std::thread::sleep(Duration::from_millis(300));
+    }
 }
 
 /// A port leads to one service, then to another one. A process without an agent does the same with link variables.

@@ -98,6 +98,11 @@ x-long: &long
 services:
   tick: {<<: *base, command: sh -c 'echo $$WHARFIE_RUN >>/out/tick', x-wharfie: {schedule: {cron: "@every 3s", overlap: allow}}}
   most: {<<: *long, x-wharfie: {schedule: {guarantee: at-most-once}}}
+  across:
+    <<: *base
+    command: sh -c 'echo >>/out/across; until [ -e /out/upgraded ]; do sleep 0.2; done; echo finished'
+    deploy: {placement: {constraints: [node.labels.upgraded == yes]}}
+    x-wharfie: {schedule: {guarantee: at-least-once}}
   least: {<<: *long, x-wharfie: {schedule: {guarantee: at-least-once}}}
 "#;
 
@@ -215,11 +220,17 @@ fn no_fault_starts_an_instant_twice() {
         set_clock(&clock, "+0");
     }
 
-    // The agent is replaced, as in an upgrade. Then its node is cut off.
-    deciding.stop_agent();
-    deciding.start_agent();
+    // The agent is upgraded while a job runs on its node. Then the node is cut off.
+    deciding.ok(["node", "label", &name, "upgraded=yes"]);
+    wait_to_coordinate(deciding);
+    deciding.ok("job run -d promise/across");
+    wait_until(|| Ok(fs::metadata(out.join("across"))?));
+    deciding.upgrade_agent();
     cluster.wait_until_all_up();
     goes_on(out);
+    fs::write(out.join("upgraded"), "").unwrap();
+    wait_for_run(other, "across", "succeeded");
+    other.ok("job logs promise/across").says(["finished"]);
     deciding.host.machine().cut().unwrap();
     other.wait_to_see(deciding, "down");
     goes_on(out);
@@ -227,8 +238,8 @@ fn no_fault_starts_an_instant_twice() {
     cluster.wait_until_all_up();
     goes_on(out);
     assert_eq!(
-        ["most", "least"].map(|job| lines(&out.join(job)).len()),
-        [1, 2]
+        ["most", "least", "across"].map(|job| lines(&out.join(job)).len()),
+        [1, 2, 1]
     );
 }
 

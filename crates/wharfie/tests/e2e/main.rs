@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // in tests, a panic is a failure
 
 mod access;
+mod acme;
 mod agent_survival;
 mod applications;
 mod attached;
@@ -59,6 +60,7 @@ mod image;
 mod jobs;
 mod life_cycle;
 mod listing;
+mod load;
 mod more_commands;
 mod network_commands;
 mod network_faults;
@@ -71,6 +73,7 @@ mod terminal;
 mod traefik;
 mod upgrade;
 mod watchdog;
+mod websocket;
 
 use std::time::Duration;
 

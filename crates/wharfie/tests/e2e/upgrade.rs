@@ -183,4 +183,16 @@ fn nodes_are_upgraded_one_by_one() {
     assert_eq!(after, ids, "no container is replaced for it");
     h1.ok("undo");
     works(&cluster, h1, "4", 3);
+
+    // Now that all nodes know jobs, each of them runs one.
+    h1.write(
+        "job.yaml",
+        "services: {job: {image: busybox, command: echo ran, network_mode: none, deploy: {mode: global-job}}}",
+    );
+    h1.ok("-p late -f job.yaml up -d");
+    wait_until(|| {
+        let logs = cluster.node(2).run("job logs late/job");
+        ensure!(logs.stdout.matches("ran").count() == 3, "{logs}");
+        Ok(())
+    });
 }

@@ -65,6 +65,13 @@ impl Renewals {
         all.insert(id.to_string(), proposal);
     }
 
+    /// When the authority wants to be asked about a certificate again.
+    pub(super) fn next_question(&self, certificate: &StoredCertificate) -> Option<Millis> {
+        self.get(certificate)
+            .map(|p| p.until)
+            .filter(|at| *at > now())
+    }
+
     /// When a certificate is renewed: as its authority proposes (RFC 9773), or after two thirds of the lifetime.
     pub(super) fn time(&self, certificate: &StoredCertificate) -> Millis {
         let proposed = self.get(certificate).and_then(|p| p.at);

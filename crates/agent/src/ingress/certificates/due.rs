@@ -126,6 +126,10 @@ impl CertificateManager {
         let (mut orders, mut next) = (Vec::<BoxFuture<'_, ()>>::new(), Millis::MAX);
         for name in names {
             let own = stored.find_own(name);
+            next = next.min(
+                own.and_then(|c| self.renewals.next_question(c))
+                    .unwrap_or(next),
+            );
             // After a change of the authority, its certificates replace those of the former one.
             let order = stored.orders.get(name);
             let is_current = order.is_none_or(|o| o.is_from(Some(acme)));

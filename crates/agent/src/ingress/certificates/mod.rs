@@ -5,6 +5,7 @@ mod authority;
 mod client;
 mod delays;
 mod due;
+mod files;
 mod order;
 mod stored;
 
@@ -19,9 +20,9 @@ use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ImportedCertificate;
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::certificates::{
-    Challenge, Issuer, Order, issuer, order_name, secret_name,
+    Challenge, FROM_FILES, Issuer, Order, issuer, order_name, secret_name,
 };
-use wharfie_core::ingress::{Acme, CERTIFICATE, Filter, Route, Rule, Tls};
+use wharfie_core::ingress::{Acme, CERTIFICATE, CertificateFiles, Filter, Route, Rule, Tls};
 use wharfie_proxy::Certificate;
 
 use crate::context::{Context, now};
@@ -44,6 +45,7 @@ pub(super) struct Wanted {
     pub(super) names: BTreeSet<String>,
     pub(super) acme: Option<Acme>,
     pub(super) http_port: u16,
+    pub(super) files: Vec<CertificateFiles>,
 }
 
 /// Manages the certificates of the cluster.
@@ -280,8 +282,15 @@ impl CertificateManager {
                     found.issuer
                 );
             };
+            let position = of
+                .strip_prefix(FROM_FILES)
+                .and_then(|p| p.parse::<usize>().ok());
+            let of = match position.and_then(|p| wanted.files.get(p)) {
+                Some(files) => format!("that in {}", files.paths.join(", ")),
+                None => format!("secret {of}"),
+            };
             return format!(
-                "its certificate is secret {of}, which {state} {}",
+                "its certificate is {of}, which {state} {}",
                 date(found.until)
             );
         }
@@ -289,7 +298,7 @@ impl CertificateManager {
             Some(_) if failure.is_empty() => "its certificate is being ordered".to_owned(),
             Some(_) => format!("it has no certificate{failure}"),
             None => "it has no certificate, so HTTPS does not work: `wharfie ingress init --acme MAIL` orders one, and \
-                     `wharfie secret create certificate.NAME FILE` stores one that you have"
+                     `wharfie ingress init --certificate CHAIN,KEY` uses one that you have"
                 .to_owned(),
         }
     }
@@ -300,7 +309,7 @@ impl CertificateManager {
 pub(crate) async fn maintain(manager: Arc<CertificateManager>) {
     let private = repeat(&manager, || manager.issue_due());
     let public = repeat(&manager, || manager.order_due());
-    tokio::join!(private, public);
+    tokio::join!(private, public, manager.follow_files());
 }
 
 /// Repeats some work after the pause that it returns, or when something has changed.

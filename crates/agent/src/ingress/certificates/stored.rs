@@ -8,7 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, Der, ServerName};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::CERTIFICATE;
-use wharfie_core::ingress::certificates::{Order, order_name};
+use wharfie_core::ingress::certificates::{FROM_FILES, Order, order_name};
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
@@ -186,7 +186,7 @@ impl StoredCertificate {
 
     /// Whether a user stored it.
     pub(super) fn is_of_user(&self) -> bool {
-        !self.secret[CERTIFICATE.len()..].contains(':')
+        self.secret.starts_with(FROM_FILES) || !self.secret[CERTIFICATE.len()..].contains(':')
     }
 }
 

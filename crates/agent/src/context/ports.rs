@@ -1,0 +1,83 @@
+//! Checks that the ports which the proxy is to open are free on all nodes.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use wharfie_api::failure::Failure;
+use wharfie_core::Stack;
+use wharfie_core::ingress::ambassador::{self, Ambassador};
+use wharfie_core::ingress::{self, Settings};
+use wharfie_edge::forward::Port;
+
+use super::Context;
+
+/// The path at which a node tells which program has a port.
+pub(crate) const PORT_OWNER_PATH: &str = "/v1/ingress/ports";
+/// Time for a node's answer. Without one the request goes on, and that node reports a port in use as a fault.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Context {
+    /// Refuses settings with a new port that a program has.
+    pub(crate) async fn check_proxy_ports(&self, new: &Settings) -> Result<(), Failure> {
+        self.check_ports(self.new_proxy_ports(new)).await
+    }
+
+    /// Refuses an ambassador with a new port that a program has.
+    pub(crate) async fn check_ambassador_port(&self, new: &Ambassador) -> Result<(), Failure> {
+        self.check_ports(self.new_forwarded_ports([new])).await
+    }
+
+    /// Refuses a stack that makes the proxy open a port that a program has. The stack may give up a port for it.
+    pub(crate) async fn check_stack_ports(
+        &self,
+        stack: &Stack,
+        before: Option<&Stack>,
+    ) -> Result<(), Failure> {
+        let mut ports = self.new_forwarded_ports(ambassador::defined(&stack.project).values());
+        if ingress::is_on([stack], None) && self.ingress_settings().is_none() {
+            ports.extend(self.new_proxy_ports(&Settings::default()));
+        }
+        ports.retain(|p| before.is_none_or(|b| ingress::publisher(b, p.number, p.udp).is_none()));
+        self.check_ports(ports).await
+    }
+
+    fn new_proxy_ports(&self, new: &Settings) -> Vec<Port> {
+        // The index page gives way to the proxy.
+        let page = self.cache.director().settings.as_ref().map(|d| d.page);
+        let is_new = |port: &u16| *port != 0 && page != Some(*port) && !self.has_proxy_port(*port);
+        let numbers = [new.http, new.https].into_iter().filter(is_new);
+        numbers.map(|number| Port { udp: false, number }).collect()
+    }
+
+    fn new_forwarded_ports<'a>(&self, new: impl IntoIterator<Item = &'a Ambassador>) -> Vec<Port> {
+        let port = |a: &Ambassador| Port {
+            udp: a.udp,
+            number: a.port,
+        };
+        let is_new = |new: &Port| self.ambassadors().values().all(|a| port(a) != *new);
+        new.into_iter().map(port).filter(is_new).collect()
+    }
+
+    async fn check_ports(&self, ports: Vec<Port>) -> Result<(), Failure> {
+        if ports.is_empty() {
+            return Ok(());
+        }
+        let mut nodes = self.nodes.remaining();
+        nodes.retain(|node| node.me || node.may_answer());
+        let questions = nodes.iter().map(|node| {
+            let answer = self
+                .nodes
+                .ask::<Option<(u16, String)>>(node, PORT_OWNER_PATH, &ports);
+            tokio::time::timeout(ANSWER_TIMEOUT, answer)
+        });
+        for (node, answer) in nodes.iter().zip(join_all(questions).await) {
+            if let Ok(Ok(Some((port, owner)))) = answer {
+                let what = format!("{owner} has port {port} on node {}", node.name);
+                return Err(Failure::failed(what).help(
+                    "stop it, or choose another port; `wharfie ingress init --http PORT --https PORT` sets those for routes",
+                ));
+            }
+        }
+        Ok(())
+    }
+}

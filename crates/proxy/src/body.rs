@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::io::{self, Write as _};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -96,7 +97,14 @@ pub(crate) struct Patience {
     pub(crate) per_byte: Option<Duration>,
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+/// Limits the time of some work. Most of it needs no wait, and then no timer is made.
+async fn within<T>(
+    limit: Duration,
+    mut work: Pin<&mut impl Future<Output = io::Result<T>>>,
+) -> io::Result<T> {
+    if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
+        return done;
+    }
     let done = tokio::time::timeout(limit, work).await;
     done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
@@ -113,10 +121,10 @@ pub(crate) async fn relay(
         let frame = match next {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                let flushed = within(patience.sink, sink.flush()).await;
+                let flushed = within(patience.sink, pin!(sink.flush())).await;
                 flushed.map_err(RelayError::Sink)?;
                 let (since, left) = (Instant::now(), patience.source.saturating_sub(paused));
-                let frame = within(left, poll_fn(|context| body.poll_frame(context))).await;
+                let frame = within(left, pin!(poll_fn(|context| body.poll_frame(context)))).await;
                 paused += since.elapsed();
                 frame
             }
@@ -129,14 +137,14 @@ pub(crate) async fn relay(
                     .per_byte
                     .map_or(paused, |each| each.saturating_mul(count));
                 paused = paused.saturating_sub(made_up);
-                let sent = within(patience.sink, sink.data(data)).await;
+                let sent = within(patience.sink, pin!(sink.data(data))).await;
                 sent.map_err(RelayError::Sink)?;
             }
             Some(Frame::Trailers(fields)) => break Some(fields),
             None => break None,
         }
     };
-    let ended = within(patience.sink, sink.end(trailers)).await;
+    let ended = within(patience.sink, pin!(sink.end(trailers))).await;
     ended.map_err(RelayError::Sink)?;
     Ok(sink.encoded_size().unwrap_or(bytes))
 }

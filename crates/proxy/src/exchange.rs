@@ -472,7 +472,7 @@ impl Request<'_> {
             }
             let changes = &self.changes.response;
             let sent = self.send_page(page, refusal.status, &fields, responder, changes);
-            return match sent.await {
+            return match Box::pin(sent).await {
                 Ok(bytes) => {
                     let is_read = self.head.length == Length::None;
                     (Ended::Answered(is_read), refusal.status, bytes)

@@ -109,6 +109,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 Err(_) => return Err(HeadError::Late),
             }
         }
+        // Most heads arrive at once, and need no timer.
+        if let Ok(Some(end)) = head::find_end_within(&self.buffer, 0, true, self.max_head_bytes) {
+            return Ok(end);
+        }
         let rest = tokio::time::timeout(whole, self.fill_head(true)).await;
         rest.unwrap_or(Err(HeadError::Late))
     }

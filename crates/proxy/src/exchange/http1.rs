@@ -176,7 +176,7 @@ impl Request<'_> {
         let mut body = Http1Body::new(reader, head.length);
         if let Some(page) = self.error_page(head.status).await {
             let sent = self.send_page(page, head.status, &head.fields, responder, changes);
-            let Ok(bytes) = sent.await else {
+            let Ok(bytes) = Box::pin(sent).await else {
                 return Err(broken);
             };
             let reusable = head.keep_alive && skip(&mut body).await;

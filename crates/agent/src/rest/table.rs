@@ -79,6 +79,7 @@ fn between_nodes() -> Vec<Route> {
         "/v1/secrets/compare",
         "/v1/job-ballots",
         "/v1/job-output",
+        "/v1/ingress/ports",
         "/v1/ingress/usage",
         "/v1/networks/listeners",
         "/v1/audit/local",

@@ -85,6 +85,8 @@ fn every_node_leads_to_all_services() {
     ] {
         h1.fails(1, command).says([owner.as_str()]);
     }
+    h3.fails(1, "ingress add a /a --to 127.0.0.1:9")
+        .says([owner.as_str()]);
     drop(program);
     h1.ok("up -d");
     for node in cluster.nodes() {

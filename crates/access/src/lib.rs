@@ -5,5 +5,6 @@ pub mod directory;
 mod policy;
 
 pub use policy::{
-    Action, Caller, Denied, OWNER_LABEL, Object, Owners, Ownership, Principal, Role, TEAM_PREFIX,
+    Action, CLIENT_LEFT, Caller, Denied, OWNER_LABEL, Object, Owners, Ownership, Principal, Role,
+    TEAM_PREFIX,
 };

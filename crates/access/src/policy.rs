@@ -14,6 +14,9 @@ const PROJECT_LABEL: &str = "com.docker.compose.project";
 /// Beginning of an owner that is a team.
 pub const TEAM_PREFIX: &str = "team:";
 
+/// Status in the audit trail of a request whose client left before the answer. It may have acted.
+pub const CLIENT_LEFT: u16 = 499;
+
 /// What a user may do at most. Each role includes those before it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,

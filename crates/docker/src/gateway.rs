@@ -8,7 +8,7 @@ use axum::http::header::WARNING;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use hyper::upgrade::OnUpgrade;
-use wharfie_access::{Caller, Role};
+use wharfie_access::{CLIENT_LEFT, Caller, Role};
 
 use crate::api::create::Reservation;
 use crate::api::events::Hub;
@@ -24,8 +24,6 @@ use crate::upstream::Engines;
 
 /// Header with the name of a node, as Portainer sends it to its agent. Answers from one node have it too.
 const TARGET_HEADER: &str = "x-portaineragent-target";
-/// Status in the audit trail of a request whose client left before the answer.
-const CLIENT_LEFT: u16 = 499;
 
 /// State that all requests share.
 pub(crate) struct Gateway {

@@ -8,9 +8,8 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::header::{AUTHORIZATION, CONNECTION, RETRY_AFTER};
+use axum::http::header::AUTHORIZATION;
 use axum::http::{HeaderMap, StatusCode};
-use axum::response::IntoResponse;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture};
 use hyper::service::{Service, service_fn};
@@ -26,15 +25,16 @@ use wharfie_host::BoxedStream;
 use super::AccessManager;
 use crate::context::{Context, now};
 use crate::handler::Origin;
-use crate::json::Json;
 
 /// Longest time for the head of a request, and between two requests.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time between the loss of a right and the end of the user's connections. New requests are refused at once.
+const ANSWER_GRACE: Duration = Duration::from_secs(2);
 /// Largest head of a request.
 const MAX_HEAD_BYTES: usize = 64 << 10;
-/// Wrong tokens of one address in a minute. It gets status 429 for further ones.
+/// Failed logins of one address that the audit trail gets in a minute.
 const MAX_GUESSES: u32 = 10;
-/// Addresses whose wrong tokens are counted in a minute. Further ones get status 429 at once.
+/// Addresses whose failed logins the audit trail gets in a minute.
 const MAX_GUESSERS: usize = 1000;
 
 /// The token in the header `Authorization` (RFC 6750, section 2.1).
@@ -43,14 +43,14 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
     scheme.eq_ignore_ascii_case(b"bearer ").then_some(token)
 }
 
-/// Wrong tokens of the current minute, by address. A token has 256 bits, so the limit protects the audit trail, not the
-/// token. A valid token always passes: a guesser cannot lock out others behind the same address.
+/// Failed logins of the current minute, by address. Tokens have 256 bits, so guessers need not be locked out, which would
+/// also hit others behind their address. The count protects the audit trail.
 #[derive(Default)]
 pub(crate) struct Guesses(Mutex<(i64, BTreeMap<Arc<str>, u32>)>);
 
 impl Guesses {
-    /// Counts and audits a failed login. Returns whether the address is within the limit.
-    pub(crate) fn count(&self, context: &Context, source: &Arc<str>) -> bool {
+    /// Adds a failed login to the audit trail, within the limits.
+    pub(crate) fn audit(&self, context: &Context, source: &Arc<str>) {
         let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let minute = now() / 60_000;
         if counted.0 != minute {
@@ -58,17 +58,16 @@ impl Guesses {
         }
         let guesses = &mut counted.1;
         if guesses.len() >= MAX_GUESSERS && !guesses.contains_key(source) {
-            return false;
+            return;
         }
         let count = guesses.entry(Arc::clone(source)).or_default();
-        *count = count.saturating_add(1);
-        if *count <= MAX_GUESSES {
+        if *count < MAX_GUESSES {
+            *count += 1;
             context
                 .access
                 .log
                 .add(("", source), "login", "", StatusCode::UNAUTHORIZED.as_u16());
         }
-        *count <= MAX_GUESSES
     }
 }
 
@@ -119,13 +118,11 @@ impl AccessManager {
                         source: Arc::clone(&source),
                     });
                 }
-                None if proof.is_some() && !self.guesses.count(&self.context, &source) => {
-                    return std::future::ready(Ok(too_many_guesses())).left_future();
-                }
+                None if proof.is_some() => self.guesses.audit(&self.context, &source),
                 None => {}
             }
             last_login.send_replace(proof.zip(login));
-            router.call(request).right_future()
+            router.call(request)
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(TokioTimer::new())
@@ -139,23 +136,6 @@ impl AccessManager {
             debug!("a user's connection ended: {e}");
         }
     }
-}
-
-/// Has the fields of problem details, and the one that Docker's clients show.
-fn too_many_guesses() -> axum::response::Response {
-    let (status, text) = (
-        StatusCode::TOO_MANY_REQUESTS,
-        "too many requests with a wrong token came from this address",
-    );
-    let body = serde_json::json!({
-        "type": "about:blank", "title": "Too Many Requests", "status": status.as_u16(), "detail": text, "message": text,
-    });
-    let headers = [
-        (RETRY_AFTER, "60"),
-        (CONNECTION, "close"),
-        (axum::http::header::CONTENT_TYPE, "application/problem+json"),
-    ];
-    (status, headers, Json(body)).into_response()
 }
 
 /// Returns when the last login of a connection has expired, was revoked, or has lost a right.
@@ -191,9 +171,6 @@ async fn revoked(context: Arc<Context>, mut logins: watch::Receiver<Option<(Proo
         }
     }
 }
-
-/// Time between the loss of a right and the end of the user's connections. New requests are refused at once.
-const ANSWER_GRACE: Duration = Duration::from_secs(2);
 
 /// A stream that fails once its user's access is revoked. This also ends `logs -f` and `exec`.
 struct Revocable {

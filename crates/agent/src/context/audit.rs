@@ -75,7 +75,7 @@ impl AuditLog {
             std::mem::take(&mut *self.pending.lock().unwrap_or_else(PoisonError::into_inner));
         let (refused, done) = pending
             .into_iter()
-            .partition(|entry| (400..500).contains(&entry.status));
+            .partition(|entry| (400..wharfie_access::CLIENT_LEFT).contains(&entry.status));
         for (file, entries) in FILES
             .into_iter()
             .zip::<[Vec<AuditEntry>; 2]>([done, refused])

@@ -33,7 +33,7 @@ impl Users {
     pub(super) fn login(&self, token: &[u8], source: Arc<str>) -> Option<Caller> {
         let proof = Proof::of(CredentialKind::Token, token);
         let Some(login) = self.context.access.directory().login(&proof, now()) else {
-            self.guesses.count(&self.context, &source);
+            self.guesses.audit(&self.context, &source);
             return None;
         };
         let principal = Arc::new(login.principal);

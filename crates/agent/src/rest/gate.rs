@@ -6,11 +6,11 @@ use axum::body::{Body, Bytes};
 use axum::extract::{FromRequestParts, MatchedPath, RawPathParams, Request, State};
 use axum::http::header::{ALLOW, CONNECTION, WWW_AUTHENTICATE};
 use axum::http::request::Parts;
-use axum::http::{Method, StatusCode};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
-use wharfie_access::Caller;
+use wharfie_access::{CLIENT_LEFT, Caller};
 use wharfie_api::failure::Failure;
 
 use super::authorize::not_permitted;
@@ -19,6 +19,10 @@ use super::route::{Answer, Need, Params, Route};
 use super::{Rest, problem, table, visible};
 use crate::handler::{Origin, error_response, read_body};
 use crate::nodes::proxy::FORWARDED_BY;
+
+/// Largest body of a refused request that is read, and the time for it.
+const MAX_SKIPPED_BYTES: usize = 256 << 10;
+const SKIP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A request whose route and caller are known.
 pub(super) struct Call {
@@ -104,44 +108,87 @@ async fn admit(rest: &Arc<Rest>, request: Request, next: Next) -> Result<Respons
         return Ok(next.run(request).await);
     }
     let (mut head, body) = request.into_parts();
-    let caller = head
-        .extensions
-        .get::<Caller>()
-        .cloned()
-        .ok_or_else(login_required)?;
-    let route = route.map_err(|refusal| *refusal)?;
     if origin != Some(Origin::Socket) {
         head.headers.remove(FORWARDED_BY);
     }
     let params = RawPathParams::from_request_parts(&mut head, &()).await;
-    let params = params.map_err(IntoResponse::into_response)?;
+    let (caller, route, params) = match (head.extensions.get::<Caller>().cloned(), route, params) {
+        (Some(caller), Ok(route), Ok(params)) => (caller, route, params),
+        (None, ..) => return Err(refuse_unread(login_required(), body).await),
+        (_, Err(refusal), _) => return Err(refuse_unread(*refusal, body).await),
+        (.., Err(refusal)) => return Err(refuse_unread(refusal.into_response(), body).await),
+    };
     let mut call = Call {
         route,
         params: params
             .iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
-        caller: caller.clone(),
+        caller,
         head,
         body: Bytes::new(),
     };
-    // A role that cannot succeed is refused before its body is read.
-    let mut allowed = super::authorize::check_role(&call);
-    if allowed.is_ok() {
-        call.body = read_body(body).await?;
-        allowed = rest.authorize(&call).await;
+    if let Err(refusal) = super::authorize::check_role(&call) {
+        let response = AuditedCall::new(rest, &call).ends_with(refusal.into_response());
+        return Err(refuse_unread(response, body).await);
     }
-    let audited = (route.audited || allowed.is_err()).then(|| call.describe());
-    let response = match allowed {
-        Ok(()) => rest.answer(call, next).await,
-        Err(refusal) => refusal.into_response(),
-    };
-    if let Some((action, object)) = audited {
-        rest.context
+    call.body = read_body(body).await?;
+    if let Err(refusal) = rest.authorize(&call).await {
+        return Err(AuditedCall::new(rest, &call).ends_with(refusal.into_response()));
+    }
+    Ok(match route.audited {
+        true => AuditedCall::new(rest, &call).ends_with(rest.answer(call, next).await),
+        false => rest.answer(call, next).await,
+    })
+}
+
+/// Writes the audit trail when it is dropped, so also if the client leaves before the answer.
+struct AuditedCall<'a> {
+    rest: &'a Rest,
+    caller: Caller,
+    action: String,
+    object: String,
+    status: u16,
+}
+
+impl<'a> AuditedCall<'a> {
+    fn new(rest: &'a Rest, call: &Call) -> Self {
+        let (action, object) = call.describe();
+        Self {
+            rest,
+            caller: call.caller.clone(),
+            action,
+            object,
+            status: CLIENT_LEFT,
+        }
+    }
+
+    fn ends_with(mut self, response: Response) -> Response {
+        self.status = response.status().as_u16();
+        response
+    }
+}
+
+impl Drop for AuditedCall<'_> {
+    fn drop(&mut self) {
+        self.rest
+            .context
             .access
-            .audit(&caller, &action, &object, response.status().as_u16());
+            .audit(&self.caller, &self.action, &self.object, self.status);
     }
-    Ok(response)
+}
+
+/// Skips the body of a refused request if it is short. The server closes a connection with unread bytes, and a client that
+/// still sends may then miss the answer.
+async fn refuse_unread(mut refusal: Response, body: Body) -> Response {
+    let skipped =
+        tokio::time::timeout(SKIP_TIMEOUT, axum::body::to_bytes(body, MAX_SKIPPED_BYTES)).await;
+    if !matches!(skipped, Ok(Ok(_))) {
+        refusal
+            .headers_mut()
+            .insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    refusal
 }
 
 /// The route of a request, or the answer for one that has none.

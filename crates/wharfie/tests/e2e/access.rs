@@ -194,6 +194,8 @@ fn users_do_what_their_roles_allow_and_no_more() {
         "{}",
         trail.stdout
     );
+    // Of 25 wrong tokens and one that was revoked, ten a minute count.
+    assert!(trail.stdout.matches("\"login\"").count() < 25);
     for secret in ["content-of-a-secret", "value-of-a-variable", &ada.token()] {
         trail.never_says(secret);
         let state = agent_env(&h1.host)[1].1.display().to_string();
@@ -390,9 +392,7 @@ fn tricks_do_not_pass(eve: &User) {
         eve.anonymous("/v1/info", &["--oauth2-bearer", "wharfie_0123456789abcdef"])
             .status
     };
-    assert_eq!(guess(), 401);
-    // The count begins again every minute.
-    assert!((0..25).any(|_| guess() == 429));
+    assert!((0..25).all(|_| guess() == 401));
     let problem = eve.ask("/v1/users", &[]).has_status(403);
     assert_eq!(problem.header("content-type"), "application/problem+json");
     assert_eq!(problem.json()["detail"], problem.json()["what"]);

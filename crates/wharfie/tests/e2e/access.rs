@@ -646,6 +646,11 @@ fn api_survives_schemathesis() {
     node.ok("up -d");
     let admin = User::add(node, node, "admin", "admin");
     node.write("openapi.json", &admin.ask("/v1/openapi.json", &[]).body);
+    // `If-Match` is evaluated before the body (RFC 9110, section 13.2.1), so 412 refuses a request too.
+    node.write(
+        "schemathesis.toml",
+        "[checks.negative_data_rejection]\nexpected-statuses = ['4xx']\n",
+    );
     let program =
         std::env::var("WHARFIE_SCHEMATHESIS").expect("`make test-api` sets WHARFIE_SCHEMATHESIS");
     let header = format!("Authorization: Bearer {}", admin.token());

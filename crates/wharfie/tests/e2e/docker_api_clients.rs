@@ -127,6 +127,8 @@ fn api_traefik_routes_to_all_hosts_through_a_restricted_socket() {
     let viewer = root.restricted("traefik --role viewer --stack shop");
     let program = std::env::var("WHARFIE_TRAEFIK").unwrap_or_else(|_| "traefik".to_owned());
     let mut traefik = node.host.machine().command(&program);
+    // The variable names the Engine of the host, and Traefik prefers it to its setting.
+    traefik.env_remove("DOCKER_HOST");
     traefik.args([
         "--entrypoints.web.address=:8000",
         "--providers.docker.exposedbydefault=false",

@@ -42,7 +42,7 @@ pub(crate) fn check(root: &Docker<'_>) {
     bob.ok("create --name bobs --net none busybox");
     events.says("bobs");
     assert!(!events.stdout().contains("adas"));
-    assert_eq!(ada.ok("exec adas printenv TOKEN"), "hush");
+    assert_eq!(ada.ok(["exec", "adas", "sh", "-c", "echo $TOKEN"]), "hush");
     assert_eq!(bob.names(), ["bobs", "c1", "c2", "c3"]);
     for listing in ["volume ls", "network ls", "system df -v"] {
         assert!(
@@ -80,13 +80,14 @@ fn each_route(root: &Docker<'_>, ada: &Docker<'_>, bob: &Docker<'_>, eve: &Docke
             let path = path.replace("{id}", name).replace("{name}", name);
             let request = Request::new(
                 method,
-                &format!(
-                    "{path}?stream=0&one-shot=1&stdout=1&until=1&t=0&force=1&container={name}"
-                ),
+                &format!("{path}?stream=0&one-shot=1&stdout=1&until=1&t=0&container={name}"),
             );
-            client
-                .send(&request.json(&json!({"Container": name})))
-                .status
+            let body = if path.ends_with("connect") {
+                json!({"Container": name})
+            } else {
+                json!({})
+            };
+            client.send(&request.json(&body)).status
         };
         let route = format!("{method} {path}");
         let is_of_container = path.starts_with("/containers/{id}");

@@ -2,11 +2,13 @@
 
 use std::future::poll_fn;
 use std::io::{self, Write as _};
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tokio::time::Instant;
 
 use crate::fields::Fields;
 use crate::framing::Frame;
@@ -90,9 +92,19 @@ pub(crate) struct Patience {
     pub(crate) source: Duration,
     /// Until the other side takes what is sent.
     pub(crate) sink: Duration,
+    /// If set, pauses of the source add up to `source`, and each byte makes up for this much of them. So a source that
+    /// trickles fails like one that stops.
+    pub(crate) per_byte: Option<Duration>,
 }
 
-async fn within<T>(limit: Duration, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+/// Limits the time of some work. Most of it needs no wait, and then no timer is made.
+async fn within<T>(
+    limit: Duration,
+    mut work: Pin<&mut impl Future<Output = io::Result<T>>>,
+) -> io::Result<T> {
+    if let Poll::Ready(done) = poll_fn(|context| Poll::Ready(work.as_mut().poll(context))).await {
+        return done;
+    }
     let done = tokio::time::timeout(limit, work).await;
     done.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
 }
@@ -103,28 +115,36 @@ pub(crate) async fn relay(
     sink: &mut impl Sink,
     patience: Patience,
 ) -> Result<u64, RelayError> {
-    let mut bytes = 0;
+    let (mut bytes, mut paused) = (0, Duration::ZERO);
     let trailers = loop {
         let next = poll_fn(|context| Poll::Ready(body.poll_frame(context))).await;
         let frame = match next {
             Poll::Ready(frame) => frame,
             Poll::Pending => {
-                let flushed = within(patience.sink, sink.flush()).await;
+                let flushed = within(patience.sink, pin!(sink.flush())).await;
                 flushed.map_err(RelayError::Sink)?;
-                within(patience.source, poll_fn(|context| body.poll_frame(context))).await
+                let (since, left) = (Instant::now(), patience.source.saturating_sub(paused));
+                let frame = within(left, pin!(poll_fn(|context| body.poll_frame(context)))).await;
+                paused += since.elapsed();
+                frame
             }
         };
         match frame.map_err(RelayError::Source)? {
             Some(Frame::Data(data)) => {
                 bytes += data.len() as u64;
-                let sent = within(patience.sink, sink.data(data)).await;
+                let count = u32::try_from(data.len()).unwrap_or(u32::MAX);
+                let made_up = patience
+                    .per_byte
+                    .map_or(paused, |each| each.saturating_mul(count));
+                paused = paused.saturating_sub(made_up);
+                let sent = within(patience.sink, pin!(sink.data(data))).await;
                 sent.map_err(RelayError::Sink)?;
             }
             Some(Frame::Trailers(fields)) => break Some(fields),
             None => break None,
         }
     };
-    let ended = within(patience.sink, sink.end(trailers)).await;
+    let ended = within(patience.sink, pin!(sink.end(trailers))).await;
     ended.map_err(RelayError::Sink)?;
     Ok(sink.encoded_size().unwrap_or(bytes))
 }

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // in tests, a panic is a failure
 
 mod access;
+mod acme;
 mod agent_survival;
 mod applications;
 mod attached;
@@ -60,6 +61,7 @@ mod image;
 mod jobs;
 mod life_cycle;
 mod listing;
+mod load;
 mod metrics;
 mod more_commands;
 mod network_commands;
@@ -75,6 +77,7 @@ mod traces;
 mod traefik;
 mod upgrade;
 mod watchdog;
+mod websocket;
 
 use std::time::Duration;
 

@@ -135,7 +135,8 @@ fn containers_have_cadvisors_metrics(cluster: &Cluster) {
 
     // A restarted container has another process, and a new cgroup under the same name.
     let started = sample(&metrics, "container_start_time_seconds", &[WEB]).unwrap();
-    h2.ok("restart -t 0 web");
+    // Without time to stop, Docker 20.10 may unmount the restarted container's files, and `exec` then fails.
+    h2.ok("restart -t 30 web");
     wait_until(|| h1.host.http_get(&page));
     shows(
         h2,

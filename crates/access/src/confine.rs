@@ -81,20 +81,8 @@ pub fn findings(project: &Project, has_secret: impl Fn(&str, &str) -> bool) -> V
         }
     }
     for (word, objects) in [("secret", &project.secrets), ("config", &project.configs)] {
-        // Only the client reads the others, for builds.
-        let is_used = |key: &String| {
-            let mut services = project
-                .services
-                .values()
-                .chain(project.disabled_services.values());
-            services.any(|s| {
-                s.secrets
-                    .iter()
-                    .chain(&s.configs)
-                    .any(|used| used.source == *key)
-            })
-        };
-        for (key, object) in objects.iter().filter(|(key, _)| is_used(key)) {
+        // Also those that no service uses: an `up` may keep the former definition of a service that does.
+        for (key, object) in objects {
             let path = format!("{word}s.{key}");
             found.name(&path, key);
             found.file_object(path, key, object, |name| has_secret(word, name));
@@ -274,6 +262,14 @@ impl Findings<'_> {
                 at("logging.driver"),
                 "makes the Engine connect to other programs",
             );
+        }
+        if service
+            .networks
+            .values()
+            .flatten()
+            .any(|attachment| !attachment.driver_opts.is_empty())
+        {
+            self.outside(at("networks"), "has options for the network's driver");
         }
         let steps = service
             .pre_start

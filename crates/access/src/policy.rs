@@ -210,10 +210,14 @@ impl Owners {
         self.check(who, Action::See, object).is_ok()
     }
 
-    /// Whether a principal has lost a right on a stack that had an owner `before`.
-    #[must_use]
-    pub fn restricts(&self, before: &Self, who: &Principal) -> bool {
-        before.0.keys().any(|stack| {
+    /// Whether a principal has lost a right since `before`. The first owner of a stack that does not exist yet takes
+    /// nothing away.
+    pub fn restricts(&self, before: &Self, who: &Principal, exists: impl Fn(&str) -> bool) -> bool {
+        let first_owned = self
+            .0
+            .keys()
+            .filter(|stack| !before.0.contains_key(*stack) && exists(stack));
+        before.0.keys().chain(first_owned).any(|stack| {
             [Action::See, Action::Change].into_iter().any(|action| {
                 let allows =
                     |owners: &Self| owners.check(who, action, Object::Stack(stack)).is_ok();
@@ -292,7 +296,9 @@ mod tests {
     fn only_lost_rights_count_as_a_restriction() {
         let ada = Principal::new("ada", Role::Operator);
         let before = owners(&[("shop", "ada", false)]);
-        assert!(owners(&[("shop", "bob", true)]).restricts(&before, &ada));
-        assert!(!owners(&[("shop", "ada", true), ("new", "bob", false)]).restricts(&before, &ada));
+        let restricts = |after| owners(after).restricts(&before, &ada, |stack| stack != "new");
+        assert!(restricts(&[("shop", "bob", true)]));
+        assert!(restricts(&[("shop", "ada", false), ("of-root", "", false)]));
+        assert!(!restricts(&[("shop", "ada", true), ("new", "bob", false)]));
     }
 }

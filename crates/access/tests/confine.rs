@@ -165,6 +165,7 @@ fn projects_that_no_loader_has_checked_are_confined_too() {
         json!({"services": {"web": {"container_name": "../../etc"}}}),
         json!({"services": {"web": {"networks": {"host": null}}}}),
         json!({"services": {"web": {"pid": "service:other"}}}),
+        json!({"secrets": {"unused": {"file": "/etc/shadow"}}}),
         json!({"volumes": {"v": {"name": "shop_:/x"}}}),
         json!({"services": {"web": {"secrets": [{"source": "s"}]}}, "secrets": {"s": {"stored": stored}}}),
     ] {

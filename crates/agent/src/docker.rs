@@ -18,8 +18,9 @@ use wharfie_api::failure::Failure;
 use wharfie_api::nodes::ENGINE;
 use wharfie_api::settings::Settings;
 use wharfie_api::{FetchImage, Fetching};
+use wharfie_compose::model::MountKind;
 use wharfie_core::{names, schedule};
-use wharfie_docker::{Cluster, Connection, Node, OnNode};
+use wharfie_docker::{Cluster, Connection, Node, OnNode, StackImage};
 
 use crate::context::Context;
 use crate::handler::ActiveRequest;
@@ -134,20 +135,40 @@ impl Cluster for Backend {
         self.0.cache.networks().networks.contains_key(network)
     }
 
-    fn stack_images(&self) -> Vec<(String, String)> {
+    fn stack_images(&self) -> Vec<StackImage> {
         // An image of such a name is started as root. Operators own no stack without a name.
         let dom0 = self.0.settings.borrow().boot.dom0.clone();
         let dom0 = dom0.into_iter().chain(["dom0".to_owned()]);
-        let mut images: Vec<_> = dom0.map(|image| (String::new(), image)).collect();
-        for (name, entry) in self.0.cache.stacks() {
+        let image = |stack: &str, name, is_built| StackImage {
+            stack: stack.to_owned(),
+            name,
+            is_built,
+        };
+        let mut images: Vec<_> = dom0.map(|name| image("", name, true)).collect();
+        for (stack, entry) in self.0.cache.stacks() {
             let project = &entry.stack.project;
-            let services = project
+            for service in project
                 .services
                 .values()
-                .chain(project.disabled_services.values());
-            images.extend(services.map(|service| (name.clone(), names::image(project, service))));
+                .chain(project.disabled_services.values())
+            {
+                images.push(image(
+                    &stack,
+                    names::image(project, service),
+                    service.build.is_some(),
+                ));
+                let mounted = service
+                    .volumes
+                    .iter()
+                    .filter(|mount| mount.kind == MountKind::Image);
+                images.extend(mounted.map(|mount| image(&stack, mount.source.clone(), false)));
+            }
         }
         images
+    }
+
+    fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied> {
+        self.0.may_change_stack(who, stack)
     }
 
     fn active_request(&self) -> Box<dyn Send + Sync> {

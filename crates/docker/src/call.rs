@@ -109,9 +109,20 @@ impl Call<'_> {
     }
 
     pub(crate) fn may(&self, action: Action, labels: &Value) -> bool {
-        self.owners
-            .check(self.who, action, object_of(labels))
-            .is_ok()
+        self.check(action, object_of(labels)).is_ok()
+    }
+
+    pub(crate) fn check(
+        &self,
+        action: Action,
+        object: Object<'_>,
+    ) -> std::result::Result<(), wharfie_access::Denied> {
+        match (action, object) {
+            (Action::Change, Object::Stack(stack)) => {
+                self.gateway.cluster.may_change_stack(self.who, stack)
+            }
+            _ => self.owners.check(self.who, action, object),
+        }
     }
 
     /// Checks a right on an object that the caller sees.
@@ -121,7 +132,7 @@ impl Call<'_> {
             Need::Reveal => Action::Reveal,
             Need::Change | Need::Admin => Action::Change,
         };
-        let checked = self.owners.check(self.who, action, object_of(labels));
+        let checked = self.check(action, object_of(labels));
         checked.map_err(|denied| Error::forbidden(format!("{what}: {denied}")))
     }
 

@@ -34,6 +34,17 @@ pub struct Node {
     pub report: Option<Arc<Report>>,
 }
 
+/// An image that a stack runs or mounts.
+#[derive(Debug, Clone)]
+pub struct StackImage {
+    /// Name of the stack.
+    pub stack: String,
+    /// Name of the image.
+    pub name: String,
+    /// Whether it is built, and so not from a registry.
+    pub is_built: bool,
+}
+
 /// The cluster behind the gateway.
 pub trait Cluster: Send + Sync + 'static {
     /// All nodes: first this one, then the others by name.
@@ -56,8 +67,11 @@ pub trait Cluster: Send + Sync + 'static {
     /// Whether the networks of this name on the nodes are one overlay network.
     fn is_overlay(&self, network: &str) -> bool;
 
-    /// The images that stacks name, each with its stack.
-    fn stack_images(&self) -> Vec<(String, String)>;
+    /// The images that stacks name.
+    fn stack_images(&self) -> Vec<StackImage>;
+
+    /// Checks that a user may change a stack. Owning it is not enough if it has access to a host.
+    fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied>;
 
     /// Counts a request as active until the returned value is dropped.
     fn active_request(&self) -> Box<dyn Send + Sync>;

@@ -33,7 +33,7 @@ mod tests;
 mod upstream;
 
 pub use check::host_access;
-pub use cluster::{Cluster, Connection, Node, OnNode};
+pub use cluster::{Cluster, Connection, Node, OnNode, StackImage};
 pub use gateway::router;
 
 /// Label with the name of an object's node. Answers have it, and in a request it chooses the node.

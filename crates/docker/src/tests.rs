@@ -120,8 +120,16 @@ impl Cluster for Imitation {
         false
     }
 
-    fn stack_images(&self) -> Vec<(String, String)> {
+    fn stack_images(&self) -> Vec<crate::StackImage> {
         Vec::new()
+    }
+
+    fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied> {
+        self.owners().check(
+            who,
+            wharfie_access::Action::Change,
+            wharfie_access::Object::Stack(stack),
+        )
     }
 
     fn active_request(&self) -> Box<dyn Send + Sync> {

@@ -97,7 +97,12 @@ impl Error {
                 status_code,
                 message,
             } => Self::Refused {
-                message: strip_daemon_prefix(&message),
+                // The answer to `HEAD` has no body.
+                message: match (status_code, message.is_empty()) {
+                    (403, true) => "your role does not permit this".to_owned(),
+                    (_, true) => format!("the Engine answers with status {status_code}"),
+                    _ => strip_daemon_prefix(&message),
+                },
                 context,
                 status: status_code,
             },

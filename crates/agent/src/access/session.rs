@@ -155,7 +155,8 @@ async fn revoked(context: Arc<Context>, mut logins: watch::Receiver<Option<(Proo
                     && is.stacks == was.stacks
                     && is.name == was.name
             });
-            if !keeps_rights || directory.owners.restricts(&owners, was) {
+            let exists = |stack: &str| context.cache.stack(stack).is_some();
+            if !keeps_rights || directory.owners.restricts(&owners, was, exists) {
                 // The request that has made the change gets its answer.
                 return tokio::time::sleep(ANSWER_GRACE).await;
             }

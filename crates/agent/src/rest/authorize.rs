@@ -17,7 +17,7 @@ use wharfie_core::ingress::ambassador::read_target;
 use wharfie_core::{Intent, Stack};
 
 use super::Rest;
-use super::gate::{Call, Subject};
+use super::gate::Call;
 use super::route::{Need, Payload};
 use crate::handler::error_response;
 
@@ -56,6 +56,14 @@ fn invalid(why: impl std::fmt::Display) -> Refusal {
         StatusCode::BAD_REQUEST,
         Failure::usage(format!("the request is not valid: {why}")),
     )
+}
+
+/// The fields by which the requests for secrets name them.
+#[derive(serde::Deserialize)]
+struct SecretNames {
+    name: Option<String>,
+    #[serde(default)]
+    names: Vec<String>,
 }
 
 /// Parses the body as its handler will.
@@ -272,7 +280,7 @@ impl Rest {
         let names: Vec<String> = match parse::<serde_json::Value>(call)? {
             serde_json::Value::String(name) => vec![name],
             serde_json::Value::Object(_) => {
-                let subject: Subject = parse(call)?;
+                let subject: SecretNames = parse(call)?;
                 subject.name.into_iter().chain(subject.names).collect()
             }
             // Handlers would read an array as the fields in their order.

@@ -10,12 +10,15 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
+use serde_json::Value;
 use wharfie_access::{CLIENT_LEFT, Caller};
 use wharfie_api::failure::Failure;
+use wharfie_api::jobs::JobRequest;
+use wharfie_api::{RolloutChange, What};
 
 use super::authorize::not_permitted;
 use super::pages::Page;
-use super::route::{Answer, Need, Params, Route};
+use super::route::{Answer, Need, Params, Payload, Route};
 use super::{Rest, problem, table, visible};
 use crate::handler::{Origin, error_response, read_body};
 use crate::nodes::proxy::FORWARDED_BY;
@@ -33,20 +36,6 @@ pub(super) struct Call {
     pub(super) body: Bytes,
 }
 
-/// The fields of a body that name its operation and object. No others reach the audit trail.
-#[derive(Default, Deserialize)]
-#[serde(default)]
-pub(super) struct Subject {
-    pub(super) name: Option<String>,
-    pub(super) names: Vec<String>,
-    user: Option<String>,
-    image: Option<String>,
-    owner: Option<String>,
-    r#do: Option<String>,
-    intent: Option<Box<Subject>>,
-    undo: Option<serde::de::IgnoredAny>,
-}
-
 impl Call {
     /// The stack in the path.
     pub(super) fn stack(&self) -> &str {
@@ -56,14 +45,26 @@ impl Call {
 
     /// Action and object for the audit trail.
     fn describe(&self) -> (String, String) {
-        let subject: Subject = serde_json::from_slice(&self.body).unwrap_or_default();
-        let undo = subject.undo.map(|_| "undo".to_owned());
-        let operation = subject
-            .intent
-            .and_then(|intent| intent.r#do)
-            .or(subject.r#do)
-            .or(undo);
-        let action = match operation.filter(|word| word.len() <= "restart".len()) {
+        let body: Value = serde_json::from_slice(&self.body).unwrap_or_default();
+        // Each is read as its handler reads it, so that no other field can stand for it.
+        let operation = match self.route.need {
+            Need::Deploy(Payload::Request) => {
+                serde_json::from_slice(&self.body)
+                    .ok()
+                    .map(|request: wharfie_api::Request| match request.what {
+                        What::Intent(intent) => intent.word(),
+                        What::Undo { .. } => "undo",
+                    })
+            }
+            Need::Rollout => serde_json::from_slice(&self.body)
+                .ok()
+                .map(|change: RolloutChange| change.change.word()),
+            _ if self.route.action == "job" => body["do"]
+                .as_str()
+                .filter(|_| JobRequest::deserialize(&body).is_ok()),
+            _ => None,
+        };
+        let action = match operation {
             Some(word) => format!("{} {word}", self.route.action),
             None => self.route.action.to_owned(),
         };
@@ -74,16 +75,13 @@ impl Call {
             .filter_map(|name| self.params.get(name).cloned());
         let query = axum::extract::Query::<Params>::try_from_uri(&self.head.uri);
         let target = query.ok().and_then(|mut query| query.0.remove("to"));
-        let others = [
-            subject.name,
-            subject.user,
-            subject.image,
-            subject.owner,
-            target,
-        ]
-        .into_iter()
-        .flatten();
-        let object: Vec<String> = in_path.chain(others).chain(subject.names).collect();
+        // These fields name objects. No others reach the audit trail.
+        let named = ["name", "user", "image", "owner"]
+            .map(|field| &body[field])
+            .into_iter();
+        let named = named.chain(body["names"].as_array().into_iter().flatten());
+        let named = named.filter_map(Value::as_str).map(str::to_owned);
+        let object: Vec<String> = in_path.chain(target).chain(named).collect();
         (action, object.join(" "))
     }
 

@@ -3,7 +3,7 @@
 //! The replicated store notes each key before its request acts, so other nodes and later agents refuse a repetition too.
 //! Only the memory of the first node has the answer, since it may be a secret.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,8 +34,8 @@ pub(super) const MAX_KEY_BYTES: usize = 255;
 const RETENTION_MS: Millis = 24 * 3_600_000;
 /// Pause between removals of expired keys.
 const SWEEP_INTERVAL_MS: Millis = 600_000;
-/// Keys that are remembered at a time. Requests with further ones are refused.
-const MAX_KEYS: usize = 100_000;
+/// Keys of one user that are remembered at a time. Requests with further ones are refused.
+const MAX_KEYS: usize = 10_000;
 /// Size of all answers in memory. The oldest are dropped first.
 const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Estimate of the memory of an answer without its body.
@@ -48,6 +48,7 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 struct Note {
     /// Digest of the key and the request. Without the key it does not help to guess a secret in the request.
     request: String,
+    user: String,
     /// Name of the node that has acted.
     node: String,
     time: Millis,
@@ -62,8 +63,8 @@ struct Kept {
     /// Answers with the names of their notes, the oldest first.
     answers: VecDeque<(String, Parts, Bytes)>,
     bytes: usize,
-    /// Number of notes in the store, as counted by the last sweep and since.
-    notes: usize,
+    /// Number of notes in the store by user, as counted by the last sweep and since.
+    notes: BTreeMap<String, usize>,
     swept: Millis,
 }
 
@@ -121,7 +122,10 @@ impl Rest {
         // The task goes on if the client disconnects, so that a repetition finds the answer.
         let work = tokio::spawn(async move {
             let _active = ActiveRequest::new(&rest.context.active_requests);
-            if let Some(repeated) = rest.note_key(&name, request).await? {
+            if let Some(repeated) = rest
+                .note_key(&call.caller.principal.name, &name, request)
+                .await?
+            {
                 return Ok(repeated);
             }
             let (head, body) = rest.change_if_current(call, next).await.into_parts();
@@ -143,7 +147,12 @@ impl Rest {
     }
 
     /// Notes a new key. Returns the answer for one that is not new, or that cannot be noted.
-    async fn note_key(&self, name: &str, request: String) -> Result<Option<Response>, Failure> {
+    async fn note_key(
+        &self,
+        user: &str,
+        name: &str,
+        request: String,
+    ) -> Result<Option<Response>, Failure> {
         let (context, time) = (&self.context, now());
         let mut kept = self.keys.0.lock().await;
         let note = context.replica.get(REQUEST_KEY, name)?;
@@ -159,11 +168,19 @@ impl Rest {
                 .iter()
                 .filter(|(of, note)| time - note.time >= RETENTION_MS && of != name);
             puts.extend(expired.map(|(of, _)| (Key::new(REQUEST_KEY, of), None)));
-            (kept.swept, kept.notes) = (time, notes.len() - puts.len());
+            kept.swept = time;
+            kept.notes.clear();
+            for (_, note) in notes
+                .into_iter()
+                .filter(|(_, note)| time - note.time < RETENTION_MS)
+            {
+                *kept.notes.entry(note.user).or_default() += 1;
+            }
         }
-        if kept.notes >= MAX_KEYS {
+        let count = kept.notes.entry(user.to_owned()).or_default();
+        if *count >= MAX_KEYS {
             let failure = Failure::failed(format!(
-                "the cluster remembers {MAX_KEYS} keys of the last day, which is the limit"
+                "the cluster remembers {MAX_KEYS} keys of {user} from the last day, which is the limit"
             ));
             return Ok(Some(error_response(
                 StatusCode::TOO_MANY_REQUESTS,
@@ -175,13 +192,14 @@ impl Rest {
             Key::new(REQUEST_KEY, name),
             serde_json::to_value(Note {
                 request,
+                user: user.to_owned(),
                 node,
                 time,
             })
             .ok(),
         ));
         let records = context.put_all(puts, "request").await?;
-        kept.notes += 1;
+        *count += 1;
         drop(kept);
         let (up, _) = context.nodes.count_up();
         context

@@ -188,7 +188,12 @@ impl Logs {
                         _ => {}
                     }
                 }
-                FollowEvent::Finished => return Ok(()),
+                // The streams of events end only if their nodes are lost.
+                FollowEvent::Finished => {
+                    return Err(wharfie_api::nodes::unreachable(
+                        "lost the connection to all nodes".to_owned(),
+                    ));
+                }
                 _ => {}
             }
         }

@@ -99,6 +99,25 @@ fn local_name(name: &str) -> Option<&str> {
     }
 }
 
+fn stack_of(owner: &str) -> &str {
+    owner.split('/').next().unwrap_or(owner)
+}
+
+/// The definitions of a name: that of a service or else of its stack, and those of other stacks.
+fn definitions(
+    all: &BTreeMap<Place, Settings<'_>>,
+    owner: &str,
+    name: &str,
+) -> (Option<Place>, Vec<Place>) {
+    let place = (owner.to_owned(), name.to_owned());
+    if all.contains_key(&place) {
+        return (Some(place), Vec::new());
+    }
+    let named = all.keys().filter(|(_, of)| of == name).cloned();
+    let (own, others): (Vec<_>, _) = named.partition(|(of, _)| stack_of(of) == stack_of(owner));
+    (own.into_iter().next(), others)
+}
+
 impl<'a> Labels<'a> {
     fn ignore(&mut self, owner: &str, label: &str, why: &str) {
         self.ignored.push(Ignored {
@@ -322,17 +341,11 @@ impl<'a> Labels<'a> {
                     ))
                 })?;
                 let name = name.to_ascii_lowercase();
-                let own = (owner.to_owned(), name.clone());
-                let mut others = self.services.keys().filter(|(_, of)| *of == name);
-                match self.services.contains_key(&own) {
-                    true => Some(own),
-                    false => Some(
-                        others
-                            .next()
-                            .cloned()
-                            .ok_or_else(|| failed(format!("no label defines service {name}")))?,
-                    ),
-                }
+                // A router of another stack would lead past the middlewares that protect a service.
+                let (own, _) = definitions(&self.services, owner, &name);
+                Some(own.ok_or_else(|| {
+                    failed(format!("no label defines service {name} in this stack"))
+                })?)
             }
             None => {
                 let mut own = self.services.keys().filter(|(of, _)| of == owner);
@@ -358,13 +371,17 @@ impl<'a> Labels<'a> {
     fn filters(&mut self, owner: &str, name: &str, depth: usize) -> Result<Vec<Filter>, String> {
         let unknown = || format!("no label defines middleware {}", name.trim());
         let wanted = local_name(name).ok_or_else(unknown)?.to_ascii_lowercase();
-        let own = (owner.to_owned(), wanted.clone());
-        let place = match self.middlewares.contains_key(&own) {
-            true => own,
-            false => {
-                let mut others = self.middlewares.keys().filter(|(_, of)| *of == wanted);
-                others.next().cloned().ok_or_else(unknown)?
-            }
+        let place = match definitions(&self.middlewares, owner, &wanted) {
+            (Some(own), _) => own,
+            (None, others) => match (others.first(), others.last()) {
+                (Some(first), Some(last)) if stack_of(&first.0) != stack_of(&last.0) => {
+                    return Err(format!(
+                        "both {} and {} define middleware {wanted}",
+                        first.0, last.0
+                    ));
+                }
+                (first, _) => first.cloned().ok_or_else(unknown)?,
+            },
         };
         let mut options = middleware::Options::default();
         for (name, set) in self.middlewares.get(&place).into_iter().flatten() {

@@ -107,15 +107,11 @@ pub(crate) async fn require_own_name(call: &Call<'_>, name: &str) -> Result<()> 
         return Ok(());
     }
     let cluster = &call.gateway.cluster;
-    let is_foreign = |stack: &str| {
-        call.owners
-            .check(call.who, Action::Change, Object::Stack(stack))
-            .is_err()
-    };
+    let is_foreign = |stack: &str| call.check(Action::Change, Object::Stack(stack)).is_err();
     let mut is_used = cluster
         .stack_images()
         .iter()
-        .any(|(stack, image)| image_name::replaces(name, image) && is_foreign(stack));
+        .any(|image| image_name::replaces(name, &image.name) && is_foreign(&image.stack));
     // Also if the request names a node, since images are copied from there.
     let nodes = cluster.nodes();
     let list = Ask::get("/containers/json").query(Query::default().with("all", "1"));
@@ -275,6 +271,7 @@ pub(crate) async fn commit(call: &Call<'_>) -> Result<Response> {
         &format!("container {}", container.name()),
         container.labels(),
     )?;
+    super::containers::require_confined(call, &container).await?;
     require_own_target(call).await?;
     let ask = call
         .ask("")
@@ -327,11 +324,11 @@ pub(crate) async fn pull_or_import(call: &Call<'_>) -> Result<Response> {
         let copies = call
             .look_up(&call.all_nodes(), Kind::Image, &name, &Query::default())
             .await?;
-        if !copies.is_empty()
-            && copies
-                .iter()
-                .all(|found| is_unset(&found.object["RepoDigests"]))
-        {
+        let has_no_digest = |found: &Found<'_>| is_unset(&found.object["RepoDigests"]);
+        let mut of_stacks = call.gateway.cluster.stack_images().into_iter();
+        let is_built =
+            of_stacks.any(|image| image.is_built && image_name::replaces(&name, &image.name));
+        if is_built || (!copies.is_empty() && copies.iter().all(has_no_digest)) {
             require_own_name(call, &name).await?;
         }
     }

@@ -164,18 +164,15 @@ pub(crate) async fn require_unreserved(call: &Call<'_>, kind: Kind, name: &str) 
     let running = cluster.stack_images();
     let stacks = running
         .iter()
-        .map(|(stack, _)| stack)
+        .map(|image| &image.stack)
         .chain(call.owners.0.keys());
     let prefixes = stacks.filter(|stack| {
         name.strip_prefix(stack.as_str())
             .is_some_and(|rest| rest.starts_with('_'))
     });
     let longest = prefixes.max_by_key(|stack| stack.len());
-    let mut is_reserved = longest.is_some_and(|stack| {
-        call.owners
-            .check(call.who, Action::Change, Object::Stack(stack))
-            .is_err()
-    });
+    let mut is_reserved =
+        longest.is_some_and(|stack| call.check(Action::Change, Object::Stack(stack)).is_err());
     if call.is_pinned {
         let nodes = cluster.nodes();
         let found = call

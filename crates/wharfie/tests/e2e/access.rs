@@ -267,6 +267,22 @@ fn only_admins_reach_the_host(ada: &User, node: &Node) {
     assert!(!ada.run("run --rm -T -v /:/host web true").status.success());
     assert!(!ada.run("exec -T --privileged web true").status.success());
 
+    // She does not get at a privileged stack by owning it, not through its image either.
+    node.write("agent.yaml", "services: {a: {image: busybox, command: sleep 1000, privileged: true, stop_grace_period: 0s}}");
+    node.ok("-p agent -f agent.yaml up -d");
+    node.ok("owner set agent --to ada");
+    ada.run("-p agent restart")
+        .has_code(4)
+        .says(["only admins change stack agent"]);
+    for command in [
+        "-p agent pause",
+        "-p agent commit a copy",
+        "-p agent exec -T a true",
+    ] {
+        ada.run(command).says(["only admins"]);
+    }
+    node.ok("-p agent down");
+
     // What an admin has left behind does not become hers by its name.
     node.write(
         "bank.yaml",
@@ -300,7 +316,8 @@ fn others_do_not_see_a_private_stack(bob: &User) {
         bob.run(command).never_says("shop").never_says("error");
     }
     assert!(!bob.run("up -d").status.success());
-    let down = json!({"intent": {"do": "down", "options": {}}});
+    // Other fields do not change what the audit trail says.
+    let down = json!({"intent": {"do": "down", "options": {}}, "do": "start", "user": 1});
     bob.post("/v1/stacks/shop", &down, "A: b").has_status(404);
 }
 
@@ -356,14 +373,12 @@ fn viewers_see_no_values(ada: &User, eve: &User) {
         .says(["PASSWORD"])
         .never_says("value-of-a-variable");
     ada.run("inspect shop-web-1").says(["value-of-a-variable"]);
-    for command in [
-        "cp web:/run/secrets/key copy",
-        "exec -T web true",
-        "stop",
-        "plan",
-    ] {
+    for command in ["exec -T web true", "stop", "plan"] {
         eve.run(command).says(["viewer"]);
     }
+    eve.run("cp web:/run/secrets/key copy")
+        .has_code(1)
+        .says(["does not permit"]);
 }
 
 fn tricks_do_not_pass(eve: &User) {

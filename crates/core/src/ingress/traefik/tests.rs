@@ -293,3 +293,47 @@ fn health_checks_are_read_or_named() {
     let (route, ignored) = balancer(&[("healthcheck.path", "/"), ("healthcheck.mode", "grpc")]);
     assert_eq!((&route.targets[0].health, ignored.len()), (&None, 2));
 }
+
+#[test]
+fn a_stack_cannot_replace_or_bypass_the_middlewares_of_another() {
+    let labels = |pairs: &[(&str, &str)]| -> BTreeMap<String, String> {
+        let own = pairs
+            .iter()
+            .map(|(key, value)| (format!("traefik.http.{key}"), (*value).to_owned()));
+        own.chain([("traefik.enable".to_owned(), "true".to_owned())])
+            .collect()
+    };
+    let guarded = labels(&[
+        ("routers.web.rule", "Host(`a.lan`)"),
+        ("routers.web.middlewares", "auth"),
+        ("services.web.loadbalancer.server.port", "80"),
+    ]);
+    let guard = labels(&[("middlewares.auth.ipallowlist.sourcerange", "10.0.0.0/8")]);
+    let other = labels(&[
+        ("middlewares.auth.compress", "true"),
+        ("routers.x.rule", "Host(`b.lan`)"),
+        ("routers.x.service", "web"),
+    ]);
+    let routes_with_guard_in = |stack| {
+        let all = [
+            ("aaa", "x", &other),
+            ("shop", "web", &guarded),
+            (stack, "guard", &guard),
+        ];
+        routes(
+            &all.map(|(stack, service, labels)| Labelled {
+                stack,
+                service,
+                labels,
+            }),
+            &ingress::Settings::default(),
+        )
+        .0
+    };
+    let own = routes_with_guard_in("shop");
+    assert!(
+        matches!(&own[..], [route] if matches!(route.filters[..], [Filter::Allow(_)])),
+        "{own:?}"
+    );
+    assert!(routes_with_guard_in("shared").is_empty());
+}

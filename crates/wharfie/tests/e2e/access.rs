@@ -268,7 +268,7 @@ fn only_admins_reach_the_host(ada: &User, node: &Node) {
     assert!(!ada.run("exec -T --privileged web true").status.success());
 
     // She does not get at a privileged stack by owning it, not through its image either.
-    node.write("agent.yaml", "services: {a: {image: busybox, command: sleep 1000, privileged: true, stop_grace_period: 0s}}");
+    node.write("agent.yaml", "services: {a: {image: busybox, command: sleep 1000, cap_add: [NET_ADMIN], stop_grace_period: 0s}}");
     node.ok("-p agent -f agent.yaml up -d");
     node.ok("owner set agent --to ada");
     ada.run("-p agent restart")

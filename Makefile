@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines test-ingress test-boot sim bench image soak lint docs clean prerequisites
+.PHONY: help demo test test-engines test-ingress test-api test-boot sim bench image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -26,7 +26,14 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 	@scripts/test
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip traefik::
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::api_ --skip traefik::
+
+test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
+	@scripts/prerequisites api
+	@scripts/peers traefik schemathesis
+	peers=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin; \
+		WHARFIE_TRAEFIK=$$peers/traefik WHARFIE_SCHEMATHESIS=$$peers/schemathesis \
+		$(CARGO) test --locked --workspace --test e2e -- --ignored ::api_
 
 test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a container
 	@scripts/prerequisites boot

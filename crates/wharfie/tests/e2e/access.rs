@@ -176,7 +176,11 @@ fn users_do_what_their_roles_allow_and_no_more() {
     // Any node has the trail of all nodes, and it outlives their agents.
     h1.kill_agent();
     h1.start_agent();
-    cluster.wait_until_all_up();
+    wait_until(|| {
+        let missing = h1.ok("audit").stderr + &h2.ok("audit").stderr;
+        ensure!(missing.is_empty(), "{missing}");
+        Ok(())
+    });
     let trail = h2.ok("audit -n 10000 --format json");
     let has = |user: &str, action: &str, status: u16| {
         let entries = trail.json();

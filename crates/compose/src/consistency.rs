@@ -125,6 +125,7 @@ pub(crate) fn check(project: &mut Project) -> Vec<(String, String)> {
     crate::ingress::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::address::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::job::check_stack(project, &mut |path, message| faults.push((path, message)));
+    crate::identity::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::pod::check_stack(project, &mut |path, message| faults.push((path, message)));
     for (name, service) in &project.services {
         let mut fault = |path, message| faults.push((path, message));

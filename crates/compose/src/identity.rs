@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use crate::model::{Extensions, Project};
 use crate::units::parse_duration;
 
 /// Lifetimes that a token may have, in seconds.
@@ -24,4 +25,20 @@ pub(crate) fn is_audience(text: &str) -> bool {
 /// Whether a text is the absolute path of a file.
 pub(crate) fn is_path(text: &str) -> bool {
     text.starts_with('/') && !text.ends_with('/') && !text.contains(char::is_control)
+}
+
+/// Reports identities without an audience. Their tasks would get no token.
+pub(crate) fn check_stack(project: &Project, fault: &mut dyn FnMut(String, String)) {
+    let mut check = |path: String, extensions: &Extensions| {
+        let identity = extensions.get("x-wharfie").and_then(|x| x.get("identity"));
+        if identity.is_some_and(|identity| identity["audience"].get(0).is_none()) {
+            let message = format!("`{path}` needs `audience`: the receiver of the token");
+            fault(path, message);
+        }
+    };
+    check("x-wharfie.identity".to_owned(), &project.extensions);
+    for (name, service) in &project.services {
+        let path = format!("services.{name}.x-wharfie.identity");
+        check(path, &service.extensions);
+    }
 }

@@ -884,8 +884,7 @@ static IDENTITY: Object = closed(
                 "a name or URL of at most 256 characters, without spaces",
             )),
         )
-        .merge(Merge::Replace)
-        .required(),
+        .merge(Merge::Replace),
         f(
             "lifetime",
             Matching(

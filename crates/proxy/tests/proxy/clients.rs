@@ -74,8 +74,11 @@ async fn tasks_get_a_proxy_header_for_each_client() {
     ] {
         for protocol in [Protocol::Http, Protocol::H2c] {
             let (sender, mut accepted) = tokio::sync::mpsc::unbounded_channel();
-            let task =
-                Task::start(move |stream| std::future::ready(sender.send(stream).unwrap())).await;
+            let task = Task::start(move |stream| {
+                sender.send(stream).unwrap();
+                std::future::ready(())
+            })
+            .await;
             let mut config = config(&[("/", &[&task])]);
             config.routes[0].targets[0].proxy_protocol = Some(version);
             config.routes[0].targets[0].protocol = protocol;
@@ -154,7 +157,11 @@ async fn the_last_response_is_complete_whatever_its_size() {
 #[tokio::test]
 async fn a_client_that_leaves_ends_its_request() {
     let (sender, mut accepted) = tokio::sync::mpsc::unbounded_channel();
-    let task = Task::start(move |stream| std::future::ready(sender.send(stream).unwrap())).await;
+    let task = Task::start(move |stream| {
+        sender.send(stream).unwrap();
+        std::future::ready(())
+    })
+    .await;
     let proxy = Proxy::start(&config(&[("/", &[&task])]));
     for request in [REQUEST, "GET / HTTP/1.0\r\n\r\n"] {
         let mut client = proxy.connect().await;

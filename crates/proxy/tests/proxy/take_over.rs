@@ -97,6 +97,7 @@ async fn forwarded_ports_and_their_connections_survive_a_take_over() {
         ..Config::default()
     }));
     let socket = std::env::temp_dir().join(format!("wharfie-forwards-{}", std::process::id()));
+    #[allow(clippy::async_yields_async)] // the test awaits the end of the process later
     let start = async |build: &str| {
         let process = tokio::spawn(control::run(socket.clone(), build.to_owned()));
         while !control::ask(&socket, &Request::Status)

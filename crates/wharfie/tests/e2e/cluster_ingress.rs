@@ -265,6 +265,8 @@ fn check_changes_under_load(cluster: &Cluster) {
     for mut socket in sockets.into_iter().chain(open()) {
         socket.check();
         socket.close();
+        #[allow(clippy::disallowed_methods)]
+        // time for a process to end by mistake: nothing shows that it stays
         std::thread::sleep(Duration::from_millis(300));
     }
 }

@@ -55,6 +55,7 @@ pub(crate) fn without_failed_requests(nodes: &[Node], path: &str, change: impl F
             let asked = ask(node, path, connection, &mut kept);
             asked.map_err(|e| format!("{}, {connection}, request {count}: {e}", node.name()))?;
             count += 1;
+            #[allow(clippy::disallowed_methods)] // paces the requests, and waits for nothing
             std::thread::sleep(PAUSE);
         }
         Ok::<usize, String>(count)

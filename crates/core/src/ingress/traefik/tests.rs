@@ -320,15 +320,14 @@ fn a_stack_cannot_replace_or_bypass_the_middlewares_of_another() {
             ("shop", "web", &guarded),
             (stack, "guard", &guard),
         ];
-        routes(
-            &all.map(|(stack, service, labels)| Labelled {
-                stack,
-                service,
-                labels,
-            }),
-            &ingress::Settings::default(),
-        )
-        .0
+        let all = all.map(|(stack, service, labels)| Labelled {
+            stack,
+            service,
+            labels,
+        });
+        let (mut found, _) = routes(&all, &ingress::Settings::default());
+        found.retain(|route| route.targets[0].service == "shop/web");
+        found
     };
     let own = routes_with_guard_in("shop");
     assert!(

@@ -733,6 +733,11 @@ fn mistakes_in_jobs_have_their_place() {
         ),
         ("x-wharfie:\n      notify: ops@example.org", ":6:", "a URL"),
         (
+            "x-wharfie:\n      ingress: {path: /a, rate-limit: {per: 1s}}",
+            ":6:",
+            "needs `requests`",
+        ),
+        (
             "x-wharfie:\n      wait-for: {mount: data}",
             ":6:",
             "an absolute path",

@@ -65,6 +65,16 @@ fn add_missing(node: &Node, shape: &Shape, path: &mut Vec<String>, findings: &mu
                     None => {}
                 }
             }
+            if let Some(entry) = map.get("x-wharfie") {
+                path.push("x-wharfie".to_owned());
+                add_missing(
+                    &entry.node,
+                    &schema::extension(object, "x-wharfie"),
+                    path,
+                    findings,
+                );
+                path.pop();
+            }
         }
         Shape::List(inner) | Shape::Set(inner) | Shape::OneOrMany(inner) => {
             for (i, item) in node.as_seq().unwrap_or_default().iter().enumerate() {

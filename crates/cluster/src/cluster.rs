@@ -693,6 +693,12 @@ impl Cluster {
         self.mesh()?.report(node)
     }
 
+    /// The version of a node's latest report. A newer report has another one.
+    #[must_use]
+    pub fn report_version(&self, node: NodeId) -> Option<(u64, u64)> {
+        self.mesh()?.report_version(node)
+    }
+
     /// All members, this node first.
     #[must_use]
     pub fn nodes(&self) -> Vec<Node> {

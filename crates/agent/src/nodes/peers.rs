@@ -67,8 +67,8 @@ impl Services for IncomingConnections {
     }
 }
 
-/// A report as received, and parsed.
-type ParsedReport = (Vec<u8>, Arc<Report>);
+/// The version of a report, and the report.
+type ParsedReport = ((u64, u64), Arc<Report>);
 
 /// The nodes of a real cluster.
 pub(crate) struct ClusterPeers {
@@ -101,13 +101,14 @@ impl Peers for ClusterPeers {
 
     fn report(&self, id: &str) -> Option<Arc<Report>> {
         let id = id.parse().ok()?;
-        let body = self.cluster.report(id)?;
+        // Read first: a report that is newer than its version is only parsed once more.
+        let version = self.cluster.report_version(id)?;
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, parsed)) = reports.get(&id).filter(|(of, _)| *of == body) {
+        if let Some((_, parsed)) = reports.get(&id).filter(|(of, _)| *of == version) {
             return Some(Arc::clone(parsed));
         }
-        let parsed = Arc::new(serde_json::from_slice(&body).ok()?);
-        reports.insert(id, (body, Arc::clone(&parsed)));
+        let parsed = Arc::new(serde_json::from_slice(&self.cluster.report(id)?).ok()?);
+        reports.insert(id, (version, Arc::clone(&parsed)));
         Some(parsed)
     }
 

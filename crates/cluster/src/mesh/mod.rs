@@ -605,6 +605,11 @@ impl Mesh {
         self.reports().get(&node).map(|r| r.body.clone())
     }
 
+    /// The version of a node's latest report.
+    pub fn report_version(&self, node: NodeId) -> Option<(u64, u64)> {
+        self.reports().get(&node).map(|r| r.version)
+    }
+
     /// Writes an object to the disk of this node and sends it to all others. The work runs to its
     /// end even if the caller stops waiting.
     ///

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)] // in tests, a panic is a failure
 
 mod access;
+mod access_clients;
 mod acme;
 mod agent_survival;
 mod applications;
@@ -76,6 +77,7 @@ mod terminal;
 mod traces;
 mod traefik;
 mod upgrade;
+mod user;
 mod watchdog;
 mod websocket;
 

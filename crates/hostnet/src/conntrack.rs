@@ -17,6 +17,7 @@ const IPCTNL_MSG_CT_GET: u16 = 1;
 const IPCTNL_MSG_CT_DELETE: u16 = 2;
 const CTA_TUPLE_ORIG: u16 = 1;
 const CTA_TUPLE_REPLY: u16 = 2;
+const CTA_STATUS: u16 = 3;
 const CTA_ID: u16 = 12;
 const CTA_ZONE: u16 = 18;
 const CTA_TUPLE_IP: u16 = 1;
@@ -25,6 +26,8 @@ const CTA_PROTO_NUM: u16 = 1;
 const CTA_PROTO_DST_PORT: u16 = 3;
 const CTA_IP_V4_SRC: u16 = 1;
 const CTA_IP_V6_SRC: u16 = 3;
+/// A bit of `CTA_STATUS` (`linux/netfilter/nf_conntrack_common.h`).
+const IPS_SEEN_REPLY: u32 = 1 << 1;
 const AF_UNSPEC: u8 = 0;
 
 /// Makes the kernel forget connections of a namespace whose replies come from dead backends. The
@@ -55,6 +58,18 @@ pub fn forget_port(
     forget_matching(namespace, backends, protocol, |entry| {
         is_to_port(entry, port)
     })
+}
+
+/// Does the same for TCP connections that the backends never answered. Their clients repeat the
+/// first packet, and it then reaches another backend. Open connections stay.
+///
+/// # Errors
+/// The kernel refuses to list or to delete connections.
+pub fn forget_unanswered(
+    namespace: &Namespace,
+    backends: &BTreeSet<IpAddr>,
+) -> Result<usize, Error> {
+    forget_matching(namespace, backends, Protocol::Tcp, is_unanswered)
 }
 
 fn forget_matching(
@@ -97,6 +112,12 @@ fn forget_matching(
         }
     }
     Ok(forgotten)
+}
+
+/// Whether no packet of a connection has come back yet.
+fn is_unanswered(entry: &[u8]) -> bool {
+    let status = attribute(entry, CTA_STATUS).and_then(|bytes| bytes.try_into().ok());
+    status.is_some_and(|bytes| u32::from_be_bytes(bytes) & IPS_SEEN_REPLY == 0)
 }
 
 /// Whether a client opened a connection to a port, before its destination was translated.

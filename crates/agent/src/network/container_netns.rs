@@ -15,7 +15,7 @@ use wharfie_hostnet::{
 };
 
 use super::container_dns::{ContainerDns, DnsCandidate};
-use super::udp_flows::UdpFlows;
+use super::flows::Flows;
 
 /// The addresses of a container, by network.
 type Attachments = BTreeMap<String, network::Attachment>;
@@ -47,7 +47,7 @@ pub(super) struct ContainerNetns {
     reply_routes: Option<(ReplyRoutes, Vec<Gateway>)>,
     /// The container's veth pairs, and its networks when they were read.
     veth_pairs: (Attachments, BTreeSet<VethPair>),
-    udp_flows: UdpFlows,
+    flows: Flows,
     dns: ContainerDns,
 }
 
@@ -65,7 +65,7 @@ impl ContainerNetns {
             default_gateways: None,
             reply_routes: None,
             veth_pairs: Default::default(),
-            udp_flows: UdpFlows::default(),
+            flows: Flows::default(),
             dns: ContainerDns::default(),
         })
     }
@@ -131,7 +131,7 @@ impl ContainerNetns {
                 tracing::debug!(%error, "the first connections of a container may fail");
             }
             let backends = desired.vips.iter().flat_map(|v| &v.backends);
-            self.udp_flows.add_backends(backends.copied());
+            self.flows.set_backends(backends.copied());
             self.vips = desired.vips;
         }
         let has_resolvers = self.container.has_resolvers;
@@ -140,9 +140,9 @@ impl ContainerNetns {
         Ok(())
     }
 
-    /// Ends UDP flows to backends that are no longer live.
+    /// Ends flows to backends that are no longer live.
     pub(super) fn end_dead_flows(&mut self, live: &BTreeSet<IpAddr>, recheck: bool) {
-        self.udp_flows.end_dead(&self.namespace, live, recheck);
+        self.flows.end_dead(&self.namespace, live, recheck);
     }
 
     /// Makes replies to published connections return through the host that forwarded them.

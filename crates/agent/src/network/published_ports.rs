@@ -16,8 +16,8 @@ use wharfie_hostnet::{
     forget_port,
 };
 
+use super::flows::Flows;
 use super::state::NetworkState;
-use super::udp_flows::UdpFlows;
 
 /// The desired published ports of this node.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -252,7 +252,7 @@ pub(super) struct PortPublisher {
     kernel: Option<(Publisher, DockerUserRule)>,
     applied: Publishing,
     generations: BTreeMap<u16, u64>,
-    udp_flows: UdpFlows,
+    flows: Flows,
 }
 
 impl PortPublisher {
@@ -261,7 +261,7 @@ impl PortPublisher {
         self.kernel.is_none()
     }
 
-    /// Ends this host's UDP flows to tasks that are no longer live: those through published ports, and those
+    /// Ends this host's flows to tasks that are no longer live: those through published ports, and those
     /// through redirected LAN addresses.
     ///
     /// # Errors
@@ -275,8 +275,8 @@ impl PortPublisher {
         let published = self.applied.ports.iter().flat_map(|p| &p.tasks);
         let redirected = redirects.iter().flat_map(|r| &r.tasks);
         let backends = published.chain(redirected).copied();
-        self.udp_flows.add_backends(backends);
-        self.udp_flows.end_dead(&Namespace::here()?, live, recheck);
+        self.flows.set_backends(backends);
+        self.flows.end_dead(&Namespace::here()?, live, recheck);
         Ok(())
     }
 

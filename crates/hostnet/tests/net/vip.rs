@@ -5,10 +5,13 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
-use wharfie_hostnet::{Error, Protocol, Vip, VipPort, Vips, forget, resume_early_connections};
+use wharfie_hostnet::{
+    Error, Protocol, Vip, VipPort, Vips, forget, forget_unanswered, resume_early_connections,
+};
 
 use crate::clients::{Client, ask, ask_udp, connect, serve};
 use crate::lab::{Container, Host, Lan, possible};
+use crate::lan::wait_until;
 
 struct Setup {
     _lan: Lan,
@@ -226,6 +229,39 @@ fn forgetting_a_backend_moves_its_udp_clients() {
         forget(&namespace, &[backends[0].address()].into(), Protocol::Udp).unwrap(),
         0
     );
+}
+
+#[test]
+fn forgetting_a_backend_moves_only_the_tcp_clients_that_it_never_answered() {
+    if !possible() {
+        return;
+    }
+    let Setup {
+        client, backends, ..
+    } = &setup();
+    let address = vip(&[]).address;
+    let namespace = client.space.namespace();
+    let mut vips = Vips::open(&namespace).unwrap();
+    vips.set(&vip(&[&backends[0]])).unwrap();
+    let mut open = connect(&client.space, address, 80).unwrap();
+    assert_eq!(open.line().unwrap().split(' ').next(), Some("b1"));
+    let silent = &backends[0].space;
+    silent.nft(
+        "add table inet silent; add chain inet silent in { type filter hook input priority 0; }; \
+         add rule inet silent in tcp flags syn counter drop",
+    );
+    std::thread::scope(|scope| {
+        let waiting = scope.spawn(|| ask(&client.space, address, 80));
+        wait_until("the first packet was dropped", || {
+            !silent.nft("list table inet silent").contains("packets 0 ")
+        });
+        vips.set(&vip(&[&backends[1]])).unwrap();
+        let dead = [backends[0].address()].into();
+        assert_eq!(forget_unanswered(&namespace, &dead).unwrap(), 1);
+        let answer = waiting.join().unwrap().unwrap();
+        assert_eq!(answer.split(' ').next(), Some("b2"));
+    });
+    assert_eq!(open.say("and now?").unwrap(), "b1 and now?");
 }
 
 #[test]

@@ -9,7 +9,7 @@ mod redirect;
 use std::time::{Duration, Instant};
 
 /// Waits until a condition holds.
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+pub(crate) fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(20);
     while !condition() {
         assert!(Instant::now() < deadline, "timed out: {what}");

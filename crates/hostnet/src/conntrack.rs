@@ -42,7 +42,7 @@ pub fn forget(
     backends: &BTreeSet<IpAddr>,
     protocol: Protocol,
 ) -> Result<usize, Error> {
-    forget_matching(namespace, backends, protocol, |_| true)
+    forget_matching(namespace, |entry| leads_to(entry, backends, protocol))
 }
 
 /// Does the same for the connections that clients opened to one port.
@@ -55,34 +55,30 @@ pub fn forget_port(
     protocol: Protocol,
     port: u16,
 ) -> Result<usize, Error> {
-    forget_matching(namespace, backends, protocol, |entry| {
-        is_to_port(entry, port)
+    forget_matching(namespace, |entry| {
+        leads_to(entry, backends, protocol) && is_to_port(entry, port)
     })
 }
 
-/// Does the same for TCP connections that the backends never answered. Their clients repeat the
-/// first packet, and it then reaches another backend. Open connections stay.
+/// Does the same, with one listing, for the UDP flows to `udp` and for the TCP connections that `tcp`
+/// never answered. The clients of these repeat the first packet, and it then reaches another
+/// backend. Open TCP connections stay.
 ///
 /// # Errors
 /// The kernel refuses to list or to delete connections.
-pub fn forget_unanswered(
+pub fn forget_stranded(
     namespace: &Namespace,
-    backends: &BTreeSet<IpAddr>,
+    udp: &BTreeSet<IpAddr>,
+    tcp: &BTreeSet<IpAddr>,
 ) -> Result<usize, Error> {
-    forget_matching(namespace, backends, Protocol::Tcp, is_unanswered)
+    forget_matching(namespace, |entry| {
+        leads_to(entry, udp, Protocol::Udp)
+            || (is_unanswered(entry) && leads_to(entry, tcp, Protocol::Tcp))
+    })
 }
 
-fn forget_matching(
-    namespace: &Namespace,
-    backends: &BTreeSet<IpAddr>,
-    protocol: Protocol,
-    is_meant: impl Fn(&[u8]) -> bool,
-) -> Result<usize, Error> {
+fn forget_matching(namespace: &Namespace, matches: impl Fn(&[u8]) -> bool) -> Result<usize, Error> {
     let mut socket = connect(namespace)?;
-    let matches = |entry: &[u8]| {
-        let mut backends = backends.iter();
-        backends.any(|backend| is_answered_by(entry, *backend, protocol)) && is_meant(entry)
-    };
     let entries = request(
         &mut socket,
         (IPCTNL_MSG_CT_GET, NLM_F_DUMP),
@@ -126,6 +122,12 @@ fn is_to_port(entry: &[u8], port: u16) -> bool {
     let protocol = original.and_then(|tuple| attribute(tuple, CTA_TUPLE_PROTO));
     let own = protocol.and_then(|protocol| attribute(protocol, CTA_PROTO_DST_PORT));
     own == Some(&port.to_be_bytes()[..])
+}
+
+/// Whether a connection leads to one of these backends.
+fn leads_to(entry: &[u8], backends: &BTreeSet<IpAddr>, protocol: Protocol) -> bool {
+    let mut backends = backends.iter();
+    backends.any(|backend| is_answered_by(entry, *backend, protocol))
 }
 
 /// Whether replies come from an address. With a translated destination that is the backend's.

@@ -36,7 +36,7 @@ mod rtnetlink;
 mod slots;
 mod vip;
 
-pub use conntrack::{forget, forget_port, forget_unanswered};
+pub use conntrack::{forget, forget_port, forget_stranded};
 pub use default_route::replace_default_gateway;
 pub use dns_redirect::{DnsRedirect, DnsSockets};
 pub use docker_user::DockerUserRule;

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use tracing::warn;
-use wharfie_hostnet::{Namespace, Protocol, forget, forget_unanswered};
+use wharfie_hostnet::{Namespace, forget_stranded};
 
 /// The flows of a network namespace.
 #[derive(Debug, Default)]
@@ -75,17 +75,12 @@ impl Flows {
         live: &BTreeSet<IpAddr>,
         recheck: bool,
     ) {
-        let dead = self.take_dead_udp(live, recheck);
-        if !dead.is_empty()
-            && let Err(e) = forget(namespace, &dead, Protocol::Udp)
+        let udp = self.take_dead_udp(live, recheck);
+        let tcp = self.take_dead_tcp(live, recheck);
+        if !(udp.is_empty() && tcp.is_empty())
+            && let Err(e) = forget_stranded(namespace, &udp, &tcp)
         {
-            warn!("UDP clients may keep sending to tasks that have ended: {e}");
-        }
-        let dead = self.take_dead_tcp(live, recheck);
-        if !dead.is_empty()
-            && let Err(e) = forget_unanswered(namespace, &dead)
-        {
-            warn!("TCP clients may keep waiting for tasks that have ended: {e}");
+            warn!("clients may keep sending to tasks that have ended: {e}");
         }
     }
 }

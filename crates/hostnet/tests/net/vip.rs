@@ -6,7 +6,7 @@ use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use wharfie_hostnet::{
-    Error, Protocol, Vip, VipPort, Vips, forget, forget_unanswered, resume_early_connections,
+    Error, Protocol, Vip, VipPort, Vips, forget, forget_stranded, resume_early_connections,
 };
 
 use crate::clients::{Client, ask, ask_udp, connect, serve};
@@ -217,18 +217,14 @@ fn forgetting_a_backend_moves_its_udp_clients() {
         "b1",
         "drained"
     );
-    assert_eq!(
-        forget(&namespace, &[backends[0].address()].into(), Protocol::Udp).unwrap(),
-        1
-    );
+    let (dead, none) = ([backends[0].address()].into(), [].into());
+    assert_eq!(forget_stranded(&namespace, &none, &dead).unwrap(), 0);
+    assert_eq!(forget_stranded(&namespace, &dead, &none).unwrap(), 1);
     assert_eq!(
         answers(2, || one.ask(address, 80)).keys().next().unwrap(),
         "b2"
     );
-    assert_eq!(
-        forget(&namespace, &[backends[0].address()].into(), Protocol::Udp).unwrap(),
-        0
-    );
+    assert_eq!(forget(&namespace, &dead, Protocol::Udp).unwrap(), 0);
 }
 
 #[test]
@@ -257,7 +253,8 @@ fn forgetting_a_backend_moves_only_the_tcp_clients_that_it_never_answered() {
         });
         vips.set(&vip(&[&backends[1]])).unwrap();
         let dead = [backends[0].address()].into();
-        assert_eq!(forget_unanswered(&namespace, &dead).unwrap(), 1);
+        assert_eq!(forget_stranded(&namespace, &dead, &[].into()).unwrap(), 0);
+        assert_eq!(forget_stranded(&namespace, &dead, &dead).unwrap(), 1);
         let answer = waiting.join().unwrap().unwrap();
         assert_eq!(answer.split(' ').next(), Some("b2"));
     });

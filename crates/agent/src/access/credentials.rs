@@ -5,17 +5,17 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Path, State};
 use axum::response::Response;
+use wharfie_access::Caller;
 use wharfie_access::directory::{
     CREDENTIAL, Credential, CredentialKind, Directory, SOCKET, Socket, TOKEN_PREFIX, check_name,
     credential_id, digest,
 };
-use wharfie_access::{Caller, confine};
 use wharfie_api::access::{
     CredentialInfo, IssuedCredential, MAX_CREDENTIAL_SECONDS, NewCredential, SocketInfo,
 };
 use wharfie_api::failure::Failure;
 
-use super::users::existing;
+use super::users::{check_stack_name, existing};
 use super::{AccessManager, Manager, not_found};
 use crate::context::now;
 use crate::handler::reply;
@@ -92,13 +92,7 @@ pub(super) async fn put_socket(
         check_name("socket", &name).map_err(Failure::usage)?;
         match &rights {
             Socket::User { user } => drop(existing(directory, user)?),
-            Socket::Role { stacks, .. } => {
-                if let Some(stack) = stacks.iter().find(|stack| !confine::is_plain_name(stack)) {
-                    return Err(Failure::usage(format!(
-                        "{stack:?} is not the name of a stack"
-                    )));
-                }
-            }
+            Socket::Role { stacks, .. } => stacks.iter().try_for_each(|s| check_stack_name(s))?,
         }
         Ok(vec![(
             format!("{SOCKET}{name}"),

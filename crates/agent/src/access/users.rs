@@ -37,6 +37,13 @@ pub(super) fn existing<'a>(directory: &'a Directory, name: &str) -> Result<&'a U
     directory.users.get(name).ok_or_else(missing)
 }
 
+pub(super) fn check_stack_name(stack: &str) -> Result<(), Failure> {
+    let invalid = || Failure::usage(format!("{stack:?} is not the name of a stack"));
+    confine::is_plain_name(stack)
+        .then_some(())
+        .ok_or_else(invalid)
+}
+
 fn put_user(name: &str, user: &User) -> Result<AccessChanges, Failure> {
     let mut teams = user.teams.iter();
     let valid =
@@ -127,11 +134,7 @@ pub(super) async fn change_owner(
     Json(change): Json<ChangeOwner>,
 ) -> Response {
     let change = |directory: &Directory| {
-        if !confine::is_plain_name(&stack) {
-            return Err(Failure::usage(format!(
-                "{stack:?} is not the name of a stack"
-            )));
-        }
+        check_stack_name(&stack)?;
         if let Some(owner) = change
             .owner
             .as_ref()

@@ -3,7 +3,6 @@
 use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
 
 use wharfie_hostnet::{
     ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, Isolation, Isolator,
@@ -12,6 +11,7 @@ use wharfie_hostnet::{
 use wharfie_tunnel::{PrivateKey, Settings, Tunnel};
 
 use crate::lab::{Container, Host, Lan, possible};
+use crate::lan::wait_until;
 
 const VERSION: &str = "test";
 const VNI: u32 = 5;
@@ -109,13 +109,6 @@ fn received_packets(host: &Host, port: u16) -> u64 {
     let line = line.unwrap();
     let mut words = line.split_whitespace().skip_while(|w| *w != "packets");
     words.nth(1).unwrap().parse().unwrap()
-}
-
-fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
-    let since = Instant::now();
-    while !condition() {
-        assert!(since.elapsed() < Duration::from_secs(20), "{what}");
-    }
 }
 
 #[test]

@@ -124,9 +124,12 @@ async fn forwarded_ports_and_their_connections_survive_a_take_over() {
     let mut kept = connect(ports.start).await;
     assert!(is_echoed(&mut kept).await);
 
-    // No agent configures the second process.
+    // No agent configures the later processes.
     let second = start("2").await;
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    // The second process has no connections, so it ends when a third takes over. By then the first has had longer to end.
+    let third = start("3").await;
+    let ended = tokio::time::timeout(DEADLINE, second).await;
+    ended.unwrap().unwrap().unwrap();
     assert!(is_echoed(&mut kept).await && !first.is_finished());
     drop(kept);
     tokio::time::timeout(DEADLINE, first)
@@ -145,7 +148,7 @@ async fn forwarded_ports_and_their_connections_survive_a_take_over() {
     let received = tokio::time::timeout(DEADLINE, udp_task.recv(&mut [0; 8])).await;
     assert_eq!(received.unwrap().unwrap(), 1);
     control::ask(&socket, &Request::Stop).await.unwrap();
-    second.await.unwrap().unwrap();
+    third.await.unwrap().unwrap();
 }
 
 #[tokio::test]

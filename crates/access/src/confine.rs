@@ -1,5 +1,5 @@
-//! What in a project only admins may ask for. Attributes are allowed by name, so a new one is refused until it is listed
-//! here.
+//! Finds the attributes of a project that only admins may use. Attributes are allowed by name, so a new one is refused
+//! until it is listed here.
 
 use std::fmt;
 
@@ -32,7 +32,7 @@ const FREE_LABELS: [&str; 2] = ["io.wharfie.step-of", "io.wharfie.address"];
 pub struct Finding {
     /// Path of the attribute, such as `services.web.privileged`.
     pub path: String,
-    /// What it does.
+    /// The effect of the attribute.
     pub why: &'static str,
     /// Whether a container gets access to its host by it. Otherwise it reaches outside of the stack in another way.
     pub is_host_access: bool,

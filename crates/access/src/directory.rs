@@ -84,7 +84,7 @@ pub enum Socket {
     },
 }
 
-/// What a client has shown to prove who it is.
+/// A client's proof of its identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proof {
     /// A credential with this digest.
@@ -104,7 +104,7 @@ impl Proof {
 /// An accepted proof.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Login {
-    /// Who the client is.
+    /// The client's identity and rights.
     pub principal: Principal,
     /// When the proof expires, in milliseconds since 1970.
     pub expires: i64,
@@ -192,7 +192,7 @@ impl Directory {
         }
     }
 
-    /// Who a client is. `None` if its proof is unknown, expired or revoked.
+    /// Identifies a client. `None` if its proof is unknown, expired or revoked.
     #[must_use]
     pub fn login(&self, proof: &Proof, now: i64) -> Option<Login> {
         let (principal, expires) = match proof {

@@ -1,4 +1,4 @@
-//! Who may do what. All decisions are pure: the agent stores the objects and asks [`Owners::check`].
+//! The rights of users. All decisions are pure: the agent stores the objects and asks [`Owners::check`].
 
 pub mod confine;
 pub mod directory;

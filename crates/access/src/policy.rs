@@ -17,7 +17,7 @@ pub const TEAM_PREFIX: &str = "team:";
 /// Status in the audit trail of a request whose client left before the answer. It may have acted.
 pub const CLIENT_LEFT: u16 = 499;
 
-/// What a user may do at most. Each role includes those before it.
+/// The upper limit of a user's rights. Each role includes those before it.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
 )]
@@ -98,7 +98,7 @@ impl Principal {
     }
 }
 
-/// Who sends a request, and from where. Listeners attach it to each request; one without it is refused.
+/// The sender of a request, and its source. Listeners attach it to each request; one without it is refused.
 #[derive(Debug, Clone)]
 pub struct Caller {
     /// The user.
@@ -107,7 +107,7 @@ pub struct Caller {
     pub source: Arc<str>,
 }
 
-/// What a call does to its object.
+/// The effect of a call on its object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
     /// Lists or inspects it without values of variables; reads its logs, events and metrics.
@@ -118,10 +118,10 @@ pub enum Action {
     Change,
 }
 
-/// What a call is about.
+/// The object of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Object<'a> {
-    /// What all users share: nodes, images, settings. Everybody sees it, and admins change it.
+    /// Objects that all users share: nodes, images, settings. Everybody sees them, and admins change them.
     Cluster,
     /// A stack, or something that belongs to it.
     Stack(&'a str),

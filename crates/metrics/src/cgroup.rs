@@ -253,7 +253,8 @@ impl Files {
             disks.extend(text.lines().filter_map(disk_v2));
         } else {
             add_disks_v1(text, &mut disks, |disk| &mut disk.bytes);
-            let requests = self.io_requests.as_ref().filter(|_| !disks.is_empty());
+            let is_used = disks.iter().any(|disk| disk.bytes != [0, 0]);
+            let requests = self.io_requests.as_ref().filter(|_| is_used);
             let requests = reader.read(requests).unwrap_or_default();
             add_disks_v1(requests, &mut disks, |disk| &mut disk.requests);
         }

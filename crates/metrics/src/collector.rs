@@ -1,13 +1,13 @@
 //! Reads the usage of a host and its containers. Between readings it keeps what does not change.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::num::NonZero;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::cadvisor;
 use crate::cgroup::{Files, Location, OPEN_FILES};
 use crate::file::Reader;
+use crate::parallel;
 use crate::procfs::{self, Mount};
 use crate::reading::{Container, FileSystem, Limits, Machine, Reading, Sample, Usage};
 
@@ -16,9 +16,6 @@ const LIMITS_MAX_AGE_MS: i64 = 5_000;
 const LIMITS_PER_READING: usize = 100;
 /// Age at which mounts and facts about the host are read again.
 const MACHINE_MAX_AGE_MS: i64 = 60_000;
-/// Containers that are worth a thread, and the most threads.
-const CONTAINERS_PER_THREAD: usize = 100;
-const MAX_THREADS: usize = 4;
 /// Beginnings of the names of the host's interfaces whose packets other interfaces count too.
 const INNER_INTERFACES: [&str; 7] = ["veth", "docker", "br-", "podman", "wbr", "wvx", "wwg"];
 
@@ -52,12 +49,18 @@ struct Watched {
     /// The file with its interfaces. It is not kept open, since that would keep its network namespace alive.
     network: Option<PathBuf>,
     limits: Limits,
-    /// When the limits were read; `None` before the first reading.
+    /// When the limits were read; `None` if the next reading has to read them.
     limits_read: Option<i64>,
+    /// Whether the container has ended, restarted or was renamed.
+    is_stale: bool,
 }
 
 impl Watched {
-    fn sample(&self, reader: &mut Reader) -> Option<Sample> {
+    fn sample(&mut self, reader: &mut Reader, now: i64) -> Option<Sample> {
+        if self.limits_read.is_none() {
+            self.limits = self.location.limits(reader);
+            self.limits_read = Some(now);
+        }
         let mut usage = self.files.usage(reader, self.limits.cpu_quota.is_some())?;
         if let Some(text) = self.network.as_ref().and_then(|path| reader.path(path)) {
             usage.interfaces = procfs::interfaces(text, &["veth", "docker"]);
@@ -137,11 +140,14 @@ impl Collector {
     /// Sets the running containers: their names by their ids. Returns the ids that have to be passed to [`Self::add`]:
     /// those of new, restarted and renamed containers.
     pub fn follow(&mut self, running: &BTreeMap<&str, &str>) -> Vec<String> {
-        self.watched.retain(|id, watched| {
-            let stays = running.get(id.as_str()) == Some(&watched.container.name.as_str())
-                && watched.location.inode() == Some(watched.inode);
-            self.open_left += usize::from(!stays && watched.is_open);
-            stays
+        let mut all: Vec<_> = self.watched.iter_mut().collect();
+        parallel::for_each(&mut all, |(id, watched), _| {
+            watched.is_stale = running.get(id.as_str()) != Some(&watched.container.name.as_str())
+                || watched.location.inode() != Some(watched.inode);
+        });
+        self.watched.retain(|_, watched| {
+            self.open_left += usize::from(watched.is_stale && watched.is_open);
+            !watched.is_stale
         });
         let new = running.keys().filter(|id| !self.watched.contains_key(**id));
         new.map(|id| (*id).to_owned()).collect()
@@ -178,51 +184,32 @@ impl Collector {
             is_open,
             limits: Limits::default(),
             limits_read: None,
+            is_stale: false,
         };
         let replaced = self.watched.insert(inspected.id, watched);
         self.open_left += usize::from(replaced.is_some_and(|old| old.is_open));
         Ok(())
     }
 
-    /// Reads the limits of new containers, and again the oldest of the others.
-    fn read_limits(&mut self, now: i64) {
+    /// Has the oldest limits read again.
+    fn expire_limits(&mut self, now: i64) {
         let is_due = |w: &&mut Watched| {
             w.limits_read
-                .is_none_or(|at| is_outdated(at, LIMITS_MAX_AGE_MS, now))
+                .is_some_and(|at| is_outdated(at, LIMITS_MAX_AGE_MS, now))
         };
         let mut due: Vec<&mut Watched> = self.watched.values_mut().filter(is_due).collect();
         due.sort_by_key(|watched| watched.limits_read);
-        let new = due.partition_point(|watched| watched.limits_read.is_none());
-        for watched in due.into_iter().take(new + LIMITS_PER_READING) {
-            watched.limits = watched.location.limits(&mut self.reader);
-            watched.limits_read = Some(now);
+        for watched in due.into_iter().take(LIMITS_PER_READING) {
+            watched.limits_read = None;
         }
     }
 
-    fn read_containers(&self) -> Vec<Sample> {
-        let read = |part: &[&Watched]| {
-            let mut reader = Reader::default();
-            let samples = part.iter().filter_map(|w| w.sample(&mut reader));
-            samples.collect::<Vec<_>>()
-        };
-        let all: Vec<&Watched> = self.watched.values().collect();
-        if all.len() < 2 * CONTAINERS_PER_THREAD {
-            return read(&all);
-        }
-        let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
-        let threads = cpus.min(MAX_THREADS).min(all.len() / CONTAINERS_PER_THREAD);
-        std::thread::scope(|scope| {
-            let start = |part| {
-                let thread = std::thread::Builder::new().spawn_scoped(scope, move || read(part));
-                (part, thread)
-            };
-            let started: Vec<_> = all.chunks(all.len().div_ceil(threads)).map(start).collect();
-            let each = started.into_iter().flat_map(|(part, thread)| {
-                let samples = thread.ok().and_then(|thread| thread.join().ok());
-                samples.unwrap_or_else(|| read(part))
-            });
-            each.collect()
-        })
+    fn read_containers(&mut self, now: i64) -> Vec<Sample> {
+        let mut all: Vec<_> = self.watched.values_mut().map(|w| (w, None)).collect();
+        parallel::for_each(&mut all, |(watched, sample), reader| {
+            *sample = watched.sample(reader, now);
+        });
+        all.into_iter().filter_map(|(_, sample)| sample).collect()
     }
 
     fn read_file_systems(&self) -> Vec<FileSystem> {
@@ -250,7 +237,7 @@ impl Collector {
             self.machine_read = now;
             self.read_machine();
         }
-        self.read_limits(now);
+        self.expire_limits(now);
         let (cpu, started) = procfs::cpu_and_boot(&self.text("proc/stat"));
         let disks = self.text("proc/diskstats");
         let drives = procfs::disks(&disks).filter(|(name, _)| self.drives.contains(*name));
@@ -280,7 +267,7 @@ impl Collector {
             host,
             file_systems: self.read_file_systems(),
             devices: paths.collect(),
-            containers: self.read_containers(),
+            containers: self.read_containers(now),
         }
     }
 }

@@ -11,6 +11,7 @@ mod collector;
 pub mod discovery;
 mod file;
 pub mod hostile;
+mod parallel;
 mod procfs;
 mod reading;
 pub mod text;

@@ -68,11 +68,11 @@ enum Source {
 use Source::{Disks, Each, FileSystems, Interfaces, Other};
 
 /// A metric of containers.
-pub struct Metric(&'static str, Kind, &'static str, Source);
+struct Metric(&'static str, Kind, &'static str, Source);
 
 /// All metrics of containers.
 #[rustfmt::skip]
-pub static METRICS: [Metric; 43] = [
+static METRICS: [Metric; 43] = [
     Metric("container_last_seen", Gauge, "When the container was last read, in seconds since 1970.", Other(last_seen)),
     Metric("container_start_time_seconds", Gauge, "When the container was started.", Each(|s| Some(Whole(s.container.started)))),
     Metric("container_cpu_usage_seconds_total", Counter, "Processor time.", Other(cpu_usage)),
@@ -157,41 +157,85 @@ fn block_devices(family: &mut Family<'_>, sample: &Sample, reading: &Reading) {
     }
 }
 
-impl Metric {
-    /// Writes the samples of the host and of all containers.
-    pub fn write(&self, text: &mut Text, reading: &Reading) {
-        let Self(name, kind, help, source) = self;
-        let mut family = text.family(name, *kind, help);
-        for sample in std::iter::once(&reading.host).chain(&reading.containers) {
-            let series = &sample.container.series;
-            match source {
-                Each(value) => {
-                    if let Some(value) = value(sample) {
-                        family.add_with(series, &[], value);
-                    }
+impl Source {
+    fn write(&self, family: &mut Family<'_>, sample: &Sample, reading: &Reading) {
+        let series = &sample.container.series;
+        match self {
+            Each(value) => {
+                if let Some(value) = value(sample) {
+                    family.add_with(series, &[], value);
                 }
-                Interfaces(value) => {
-                    for one in &sample.usage.interfaces {
-                        family.add_with(series, &[("interface", &one.name)], value(one));
-                    }
-                }
-                Disks(value) => {
-                    for disk in &sample.usage.disks {
-                        if let Some(path) = reading.devices.get(&disk.device) {
-                            family.add_with(series, &[("device", path)], value(disk));
-                        }
-                    }
-                }
-                FileSystems(value) => {
-                    for one in &reading.file_systems {
-                        family.add_with(series, &[("device", &one.device)], value(one));
-                    }
-                    // Only the host has them.
-                    return;
-                }
-                Other(write) => write(&mut family, sample, reading),
             }
+            Interfaces(value) => {
+                for one in &sample.usage.interfaces {
+                    family.add_with(series, &[("interface", &one.name)], value(one));
+                }
+            }
+            Disks(value) => {
+                for disk in &sample.usage.disks {
+                    if let Some(path) = reading.devices.get(&disk.device) {
+                        family.add_with(series, &[("device", path)], value(disk));
+                    }
+                }
+            }
+            FileSystems(value) => {
+                for one in &reading.file_systems {
+                    family.add_with(series, &[("device", &one.device)], value(one));
+                }
+            }
+            Other(write) => write(family, sample, reading),
         }
+    }
+}
+
+/// Writes the metrics of the host and its containers in parts. One metric alone can have megabytes.
+#[derive(Debug)]
+pub struct Writer {
+    reading: Reading,
+    /// Index of the current metric.
+    metric: usize,
+    /// Number of containers that are written for it, including the host.
+    written: usize,
+    /// Whether its help and type are written.
+    has_header: bool,
+}
+
+impl Writer {
+    /// A writer that has written nothing yet.
+    #[must_use]
+    pub fn new(reading: Reading) -> Self {
+        Self {
+            reading,
+            metric: 0,
+            written: 0,
+            has_header: false,
+        }
+    }
+
+    /// Adds samples until the text has `min_bytes`. Returns whether all are written.
+    pub fn fill(&mut self, text: &mut Text, min_bytes: usize) -> bool {
+        let reading = &self.reading;
+        while let Some(Metric(name, kind, help, source)) = METRICS.get(self.metric) {
+            let mut family = text.family(name, *kind, help);
+            if self.has_header {
+                family.skip_header();
+            }
+            let containers = match source {
+                FileSystems(_) => &[][..],
+                _ => &reading.containers,
+            };
+            let samples = std::iter::once(&reading.host).chain(containers);
+            for sample in samples.skip(self.written) {
+                if family.text_bytes() >= min_bytes {
+                    self.has_header = family.has_header();
+                    return false;
+                }
+                source.write(&mut family, sample, reading);
+                self.written += 1;
+            }
+            (self.metric, self.written, self.has_header) = (self.metric + 1, 0, false);
+        }
+        true
     }
 }
 

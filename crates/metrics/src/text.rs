@@ -235,6 +235,21 @@ impl Family<'_> {
         self.line("_count", &base.0, &[], count.into());
     }
 
+    /// Continues a metric whose help and type are in an earlier part of the text.
+    pub(crate) fn skip_header(&mut self) {
+        self.header = None;
+    }
+
+    /// Whether the help and the type are written.
+    pub(crate) fn has_header(&self) -> bool {
+        self.header.is_none()
+    }
+
+    /// Length of the whole text.
+    pub(crate) fn text_bytes(&self) -> usize {
+        self.text.out.len()
+    }
+
     fn write_header(&mut self, kind: Kind, help: &str) {
         let name = self.name;
         let (name, kind) = match (kind, self.text.format) {

@@ -1,4 +1,4 @@
-//! `GET /metrics`. The answer has megabytes for a thousand containers, so it is written one metric at a time.
+//! `GET /metrics`. The answer has megabytes for a thousand containers, so it is written in parts.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -15,8 +15,7 @@ use wharfie_access::Object;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::usage::OfNode;
-use wharfie_metrics::Reading;
-use wharfie_metrics::cadvisor::{self, METRICS, Metric};
+use wharfie_metrics::cadvisor;
 use wharfie_metrics::text::{Format, Text, Value, weight};
 
 use super::MetricsManager;
@@ -26,8 +25,8 @@ use crate::forward::forward_counted;
 use crate::handler::error_response;
 use crate::nodes::proxy::FORWARDED_BY;
 
-/// Text that is collected before it is sent.
-const CHUNK_BYTES: usize = 256 << 10;
+/// Size of a part of the answer. Larger ones leave the processor's cache, and each gets new pages from the kernel.
+const CHUNK_BYTES: usize = 64 << 10;
 /// Names and help of the load averages.
 const LOADS: [(&str, &str); 3] = [
     ("wharfie_node_load1", "Load average of 1 minute."),
@@ -94,8 +93,7 @@ impl MetricsManager {
         text.gauge("container_scrape_error", help).set(!is_complete);
         let writer = ChunkWriter {
             text,
-            reading,
-            left: METRICS.iter(),
+            samples: cadvisor::Writer::new(reading),
             gzip: compresses.then(|| GzEncoder::new(Vec::new(), Compression::fast())),
         };
         let mut response = writer.into_body().into_response();
@@ -115,36 +113,33 @@ impl MetricsManager {
 /// Writes the metrics of containers as fast as the client takes them.
 struct ChunkWriter {
     text: Text,
-    reading: Reading,
-    left: std::slice::Iter<'static, Metric>,
+    samples: cadvisor::Writer,
     gzip: Option<GzEncoder<Vec<u8>>>,
 }
 
 impl ChunkWriter {
     /// The next part of the answer, and whether it is the last one.
     fn next_chunk(&mut self) -> io::Result<(Bytes, bool)> {
-        while self.text.as_str().len() < CHUNK_BYTES
-            && let Some(metric) = self.left.next()
-        {
-            metric.write(&mut self.text, &self.reading);
-        }
-        let is_last = self.left.len() == 0;
-        if is_last {
-            self.text.end();
-        }
-        let plain = self.text.as_str().as_bytes();
-        let chunk = match &mut self.gzip {
-            Some(gzip) => {
-                gzip.write_all(plain)?;
-                if is_last {
-                    gzip.try_finish()?;
-                }
-                std::mem::take(gzip.get_mut())
+        loop {
+            let is_last = self.samples.fill(&mut self.text, CHUNK_BYTES);
+            if is_last {
+                self.text.end();
             }
-            None => plain.to_vec(),
-        };
-        self.text.clear();
-        Ok((chunk.into(), is_last))
+            let plain = self.text.as_str().as_bytes();
+            let Some(gzip) = &mut self.gzip else {
+                let chunk = Bytes::copy_from_slice(plain);
+                self.text.clear();
+                return Ok((chunk, is_last));
+            };
+            gzip.write_all(plain)?;
+            self.text.clear();
+            if is_last {
+                gzip.try_finish()?;
+            }
+            if is_last || gzip.get_ref().len() >= CHUNK_BYTES {
+                return Ok((std::mem::take(gzip.get_mut()).into(), is_last));
+            }
+        }
     }
 
     fn into_body(self) -> Body {
@@ -152,8 +147,13 @@ impl ChunkWriter {
             let Some(mut writer) = writer else {
                 return io::Result::Ok(None);
             };
-            let written = tokio::task::spawn_blocking(move || (writer.next_chunk(), writer));
-            let (chunk, writer) = written.await?;
+            let (chunk, writer) = if writer.gzip.is_some() {
+                tokio::task::spawn_blocking(move || (writer.next_chunk(), writer)).await?
+            } else {
+                // A plain part is written in less time than it takes to wake another thread.
+                tokio::task::yield_now().await;
+                (writer.next_chunk(), writer)
+            };
             let (chunk, is_last) = chunk?;
             Ok(Some((chunk, (!is_last).then_some(writer))))
         });

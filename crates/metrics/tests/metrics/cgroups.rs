@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use tempfile::TempDir;
-use wharfie_metrics::cadvisor::{METRICS, write_machine};
+use wharfie_metrics::cadvisor::{Writer, write_machine};
 use wharfie_metrics::text::{Format, Text};
 use wharfie_metrics::{Collector, Inspected};
 
@@ -181,7 +181,7 @@ fn web() -> Inspected {
 fn scrape(collector: &mut Collector, now: i64) -> Vec<String> {
     let (reading, mut text) = (collector.read(now), Text::new(Format::Prometheus));
     write_machine(&mut text, &reading, "1", "2");
-    METRICS.iter().for_each(|m| m.write(&mut text, &reading));
+    assert!(Writer::new(reading).fill(&mut text, usize::MAX));
     let mut text = text.as_str().to_owned();
     for id in ["/docker/c0ffee", "/system.slice/docker-c0ffee.scope"] {
         let labels = format!(r#"container_label_a_b="2",id="{id}",image="nginx",name="web""#);
@@ -245,6 +245,28 @@ fn both_versions_give_the_same_samples_with_open_and_closed_files() {
     assert!(!first.concat().contains("sit0") && !first.concat().contains("sda1"));
     for (host, max_open) in [(0, 100), (1, 0), (1, 100)] {
         assert_eq!(scrape(&mut hosts[host].collector(max_open), NOW), first);
+    }
+}
+
+#[test]
+fn parts_of_any_size_add_up_to_the_same_text() {
+    let host = Host::unified();
+    let reading = host.collector(0).read(NOW);
+    let parts = |min_bytes: usize| {
+        let (mut writer, mut text) = (Writer::new(reading.clone()), Text::new(Format::Prometheus));
+        let (mut parts, mut is_last) = (Vec::new(), false);
+        while !is_last {
+            is_last = writer.fill(&mut text, min_bytes);
+            parts.push(text.as_str().to_owned());
+            text.clear();
+        }
+        parts
+    };
+    let whole = parts(usize::MAX).concat();
+    for min_bytes in [1, 200, 1_000] {
+        let parts = parts(min_bytes);
+        assert_eq!(parts.concat(), whole);
+        assert!(parts.iter().all(|part| part.len() < min_bytes + 1_000));
     }
 }
 
@@ -334,4 +356,8 @@ fn many_containers_are_read_in_order() {
     }
     let read = collector.read(NOW).containers;
     assert!(read.iter().map(|s| &s.container.id).eq(&ids));
+
+    fs::remove_dir_all(host.0.path().join("sys/fs/cgroup/id1200")).unwrap();
+    let running = ids.iter().map(|id| (id.as_str(), "web")).collect();
+    assert_eq!(collector.follow(&running), ["id1200"]);
 }

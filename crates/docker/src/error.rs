@@ -57,7 +57,10 @@ impl Error {
 
 /// A response with a JSON body.
 pub(crate) fn json_response(status: StatusCode, value: &Value) -> Response {
-    raw_json_response(status, format!("{value}\n").into())
+    // `Display` is slower. Writing a value to memory cannot fail.
+    let mut json = serde_json::to_vec(value).unwrap_or_default();
+    json.push(b'\n');
+    raw_json_response(status, json.into())
 }
 
 /// A response with a body that is JSON already.

@@ -1,6 +1,7 @@
 //! Finds the nodes that have an object.
 
 use axum::http::StatusCode;
+use bytes::Bytes;
 use serde_json::Value;
 use wharfie_access::Object;
 use wharfie_core::report::ReportedContainer;
@@ -11,8 +12,8 @@ use crate::cluster::Node;
 use crate::error::{Error, Result};
 use crate::routes::Kind;
 use crate::target::{Query, is_plain};
-use crate::upstream::{Ask, LIST_TIMEOUT, parse};
-use crate::{lock, text};
+use crate::upstream::{Ask, LIST_TIMEOUT, parse, unreadable};
+use crate::{lock, splice, text};
 
 /// Length of the ids that `docker ps` prints, and of whole ones.
 const SHORT_ID_CHARS: usize = 12;
@@ -22,8 +23,28 @@ const FULL_ID_CHARS: usize = 64;
 #[derive(Debug, Clone)]
 pub(crate) struct Found<'n> {
     pub(crate) node: &'n Node,
-    /// The Engine's description.
+    /// The Engine's description, in the [`Detail`] that was asked for.
     pub(crate) object: Value,
+    /// The whole description, as the Engine sent it.
+    pub(crate) json: Bytes,
+}
+
+/// The part of a description that is parsed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Detail {
+    Whole,
+    /// The id, name and labels of a container.
+    Identity,
+}
+
+impl Detail {
+    fn read(self, node: &Node, json: Bytes) -> Result<Found<'_>> {
+        let object = match self {
+            Self::Whole => parse(node, &json)?,
+            Self::Identity => splice::identity(&json).map_err(|e| unreadable(node, &e))?,
+        };
+        Ok(Found { node, object, json })
+    }
 }
 
 impl Found<'_> {
@@ -80,7 +101,10 @@ impl Kind {
 }
 
 fn is_called(container: &ReportedContainer, name: &str) -> bool {
-    container.name == name || (name.len() >= SHORT_ID_CHARS && container.id.starts_with(name))
+    // Each request searches all containers. The first byte rules out most of them without a call of `memcmp`.
+    let may_be_id =
+        name.len() >= SHORT_ID_CHARS && container.id.as_bytes().first() == name.as_bytes().first();
+    container.name == name || (may_be_id && container.id.starts_with(name))
 }
 
 fn reported<'n>(node: &'n Node, name: &str) -> Option<&'n ReportedContainer> {
@@ -95,6 +119,18 @@ impl Call<'_> {
     /// The objects of a name or id on some nodes, whoever owns them. Fails if no node answers.
     pub(crate) async fn look_up<'n>(
         &self,
+        nodes: &[&'n Node],
+        kind: Kind,
+        name: &str,
+        query: &Query,
+    ) -> Result<Vec<Found<'n>>> {
+        self.look_up_in(Detail::Whole, nodes, kind, name, query)
+            .await
+    }
+
+    async fn look_up_in<'n>(
+        &self,
+        detail: Detail,
         nodes: &[&'n Node],
         kind: Kind,
         name: &str,
@@ -116,18 +152,14 @@ impl Call<'_> {
                 Err(error) if error.status == StatusCode::BAD_REQUEST && self.is_admin() => {
                     return Err(error);
                 }
-                body => results.push((node, body.and_then(|body| parse(node, &body)).map(Some))),
+                body => results.push((
+                    node,
+                    body.and_then(|body| detail.read(node, body)).map(Some),
+                )),
             }
         }
         let answers = self.answered(results)?.into_iter();
-        Ok(answers
-            .filter_map(|(node, object)| {
-                Some(Found {
-                    node,
-                    object: object?,
-                })
-            })
-            .collect())
+        Ok(answers.filter_map(|(_, found)| found).collect())
     }
 
     /// The nodes and the name that `name@node` stands for. Without a node, these are all nodes.
@@ -170,6 +202,17 @@ impl Call<'_> {
 
     /// The container of a name or id. Other nodes are asked only if the one that reports it does not have it.
     pub(crate) async fn find_container(&self, reference: &str, query: &Query) -> Result<Found<'_>> {
+        self.find_container_in(Detail::Whole, reference, query)
+            .await
+    }
+
+    /// The same, with a choice of how much of its description is parsed.
+    pub(crate) async fn find_container_in(
+        &self,
+        detail: Detail,
+        reference: &str,
+        query: &Query,
+    ) -> Result<Found<'_>> {
         let (nodes, name) = self.scope(reference.trim_start_matches('/'));
         let home = self.gateway.homes.get(name);
         let is_likely =
@@ -178,7 +221,10 @@ impl Call<'_> {
         let mut failure = None;
         let mut found = Vec::new();
         for (nodes, is_likely) in [(&likely, true), (&others, false)] {
-            match self.look_up(nodes, Kind::Container, name, query).await {
+            match self
+                .look_up_in(detail, nodes, Kind::Container, name, query)
+                .await
+            {
                 Ok(all) => found = self.best(all, name),
                 Err(error) if is_likely && self.may_know(&likely, name) => failure = Some(error),
                 Err(error) if !is_likely && likely.is_empty() => failure = Some(error),

@@ -8,12 +8,12 @@ use wharfie_access::Action;
 use crate::call::Call;
 use crate::check::references::shared_namespaces;
 use crate::check::{host_access_of, host_access_of_volume, redact, shape};
-use crate::error::{Error, Result, json_response};
-use crate::find::Found;
+use crate::error::{Error, Result, json_response, raw_json_response};
+use crate::find::{Detail, Found};
 use crate::relay::Format;
 use crate::routes::{Kind, OnContainer, OnExec};
 use crate::target::Query;
-use crate::upstream::Payload;
+use crate::upstream::{Payload, parse};
 use crate::{NODE_LABEL, items, set, set_label, splice, text};
 
 /// Arguments that all users may give to `ps`. It runs on the host, and others show variables.
@@ -32,12 +32,12 @@ fn output_format(tty: &Value) -> Format {
 }
 
 pub(crate) async fn on_container(call: &Call<'_>, on: OnContainer) -> Result<Response> {
-    let query = if on == OnContainer::Inspect {
-        call.query.clone()
+    let (detail, query) = if on == OnContainer::Inspect {
+        (Detail::Identity, call.query.clone())
     } else {
-        Query::default()
+        (Detail::Whole, Query::default())
     };
-    let container = call.find_container(&call.name, &query).await?;
+    let container = call.find_container_in(detail, &call.name, &query).await?;
     call.note_object(container.name());
     call.note_node(container.node);
     call.require(
@@ -54,7 +54,7 @@ pub(crate) async fn on_container(call: &Call<'_>, on: OnContainer) -> Result<Res
     let mut ask = call.ask(container.id());
     let (mut payload, mut format) = (Payload::None, Format::Opaque);
     match on {
-        OnContainer::Inspect => return Ok(inspect(call, container)),
+        OnContainer::Inspect => return inspect(call, &container),
         OnContainer::Exec => {
             let payload = call.json(shape::EXEC).await?.payload();
             let created = call.engines().json(container.node, &ask, payload).await?;
@@ -97,9 +97,13 @@ pub(crate) async fn on_container(call: &Call<'_>, on: OnContainer) -> Result<Res
     call.forward(container.node, &ask, payload, format).await
 }
 
-fn inspect(call: &Call<'_>, container: Found<'_>) -> Response {
+fn inspect(call: &Call<'_>, container: &Found<'_>) -> Result<Response> {
     let reveals = call.reveals(container.id(), Some(container.labels()));
-    let Found { node, mut object } = container;
+    let Found { node, json, .. } = container;
+    if reveals && let Some(marked) = splice::mark_description(json, &node.name) {
+        return Ok(raw_json_response(StatusCode::OK, marked.into()));
+    }
+    let mut object = parse(node, json)?;
     if !reveals {
         redact::container(&mut object);
     }
@@ -107,7 +111,7 @@ fn inspect(call: &Call<'_>, container: Found<'_>) -> Response {
         set_label(config, NODE_LABEL, &node.name);
     }
     set(&mut object, "Portainer", splice::portainer(&node.name));
-    json_response(StatusCode::OK, &object)
+    Ok(json_response(StatusCode::OK, &object))
 }
 
 pub(crate) async fn on_exec(call: &Call<'_>, on: OnExec) -> Result<Response> {

@@ -165,7 +165,7 @@ pub(crate) async fn on_image(call: &Call<'_>, on: OnImage) -> Result<Response> {
         Query::default()
     };
     let copies = Copies::find_with(call, &name, &query).await?;
-    let Found { node, object } = copies.newest();
+    let Found { node, object, .. } = copies.newest();
     call.note_node(node);
     let ask = call.ask(&call.name);
     match on {

@@ -1,7 +1,7 @@
 //! Metrics, discovery and traces, without a runtime or a network.
 //!
 //! ```text
-//! cgroup, procfs ─▶ Collector ─▶ Reading ─▶ cadvisor ─▶ text      /metrics
+//! cgroup, procfs ─▶ Collector ─▶ Reading ─▶ cadvisor ─▶ text ─▶ gzip      /metrics
 //! discovery      /sd                        trace      spans for OpenTelemetry
 //! ```
 
@@ -10,6 +10,7 @@ mod cgroup;
 mod collector;
 pub mod discovery;
 mod file;
+pub mod gzip;
 pub mod hostile;
 mod parallel;
 mod procfs;

@@ -1,6 +1,6 @@
 //! `GET /metrics`. The answer has megabytes for a thousand containers, so it is written in parts.
 
-use std::io::{self, Write};
+use std::io;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -9,13 +9,13 @@ use axum::http::header::{ACCEPT, ACCEPT_ENCODING, CONTENT_ENCODING, CONTENT_TYPE
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use flate2::Compression;
-use flate2::write::GzEncoder;
+use futures_util::{Stream, StreamExt};
 use wharfie_access::Object;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::usage::OfNode;
 use wharfie_metrics::cadvisor;
+use wharfie_metrics::gzip;
 use wharfie_metrics::text::{Format, Text, Value, weight};
 
 use super::MetricsManager;
@@ -26,7 +26,10 @@ use crate::handler::error_response;
 use crate::nodes::proxy::FORWARDED_BY;
 
 /// Size of a part of the answer. Larger ones leave the processor's cache, and each gets new pages from the kernel.
-const CHUNK_BYTES: usize = 64 << 10;
+const PLAIN_PART_BYTES: usize = 64 << 10;
+/// Size of a part that a thread compresses, and the number of parts that are compressed at a time.
+const GZIP_PART_BYTES: usize = 256 << 10;
+const GZIP_PARTS_AT_ONCE: usize = 4;
 /// Names and help of the load averages.
 const LOADS: [(&str, &str); 3] = [
     ("wharfie_node_load1", "Load average of 1 minute."),
@@ -91,12 +94,12 @@ impl MetricsManager {
         }
         let help = "1 if running containers are missing in this scrape.";
         text.gauge("container_scrape_error", help).set(!is_complete);
-        let writer = ChunkWriter {
-            text,
-            samples: cadvisor::Writer::new(reading),
-            gzip: compresses.then(|| GzEncoder::new(Vec::new(), Compression::fast())),
+        let samples = cadvisor::Writer::new(reading);
+        let body = match compresses {
+            true => compressed_body(text, samples),
+            false => plain_body(text, samples),
         };
-        let mut response = writer.into_body().into_response();
+        let mut response = body.into_response();
         let headers = response.headers_mut();
         headers.insert(
             CONTENT_TYPE,
@@ -110,53 +113,35 @@ impl MetricsManager {
     }
 }
 
-/// Writes the metrics of containers as fast as the client takes them.
-struct ChunkWriter {
+/// The parts of the answer, each with whether it is the last one. They are written as fast as the client takes them.
+fn text_parts(
     text: Text,
     samples: cadvisor::Writer,
-    gzip: Option<GzEncoder<Vec<u8>>>,
+    part_bytes: usize,
+) -> impl Stream<Item = (Bytes, bool)> {
+    futures_util::stream::unfold(Some((text, samples)), move |left| async move {
+        let (mut text, mut samples) = left?;
+        // A part is written in less time than it takes to wake another thread. Other tasks run between the parts.
+        tokio::task::yield_now().await;
+        let is_last = samples.fill(&mut text, part_bytes);
+        if is_last {
+            text.end();
+        }
+        let part = Bytes::copy_from_slice(text.as_str().as_bytes());
+        text.clear();
+        Some(((part, is_last), (!is_last).then_some((text, samples))))
+    })
 }
 
-impl ChunkWriter {
-    /// The next part of the answer, and whether it is the last one.
-    fn next_chunk(&mut self) -> io::Result<(Bytes, bool)> {
-        loop {
-            let is_last = self.samples.fill(&mut self.text, CHUNK_BYTES);
-            if is_last {
-                self.text.end();
-            }
-            let plain = self.text.as_str().as_bytes();
-            let Some(gzip) = &mut self.gzip else {
-                let chunk = Bytes::copy_from_slice(plain);
-                self.text.clear();
-                return Ok((chunk, is_last));
-            };
-            gzip.write_all(plain)?;
-            self.text.clear();
-            if is_last {
-                gzip.try_finish()?;
-            }
-            if is_last || gzip.get_ref().len() >= CHUNK_BYTES {
-                return Ok((std::mem::take(gzip.get_mut()).into(), is_last));
-            }
-        }
-    }
+fn plain_body(text: Text, samples: cadvisor::Writer) -> Body {
+    let parts = text_parts(text, samples, PLAIN_PART_BYTES);
+    Body::from_stream(parts.map(|(part, _)| io::Result::Ok(part)))
+}
 
-    fn into_body(self) -> Body {
-        let chunks = futures_util::stream::try_unfold(Some(self), |writer| async move {
-            let Some(mut writer) = writer else {
-                return io::Result::Ok(None);
-            };
-            let (chunk, writer) = if writer.gzip.is_some() {
-                tokio::task::spawn_blocking(move || (writer.next_chunk(), writer)).await?
-            } else {
-                // A plain part is written in less time than it takes to wake another thread.
-                tokio::task::yield_now().await;
-                (writer.next_chunk(), writer)
-            };
-            let (chunk, is_last) = chunk?;
-            Ok(Some((chunk, (!is_last).then_some(writer))))
-        });
-        Body::from_stream(chunks)
-    }
+fn compressed_body(text: Text, samples: cadvisor::Writer) -> Body {
+    let parts = text_parts(text, samples, GZIP_PART_BYTES).map(|(part, is_last)| {
+        tokio::task::spawn_blocking(move || gzip::Part::compress(&part, is_last))
+    });
+    let (parts, mut joiner) = (parts.buffered(GZIP_PARTS_AT_ONCE), gzip::Joiner::default());
+    Body::from_stream(parts.map(move |part| io::Result::Ok(joiner.add(part??))))
 }

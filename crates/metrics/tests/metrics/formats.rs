@@ -138,3 +138,31 @@ fn no_text_breaks_a_parser_or_a_label() {
         hostile::check(&input);
     }
 }
+
+#[test]
+fn parts_that_are_compressed_alone_form_one_gzip_stream() {
+    use std::io::Read;
+    use wharfie_metrics::gzip::{Joiner, Part};
+
+    let text = "container_threads{id=\"/\"} 1\n"
+        .repeat(20_000)
+        .into_bytes();
+    let next = |n: &u64| Some(n.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let random = std::iter::successors(Some(1), next).map(|n| n.to_be_bytes()[0]);
+    let random: Vec<u8> = random.take(300_000).collect();
+    let cases: [&[&[u8]]; 4] = [
+        &[b""],
+        &[&text],
+        &[&text, &random, b"", b"a", &text],
+        &[&random, b""],
+    ];
+    for parts in cases {
+        let (mut joiner, mut stream) = (Joiner::default(), Vec::new());
+        for (i, part) in parts.iter().enumerate() {
+            stream.extend(joiner.add(Part::compress(part, i + 1 == parts.len()).unwrap()));
+        }
+        let (mut decoder, mut plain) = (flate2::bufread::GzDecoder::new(&stream[..]), Vec::new());
+        decoder.read_to_end(&mut plain).unwrap();
+        assert!(plain == parts.concat() && decoder.into_inner().is_empty());
+    }
+}

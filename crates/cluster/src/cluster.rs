@@ -244,6 +244,10 @@ impl Cluster {
     }
 
     fn save_cluster(&self, saved: &SavedCluster) -> Result<(), store::Error> {
+        // Restoring the copy from before an upgrade would undo this change of the membership.
+        if let Err(e) = self.replica.store().remove_previous() {
+            warn!("{e}");
+        }
         let bytes = serde_json::to_vec(saved).unwrap_or_default();
         self.replica.store().set_local(CLUSTER_KEY, Some(&bytes))
     }

@@ -36,5 +36,8 @@ pub use replica::{
     MAX_KIND_BYTES, MAX_NAME_BYTES, MAX_NOTE_BYTES, MAX_VALUE_BYTES, Malformed, Merged, Record,
     Refusal, Replica, Summary, TOMBSTONE_TTL_MS, Version, decode, encode,
 };
-pub use store::{Error, FORMAT, Options, Store};
+pub use store::{
+    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, Error, FILE as STORE_FILE, FORMAT, Options, PREVIOUS_FILE,
+    Store,
+};
 pub use token::Token;

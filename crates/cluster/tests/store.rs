@@ -94,6 +94,9 @@ fn a_newer_format_is_refused_and_left_alone() {
     let before = std::fs::read(&file).unwrap();
     let error = Store::open(dir.path()).unwrap_err();
     assert!(error.to_string().contains("newer version"), "{error}");
+    let needed = concat!("needs wharfie ", env!("CARGO_PKG_VERSION"));
+    assert!(error.to_string().contains(needed), "{error}");
+    assert!(!dir.path().join("state.previous").exists());
     // Opening and closing changes the file's header, but not its contents.
     assert_eq!(before.len(), std::fs::read(&file).unwrap().len());
 }

@@ -151,6 +151,7 @@ impl SecretManager {
             }
             // Free pages may have contents too.
             store.renew_file()?;
+            store.encrypt_previous()?;
             store.set_local(CLEAN, Some(b"yes"))?;
             if changed > 0 {
                 info!(versions = changed, "encrypted the secrets in the history");

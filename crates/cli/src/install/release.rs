@@ -5,14 +5,13 @@ use std::path::Path;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::boot::{DOM0_MARKER, PREPARED_MARKER};
-use wharfie_cluster::Store;
+use wharfie_cluster::{STORE_FILE, Store};
 use wharfie_core::Stack;
 use wharfie_core::boot::may_start_without_agent;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::Engine;
 use wharfie_proxy::control;
 
-use super::state::STORE;
 use crate::commands::network;
 
 /// The host that Wharfie is removed from.
@@ -55,7 +54,7 @@ impl Host<'_> {
     }
 
     fn read_stacks(&self) -> Result<Vec<Stack>, wharfie_cluster::Error> {
-        if !self.state_dir.join(STORE).exists() {
+        if !self.state_dir.join(STORE_FILE).exists() {
             return Ok(Vec::new());
         }
         let records = Store::open(self.state_dir)?.list("stack")?.into_iter();

@@ -4,9 +4,10 @@ use std::fs;
 use std::path::Path;
 
 use wharfie_api::failure::Failure;
+use wharfie_cluster::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE, STORE_FILE};
 
 /// The files and directories that Wharfie creates in the state directory. `boot` is the user's.
-const OWN: [&str; 17] = [
+const OWN: [&str; 20] = [
     "access.log",
     "access.log.1",
     "agent.log",
@@ -22,11 +23,12 @@ const OWN: [&str; 17] = [
     "node.key.old",
     "proxy.log",
     "state.new",
-    STORE,
+    STORE_FILE,
+    DRAFT_FILE,
+    PREVIOUS_FILE,
+    ENCRYPTED_PREVIOUS_FILE,
     "tunnel.log",
 ];
-/// The file of the store.
-pub(super) const STORE: &str = "state.redb";
 /// Directory of the layers that are on their way from other nodes.
 const STAGING_DIR: &str = "images";
 

@@ -23,7 +23,9 @@ pub enum Error {
     },
     /// A newer version of Wharfie wrote the store.
     #[error(
-        "the state in {} has format {found}, and this wharfie supports formats up to {known}: it was written by a newer version", path.display()
+        "the state in {} has format {found}, and this wharfie supports formats up to {known}: it was written by a newer version{}",
+        path.display(),
+        version.as_ref().map(|v| format!(", and needs wharfie {v} or later")).unwrap_or_default()
     )]
     Newer {
         /// The file.
@@ -32,6 +34,14 @@ pub enum Error {
         found: u64,
         /// The newest format that this version supports.
         known: u64,
+        /// The version that opened the file last, if the file says so.
+        version: Option<String>,
+    },
+    /// There is no copy from before an upgrade.
+    #[error("there is no copy of the state from before an upgrade: {} does not exist", path.display())]
+    NoPrevious {
+        /// Where the copy would be.
+        path: PathBuf,
     },
     /// The contents are not valid.
     #[error("the state is damaged: {0}")]
@@ -55,7 +65,12 @@ impl Error {
                 "no stored data is lost: make room on the disk or fix the permissions, then try again"
             }
             Self::InUse { .. } => "stop that agent, or start this one with another --state-dir",
-            Self::Newer { .. } => "install that version again",
+            Self::Newer { .. } => {
+                "install that version again, or go back to the state from before the upgrade with `wharfie node restore-state`"
+            }
+            Self::NoPrevious { .. } => {
+                "the copy is made at an upgrade, and removed when the node creates, joins or leaves a cluster"
+            }
             Self::Damaged(_) => {
                 "move the state directory away and deploy again, or restore a backup"
             }
@@ -80,10 +95,16 @@ impl Error {
             Self::InUse { path } => Self::InUse {
                 path: unknown(path),
             },
-            Self::Newer { path, found, known } => Self::Newer {
+            Self::Newer {
+                path,
+                found,
+                known,
+                version,
+            } => Self::Newer {
                 path: unknown(path),
                 found,
                 known,
+                version,
             },
             other => other,
         }

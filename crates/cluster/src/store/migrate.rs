@@ -3,6 +3,7 @@
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition, WriteTransaction};
 use serde::{Deserialize, Serialize};
 
+use super::previous::{VERSION, VERSION_KEY, last_version};
 use super::{Error, HISTORY, LOCAL, META, OBJECTS, Stored};
 use crate::clock::Stamp;
 use crate::id::NodeId;
@@ -41,6 +42,7 @@ pub(super) fn run(database: &Database) -> Result<(), Error> {
                 path: std::path::PathBuf::new(),
                 found,
                 known: FORMAT,
+                version: last_version(database),
             });
         }
     }
@@ -51,13 +53,16 @@ pub(super) fn run(database: &Database) -> Result<(), Error> {
     }
     transaction.open_table(OBJECTS)?;
     transaction.open_table(HISTORY)?;
-    transaction.open_table(LOCAL)?;
+    transaction
+        .open_table(LOCAL)?
+        .insert(VERSION_KEY, VERSION.as_bytes())?;
     transaction.open_table(META)?.insert("format", FORMAT)?;
     transaction.commit()?;
     Ok(())
 }
 
-fn format(database: &Database) -> Result<Option<u64>, Error> {
+/// The format of a database. None for a new one.
+pub(super) fn format(database: &Database) -> Result<Option<u64>, Error> {
     match database.begin_read()?.open_table(META) {
         Ok(meta) => Ok(meta.get("format")?.map(|v| v.value())),
         // A new file.

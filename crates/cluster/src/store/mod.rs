@@ -4,6 +4,7 @@
 
 mod error;
 mod migrate;
+mod previous;
 mod renew;
 mod stored;
 mod write;
@@ -13,12 +14,16 @@ use std::sync::{Mutex, PoisonError, RwLock};
 
 pub use error::Error;
 pub use migrate::FORMAT;
+pub use previous::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE};
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
 
 use crate::clock::STAMP_BYTES;
 use crate::record::{Record, Version};
 pub(crate) use stored::Stored;
 pub(crate) use write::Write;
+
+/// The store, in the state directory.
+pub const FILE: &str = "state.redb";
 
 /// Current versions of objects, by kind and name.
 const OBJECTS: TableDefinition<(&str, &str), &[u8]> = TableDefinition::new("objects");
@@ -60,20 +65,27 @@ pub struct Store {
 
 impl Store {
     /// Opens the store in a directory. Creates the directory (mode 0700) if it does not exist, and
-    /// migrates a store of an older format.
+    /// migrates a store of an older format. A store that another version opened last is copied first.
     ///
     /// # Errors
     /// The directory cannot be written, another process has the store open, the file is damaged, or
     /// its format is newer.
     pub fn open(dir: &Path) -> Result<Self, Error> {
         make_dir(dir)?;
-        let path = dir.join("state.redb");
-        let database = open(&path)?;
-        Ok(Self {
+        let path = dir.join(FILE);
+        let database = open_file(&path)?;
+        let other_version = previous::keep(&database, dir).map_err(|e| e.at(&path))?;
+        migrate::run(&database).map_err(|e| e.at(&path))?;
+        let store = Self {
             path: Some(path),
             database: RwLock::new(Some(database)),
             writing: Mutex::default(),
-        })
+        };
+        if other_version {
+            // An agent starts on a full disk too, and reports that it cannot write.
+            let _ = store.set_local(previous::VERSION_KEY, Some(previous::VERSION.as_bytes()));
+        }
+        Ok(store)
     }
 
     /// Opens an empty store in memory, for tests.
@@ -226,7 +238,7 @@ impl Store {
             let slot = self.database.write();
             let mut slot = slot.unwrap_or_else(PoisonError::into_inner);
             if slot.is_none() {
-                *slot = Some(open(path)?);
+                *slot = Some(reopen(path)?);
             }
         };
         if matches!(result, Err(Error::Disk { .. })) {
@@ -257,11 +269,15 @@ fn make_private(path: &Path) -> std::io::Result<()> {
     file.set_permissions(std::fs::Permissions::from_mode(0o600))
 }
 
-fn open(path: &Path) -> Result<Database, Error> {
+fn open_file(path: &Path) -> Result<Database, Error> {
     // Opening the database below reports problems with the file.
     let _ = make_private(path);
     let opened = Database::builder().set_cache_size(CACHE_BYTES).create(path);
-    let database = opened.map_err(|e| Error::from(e).at(path))?;
+    opened.map_err(|e| Error::from(e).at(path))
+}
+
+fn reopen(path: &Path) -> Result<Database, Error> {
+    let database = open_file(path)?;
     migrate::run(&database).map_err(|e| e.at(path))?;
     Ok(database)
 }

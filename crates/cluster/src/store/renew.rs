@@ -92,7 +92,7 @@ impl Store {
     }
 }
 
-fn disk(path: &Path) -> impl Fn(io::Error) -> Error {
+pub(super) fn disk(path: &Path) -> impl Fn(io::Error) -> Error {
     let path = path.to_owned();
     move |e| Error::Disk {
         path: path.clone(),
@@ -136,7 +136,7 @@ fn copy_tables(read: &redb::ReadTransaction, write: &WriteTransaction) -> Result
 
 /// Overwrites a file that has no name any more. This is all that a program can do: a file system or a disk may keep
 /// earlier blocks.
-fn overwrite(mut file: File) -> io::Result<()> {
+pub(super) fn overwrite(mut file: File) -> io::Result<()> {
     let zeros = vec![0; BLOCK_BYTES];
     let mut left = file.metadata()?.len();
     while left > 0 {

@@ -12,6 +12,7 @@ mod control;
 mod detach;
 mod file_watcher;
 mod follow;
+mod hosts;
 mod install;
 mod output;
 #[cfg(test)]

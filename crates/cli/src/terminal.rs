@@ -62,3 +62,14 @@ impl Resizes {
         }
     }
 }
+
+/// Asks whether to go on. Without input the answer is no.
+pub(crate) fn ask_confirmation() -> io::Result<bool> {
+    crate::output::print("Are you sure? [yN] ")?;
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    Ok(matches!(
+        answer.trim().to_ascii_lowercase().as_str(),
+        "y" | "yes"
+    ))
+}

@@ -71,7 +71,7 @@ pub use observe::{ProjectSummary, Scope, summaries};
 pub use port_owner::owner as port_owner;
 pub use process::ProcessState;
 pub use push::CommitOptions;
-pub use remote::{Address, Tls};
+pub use remote::{Address, Tls, ssh_arguments};
 pub use session::{ExecOptions, OneOff, Resizer, Session};
 pub use stats::Usage;
 pub use streams::{ContainerEvent, LogOptions, Output};

@@ -70,7 +70,7 @@ impl Address {
         self.host.is_empty() || self.host.starts_with("unix://")
     }
 
-    /// Opens connections to the agent at this address: `ssh://user@host[/path/of/socket]` or
+    /// Opens connections to the agent at this address: `ssh://user@host[/path/of/socket][?sudo]` or
     /// `https://host:port`.
     ///
     /// # Errors
@@ -90,12 +90,12 @@ impl Address {
             (Some("ssh"), _) => {
                 let user = authority.as_str().rsplit_once('@').map(|(user, _)| user);
                 let path = Some(uri.path()).filter(|p| !matches!(*p, "" | "/"));
-                Ok(ssh_dialer(&ssh_arguments(
-                    &host,
-                    user,
-                    authority.port_u16(),
-                    relay(path),
-                )))
+                let command = match uri.query() {
+                    Some("sudo") => with_sudo(relay(path)),
+                    _ => relay(path),
+                };
+                let port = authority.port_u16();
+                Ok(ssh_dialer(&ssh_arguments(&host, user, port, command)))
             }
             (Some("tcp" | "http"), None) => {
                 Ok(tcp_dialer(host, authority.port_u16().unwrap_or(2375)))
@@ -147,9 +147,16 @@ fn agent_relay(socket: Option<&str>) -> Vec<String> {
     all.chain(["dial-stdio".to_owned()]).collect()
 }
 
+/// Runs a command as root. The `PATH` of some distributions' `sudo` lacks `/usr/local/bin`.
+fn with_sudo(command: Vec<String>) -> Vec<String> {
+    let sudo = r#"sudo -n sh -c 'PATH=$PATH:/usr/local/bin; exec "$@"' sh"#.to_owned();
+    [sudo].into_iter().chain(command).collect()
+}
+
 /// The arguments of `ssh`. If there is a runtime directory for the control socket, all requests
 /// share one SSH connection.
-fn ssh_arguments(
+#[must_use]
+pub fn ssh_arguments(
     host: &str,
     user: Option<&str>,
     port: Option<u16>,
@@ -159,6 +166,9 @@ fn ssh_arguments(
         "-T".to_owned(),
         "-o".to_owned(),
         "ConnectTimeout=30".to_owned(),
+        // Without it, ssh waits for many minutes for a host that is gone.
+        "-o".to_owned(),
+        "ServerAliveInterval=15".to_owned(),
     ];
     if let Ok(directory) = std::env::var("XDG_RUNTIME_DIR") {
         let socket = format!("ControlPath={directory}/wharfie-ssh-%C");

@@ -319,7 +319,12 @@ impl Given {
                 )));
             }
         };
-        toml::from_str(&text).map_err(|e| {
+        Self::parse(&text, path)
+    }
+
+    /// Parses the text of a settings file. `path` is for messages.
+    pub fn parse(text: &str, path: &Path) -> Result<Self, Failure> {
+        toml::from_str(text).map_err(|e| {
             // The error's text quotes the line and marks the column.
             let text = e.to_string();
             Failure::usage(format!("{}: {}", path.display(), text.trim_end()))

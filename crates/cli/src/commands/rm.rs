@@ -1,7 +1,5 @@
 //! `wharfie rm`.
 
-use std::io::{BufRead, Write};
-
 use clap::Args;
 use wharfie_api::failure::Failure;
 use wharfie_core::reconcile::lifecycle as plans;
@@ -10,7 +8,7 @@ use wharfie_host::Engine;
 
 use super::lifecycle;
 use crate::context::Context;
-use crate::output;
+use crate::{output, terminal};
 
 /// Removes stopped containers.
 ///
@@ -78,7 +76,7 @@ impl Rm {
             output::say("No stopped containers");
         } else if !context.dry_run() {
             output::lines([format!("Going to remove {}", names.join(", "))])?;
-            if !self.force && !ask_confirmation()? {
+            if !self.force && !terminal::ask_confirmation()? {
                 return Err(Failure::failed(
                     "nothing was removed, because you did not confirm",
                 ));
@@ -86,15 +84,4 @@ impl Rm {
         }
         Ok(())
     }
-}
-
-fn ask_confirmation() -> Result<bool, Failure> {
-    output::print("Are you sure? [yN] ")?;
-    std::io::stdout().flush()?;
-    let mut answer = String::new();
-    std::io::stdin().lock().read_line(&mut answer)?;
-    Ok(matches!(
-        answer.trim().to_ascii_lowercase().as_str(),
-        "y" | "yes"
-    ))
 }

@@ -67,6 +67,7 @@ impl Uninstall {
         let paths = items.into_iter().map(|item| item.path);
         let mut done = BTreeSet::new();
         let mut paths: Vec<PathBuf> = paths.chain(install::installed(root)).collect();
+        paths.extend(install::kept_programs(root));
         paths.retain(|path| done.insert(path.clone()));
         for path in paths.iter().rev() {
             if install::remove(root, path, dry)? {

@@ -21,15 +21,17 @@ pub(crate) use settings::Directories;
 pub(crate) use write::{Outcome, path_below, put, remove};
 
 /// Path of the program.
-const PROGRAM: &str = "/usr/local/bin/wharfie";
+pub(crate) const PROGRAM: &str = "/usr/local/bin/wharfie";
+/// Directory in which `node add` and `node upgrade` keep the next and the previous program.
+pub(crate) const PROGRAMS_DIR: &str = "/usr/local/lib/wharfie";
 /// Path of the systemd unit.
-const UNIT: &str = "/etc/systemd/system/wharfie.service";
+pub(crate) const UNIT: &str = "/etc/systemd/system/wharfie.service";
 /// Path of the unit that sets the host name and runs the boot hook.
 const BOOT_UNIT: &str = "/etc/systemd/system/wharfie-boot.service";
 /// Default directory of stack files.
 pub(crate) const STACKS_DIR: &str = "/etc/wharfie/stacks";
 /// Symbolic link that makes systemd start the agent at boot.
-const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/wharfie.service";
+pub(crate) const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/wharfie.service";
 /// List of the installed files, one path per line.
 const INSTALLED_LIST: &str = "/usr/local/share/wharfie/installed";
 
@@ -74,6 +76,14 @@ pub(crate) fn installed(root: &Path) -> Vec<PathBuf> {
         .lines()
         .map(PathBuf::from)
         .collect()
+}
+
+/// The files in [`PROGRAMS_DIR`].
+pub(crate) fn kept_programs(root: &Path) -> Vec<PathBuf> {
+    let dir = Path::new(PROGRAMS_DIR);
+    let entries = std::fs::read_dir(path_below(root, dir)).into_iter();
+    let names = entries.flatten().flatten().map(|entry| entry.file_name());
+    names.map(|name| dir.join(name)).collect()
 }
 
 /// All files of an installation. `program` is the path of the running binary.

@@ -1,5 +1,9 @@
 //! `wharfie node`.
 
+mod add;
+mod back;
+mod upgrade;
+
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
@@ -16,7 +20,7 @@ use crate::output::{self, Listing, format, when};
 /// Manages the nodes of the cluster.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie node ls\n  wharfie node inspect h2\n  wharfie node label h2 rack=7 ssd=true\n  wharfie node drain h3\n  wharfie node rm h3"
+    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node ls\n  wharfie node inspect h2\n  wharfie node label h2 rack=7 ssd=true\n  wharfie node drain h3\n  wharfie node rm h3\n  wharfie node upgrade --all"
 )]
 pub(crate) struct Node {
     #[command(subcommand)]
@@ -25,12 +29,15 @@ pub(crate) struct Node {
 
 #[derive(Debug, Subcommand)]
 enum What {
+    Add(add::Add),
     Ls(Ls),
     Inspect(Inspect),
     Label(Label),
     Drain(Drain),
     Undrain(Undrain),
     Rm(Rm),
+    Upgrade(upgrade::Upgrade),
+    RestoreState(back::RestoreState),
 }
 
 /// Lists the nodes.
@@ -104,6 +111,9 @@ impl Node {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
         match &self.what {
+            What::Add(add) => add.run(context).await,
+            What::Upgrade(upgrade) => upgrade.run(context).await,
+            What::RestoreState(restore) => restore.run(context),
             What::Ls(ls) => ls.run(&agent).await,
             What::Inspect(inspect) => {
                 let nodes = nodes(&agent).await?;
@@ -132,6 +142,23 @@ impl Node {
                 Ok(())
             }
         }
+    }
+}
+
+/// The results of all hosts, or the failures of all that failed.
+fn all_or_failures<T>(
+    results: impl IntoIterator<Item = Result<T, Failure>>,
+) -> Result<Vec<T>, Failure> {
+    let (mut values, mut failures) = (Vec::new(), Vec::new());
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(failure) => failures.push(failure),
+        }
+    }
+    match failures.is_empty() {
+        true => Ok(values),
+        false => Err(Failure::all(failures)),
     }
 }
 

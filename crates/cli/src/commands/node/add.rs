@@ -1,0 +1,310 @@
+//! `wharfie node add`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use tokio::sync::watch;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Client, Fault};
+
+use super::all_or_failures;
+use crate::clusters::Contexts;
+use crate::context::Context;
+use crate::hosts::facts::{Agent, Facts, Member};
+use crate::hosts::health::Expected;
+use crate::hosts::{Cluster, Destination, Host, Program, Programs, Shell, checks, each};
+use crate::output::progress::Progress;
+use crate::{output, terminal};
+
+/// Time in which a new agent must answer, and reach its Engine.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Installs Wharfie on hosts over SSH, and makes them nodes of the cluster.
+///
+/// The cluster is that of the current context, or of this machine's installed agent. Without one,
+/// the first host founds it and becomes the current context. Each host needs systemd, and root or
+/// sudo without a password. Run the command again to finish what was cut short.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node add --yes ada@h4:2222\n  wharfie node add --program wharfie-arm64 root@pi"
+)]
+pub(super) struct Add {
+    /// Hosts, as `ssh` reaches them
+    #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
+    hosts: Vec<Destination>,
+    /// Program to install; repeat it for each architecture [default: this one]
+    #[arg(long, value_name = "FILE")]
+    program: Vec<PathBuf>,
+    /// Add the hosts to the cluster of this node
+    #[arg(long, value_name = "[USER@]HOST")]
+    via: Option<Destination>,
+    /// Install a Docker Engine where there is none, without asking
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// A host that has passed the checks.
+struct Candidate<'a> {
+    host: &'a Host,
+    /// The program to send, unless the host has one.
+    program: Option<&'a Program>,
+    /// The command that installs an Engine, unless the host has one.
+    engine: Option<&'static str>,
+}
+
+impl Add {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let programs = Programs::read(&self.program)?;
+        let agent = match self.via {
+            Some(_) => None,
+            None => current_cluster(context).await?,
+        };
+        let shells = self.hosts.iter().chain(&self.via).cloned().map(Shell::Ssh);
+        let mut examined = Host::examine(&shells.collect::<Vec<_>>()).await;
+        let via = examined.split_off(self.hosts.len()).pop().transpose()?;
+        let existing = agent.map(Cluster::Agent);
+        let existing = existing.or(via.as_ref().map(Cluster::Host));
+        let members = match (&existing, examined.first()) {
+            (Some(cluster), _) => cluster.members().await?,
+            (None, Some(Ok(first))) => first.facts.agent.clone().unwrap_or_default().members,
+            (None, _) => Vec::new(),
+        };
+        let candidates = check(&examined, &programs, &members)?;
+        if context.dry_run() {
+            let steps = candidates.iter().flat_map(|c| c.steps(&members));
+            return Ok(output::lines(steps)?);
+        }
+        self.confirm(&candidates)?;
+
+        let founder = existing.is_none().then_some(candidates[0].host);
+        let cluster = existing.unwrap_or(Cluster::Host(candidates[0].host));
+        let progress = context.progress();
+        progress.title("Adding");
+        let added = add_all(&candidates, &cluster, founder.is_some(), &progress);
+        let added = progress.during(added).await;
+        if let (Some(founder), Some(Ok(()))) = (founder, added.first()) {
+            select(founder).await;
+        }
+        all_or_failures(added)?;
+        output::say(&match cluster.members().await?.len() {
+            1 => "The cluster has 1 node".to_owned(),
+            count => format!("The cluster has {count} nodes"),
+        });
+        Ok(())
+    }
+
+    fn confirm(&self, candidates: &[Candidate<'_>]) -> Result<(), Failure> {
+        let question = |c: &Candidate<'_>| {
+            let (shell, command) = (&c.host.shell, c.engine?);
+            Some(format!(
+                "{shell} has no Docker Engine. Going to run there: {command}"
+            ))
+        };
+        let questions: Vec<String> = candidates.iter().filter_map(question).collect();
+        if self.yes || questions.is_empty() {
+            return Ok(());
+        }
+        output::lines(questions)?;
+        match terminal::ask_confirmation()? {
+            true => Ok(()),
+            false => Err(
+                Failure::failed("no host was changed, because you did not confirm")
+                    .help("--yes confirms it"),
+            ),
+        }
+    }
+}
+
+/// The agent whose cluster the hosts join. One that `wharfie up` has started on a laptop does not count.
+async fn current_cluster(context: &Context) -> Result<Option<Client>, Failure> {
+    let agent = context.agent();
+    let is_named = agent.is_remote() || context.global.socket.is_some();
+    if is_named
+        || agent
+            .info()
+            .await?
+            .is_some_and(|i| !i.background || i.nodes > 1)
+    {
+        return Ok(Some(agent));
+    }
+    match Contexts::of_user().and_then(|contexts| contexts.current()) {
+        Some(name) if context.global.context.is_none() => Err(Failure::usage(format!(
+            "DOCKER_HOST, DOCKER_CONTEXT or -H hides the current context, {name}"
+        ))
+        .help(format!("`--context {name}` adds the hosts to its cluster, and `--context default` founds a new one"))),
+        _ => Ok(None),
+    }
+}
+
+/// Checks all hosts, so that none is changed unless each can be added.
+fn check<'a>(
+    examined: &'a [Result<Host, Failure>],
+    programs: &'a Programs,
+    members: &[Member],
+) -> Result<Vec<Candidate<'a>>, Failure> {
+    let mut earlier: Vec<&Facts> = Vec::new();
+    let candidates = examined.iter().map(|host| {
+        let host = host.as_ref().map_err(|failure| match failure {
+            Failure::Failed(message) => Failure::Failed(message.clone()),
+            other => other.copy_for_report(),
+        })?;
+        let facts = &host.facts;
+        let program = checks::for_add(facts, programs, members, &earlier);
+        earlier.push(facts);
+        let engine = checks::engine_installation(facts).ok();
+        Ok(Candidate {
+            host,
+            program: program.map_err(|failure| host.blame(failure))?,
+            engine: engine.filter(|_| facts.lacks_engine()),
+        })
+    });
+    all_or_failures(candidates).inspect_err(|_| output::say("No host was changed"))
+}
+
+/// Sets up all hosts in parallel. If the first one `founds` the cluster, the others wait for it before they join.
+async fn add_all(
+    candidates: &[Candidate<'_>],
+    cluster: &Cluster<'_>,
+    founds: bool,
+    progress: &Progress,
+) -> Vec<Result<(), Failure>> {
+    // Whether the cluster exists, once that is known.
+    let exists = watch::Sender::new((!founds).then_some(true));
+    let add = async |number: usize, candidate: &Candidate<'_>| {
+        let mut started = candidate.start(progress).await;
+        if founds && number == 0 {
+            if started.is_ok() {
+                started = cluster.create().await.and(started);
+            }
+            exists.send_replace(Some(started.is_ok()));
+        }
+        let agent = started?;
+        let known = exists
+            .subscribe()
+            .wait_for(Option::is_some)
+            .await
+            .map(|e| *e);
+        if !matches!(known, Ok(Some(true))) {
+            let failure = Failure::failed("it did not join, because the first host failed");
+            return Err(candidate.host.blame(failure.help("run the command again")));
+        }
+        candidate.join(&agent, cluster, progress).await
+    };
+    let all = candidates
+        .iter()
+        .enumerate()
+        .map(async |(number, candidate)| {
+            let added = add(number, candidate).await;
+            candidate.host.show_end(progress, "Added", &added);
+            added
+        });
+    each(all).await
+}
+
+impl Candidate<'_> {
+    fn has_agent(&self) -> bool {
+        let agent = self.host.facts.agent.as_ref();
+        agent.is_some_and(|agent| agent.pid != 0)
+    }
+
+    /// What would be done.
+    fn steps(&self, members: &[Member]) -> Vec<String> {
+        let steps = [
+            self.engine.map(|command| format!("run {command}")),
+            self.program.map(|_| "copy the program".to_owned()),
+            (!self.has_agent()).then(|| "install and start the agent".to_owned()),
+            (!self.host.facts.is_among(members))
+                .then(|| format!("add node {}", self.host.facts.node_name())),
+        ];
+        let steps = steps.into_iter().flatten();
+        steps.map(|s| format!("{}: {s}", self.host.shell)).collect()
+    }
+
+    /// Brings the host to where its agent runs.
+    async fn start(&self, progress: &Progress) -> Result<Agent, Failure> {
+        let host = self.host;
+        if let Some(program) = self.program {
+            host.send(program, progress).await?;
+        }
+        if let Err(failure) = self.install(progress).await {
+            host.discard_sent().await;
+            return Err(failure);
+        }
+        let expected = Expected::default();
+        let well = host.wait_until_well(&expected, Duration::ZERO, START_TIMEOUT);
+        well.await
+    }
+
+    async fn install(&self, progress: &Progress) -> Result<(), Failure> {
+        let host = self.host;
+        if self.engine.is_some() {
+            // Docker is not installed on a host that is unfit for other reasons.
+            host.doctor(false).await?;
+            host.show(progress, "Installing Docker");
+        }
+        if host.facts.settings.engine.is_none() {
+            host.start_engine(self.engine).await?;
+        }
+        if self.has_agent() && self.program.is_none() {
+            return Ok(());
+        }
+        host.show(progress, "Checking the host");
+        host.doctor(true).await?;
+        host.show(progress, "Starting the agent");
+        host.install().await
+    }
+
+    async fn join(
+        &self,
+        agent: &Agent,
+        cluster: &Cluster<'_>,
+        progress: &Progress,
+    ) -> Result<(), Failure> {
+        let host = self.host;
+        let members = cluster.members().await?;
+        let mut id = agent.me.id.clone();
+        // Both sides must know each other: the answer to an earlier join may have been lost.
+        let knows = |member: &Member| agent.members.iter().any(|m| m.id == member.id);
+        if !members.iter().any(|m| m.id == id) || !members.first().is_some_and(knows) {
+            host.show(progress, "Joining");
+            host.join(&cluster.token().await?).await?;
+            let expected = Expected {
+                before: None,
+                peers: members.iter().take(1).map(|m| m.id.clone()).collect(),
+            };
+            let well = host.wait_until_well(&expected, Duration::ZERO, START_TIMEOUT);
+            // A node that was removed from a cluster joins with a new id.
+            id = well.await?.me.id;
+        }
+        cluster.remember(&id, &host.shell.to_string()).await
+    }
+}
+
+/// Makes the node that founded a cluster the current context. The cluster works without that.
+async fn select(founder: &Host) {
+    let (Shell::Ssh(destination), Some(contexts)) = (&founder.shell, Contexts::of_user()) else {
+        return;
+    };
+    let url = destination.url(founder.facts.sudo);
+    let short_name = founder.facts.node_name().split('.').next();
+    let short_name = short_name.unwrap_or_default().to_ascii_lowercase();
+    let (mut name, existing) = (short_name.clone(), contexts.list());
+    for number in 2.. {
+        if !existing.iter().any(|(n, u)| *n == name && *u != url) {
+            break;
+        }
+        name = format!("{short_name}-{number}");
+    }
+    let ask = async |agent: Client| agent.info().await;
+    let added = contexts.add((&name, &url), &[], ask).await;
+    match added.and_then(|_| contexts.select(&name)) {
+        Ok(()) => output::say(&format!(
+            "Commands now work on {url}, the context {name}; `wharfie context use default` selects this machine"
+        )),
+        Err(failure) => output::warn(&format!(
+            "cannot make {destination} a context, so run commands on a node: {}",
+            Fault::from(failure).what
+        )),
+    }
+}

@@ -1,0 +1,149 @@
+//! `wharfie node upgrade --back` and `wharfie node restore-state`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use wharfie_api::failure::Failure;
+use wharfie_api::settings::{Given, default_state_dir};
+use wharfie_cluster::Store;
+
+use super::all_or_failures;
+use crate::context::Context;
+use crate::hosts::health::Expected;
+use crate::hosts::{Host, checks, each};
+use crate::output::progress::Progress;
+use crate::output::{self, format, when};
+use crate::terminal;
+
+/// Replaces the state of this host's agent with the copy from before its last upgrade.
+///
+/// Stop the agent first, and install the previous version afterwards. `wharfie node upgrade --back`
+/// does all three.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  systemctl stop wharfie && wharfie node restore-state")]
+pub(super) struct RestoreState {
+    /// The agent's state directory [default: as in the settings]
+    #[arg(
+        long,
+        env = "WHARFIE_STATE_DIR",
+        hide_env_values = true,
+        value_name = "DIR"
+    )]
+    state_dir: Option<PathBuf>,
+}
+
+impl RestoreState {
+    pub(super) fn run(&self, context: &Context) -> Result<(), Failure> {
+        let dir = match &self.state_dir {
+            Some(dir) => dir.clone(),
+            None => Given::read(None)?
+                .state_dir
+                .unwrap_or_else(default_state_dir),
+        };
+        if context.dry_run() {
+            return output::line(&format!("restore the state in {}", dir.display()));
+        }
+        Store::restore_previous(&dir)?;
+        output::say(&format!(
+            "Restored the state in {}: now install the previous version",
+            dir.display()
+        ));
+        Ok(())
+    }
+}
+
+/// Undoes the latest upgrade of these hosts.
+pub(super) async fn run(
+    context: &Context,
+    hosts: &[Host],
+    confirmed: bool,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    let nothing = || {
+        Failure::failed("there is no upgrade to undo")
+            .help("a node keeps its previous version from `wharfie node upgrade` until it goes back to it")
+    };
+    let latest = checks::latest_upgrade(hosts.iter().map(|h| &h.facts)).ok_or_else(nothing)?;
+    let checked = hosts.iter().map(async |host| {
+        if !checks::goes_back(&host.facts, latest).map_err(|failure| host.blame(failure))? {
+            return Ok(None);
+        }
+        host.check_previous_state().await?;
+        Ok(Some(host))
+    });
+    let checked = all_or_failures(each(checked).await);
+    let checked = checked.inspect_err(|_| output::say("No node was changed"))?;
+    let going: Vec<&Host> = checked.into_iter().flatten().collect();
+    if going.is_empty() {
+        return Err(nothing());
+    }
+    let names: Vec<&str> = going.iter().map(|host| host.facts.node_name()).collect();
+    for facts in hosts.iter().map(|host| &host.facts) {
+        let name = facts.node_name();
+        if facts.installed.as_ref() == Some(&latest.checksum) && !names.contains(&name) {
+            output::warn(&format!(
+                "node {name} keeps the new version: it has no previous one"
+            ));
+        }
+    }
+    output::lines([format!(
+        "Going to restore program and state of {} from before the upgrade ({}). Later changes are lost, unless another node has them.",
+        names.join(", "),
+        format::ago(latest.time, when::now()).to_lowercase(),
+    )])?;
+    if context.dry_run() {
+        return Ok(());
+    }
+    if !confirmed && !terminal::ask_confirmation()? {
+        let failure = Failure::failed("no node was changed, because you did not confirm");
+        return Err(failure.help("--yes confirms it"));
+    }
+    let progress = context.progress();
+    progress.title("Going back");
+    progress.during(go_back(&going, timeout, &progress)).await
+}
+
+/// All agents stop before the first one starts again. Otherwise a node of the new version would send its state to those
+/// that have just restored theirs.
+async fn go_back(hosts: &[&Host], timeout: Duration, progress: &Progress) -> Result<(), Failure> {
+    let stop = async |host: &&Host| {
+        host.show(progress, "Stopping the agent");
+        host.stop_agent().await
+    };
+    if let Err(failure) = all_or_failures(each(hosts.iter().map(stop)).await) {
+        let started = each(hosts.iter().map(|host| host.start_agent())).await;
+        return all_or_failures([Err(failure)].into_iter().chain(started)).map(drop);
+    }
+    let restore = async |host: &&Host| {
+        host.show(progress, "Restoring program and state");
+        host.restore().await
+    };
+    let restored = each(hosts.iter().map(restore)).await;
+    // They start together too, so that none takes the others for lost and starts their tasks.
+    let start = async |(host, restored): (&&Host, Result<(), Failure>)| match restored {
+        Ok(()) => host.start_restored().await,
+        Err(failure) => {
+            let _ = host.start_agent().await; // the first failure is the one to report
+            Err(failure.help("fix the cause, and run the command again"))
+        }
+    };
+    let started = each(hosts.iter().zip(restored).map(start)).await;
+    let agents = hosts.iter().filter_map(|host| host.facts.agent.as_ref());
+    let expected = Expected {
+        before: None,
+        peers: agents.map(|agent| agent.me.id.clone()).collect(),
+    };
+    let wait = async |(host, started): (&&Host, Result<(), Failure>)| {
+        let well = match started {
+            Ok(()) => {
+                host.wait_until_well(&expected, Duration::ZERO, timeout)
+                    .await
+            }
+            Err(failure) => Err(failure),
+        };
+        host.show_end(progress, "Restored", &well);
+        well
+    };
+    all_or_failures(each(hosts.iter().zip(started).map(wait)).await).map(drop)
+}

@@ -1,0 +1,83 @@
+//! The cluster that hosts are added to, or whose nodes are upgraded.
+
+use wharfie_api::failure::Failure;
+use wharfie_api::{Client, Labels, Node, TokenReply, TokenRequest};
+
+use super::facts::Member;
+use super::shell::Script;
+use super::{Host, SSH_LABEL};
+
+/// Lifetime of a join token. It is used at once.
+const TOKEN_SECONDS: u64 = 300;
+
+/// One node of a cluster, which answers for all.
+pub(crate) enum Cluster<'a> {
+    /// The agent of this machine or of a context.
+    Agent(Client),
+    /// A node that is asked with its own program, over SSH.
+    Host(&'a Host),
+}
+
+impl Cluster<'_> {
+    /// The nodes. The one that answers is the first.
+    pub(crate) async fn members(&self) -> Result<Vec<Member>, Failure> {
+        let mut members: Vec<Member> = match self {
+            Self::Agent(agent) => {
+                let nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+                nodes.iter().map(Member::from).collect()
+            }
+            Self::Host(host) => {
+                let silent = Failure::failed("its agent does not answer");
+                let silent = silent.help("name another node with --via");
+                let agent = host.agent().await?;
+                agent.ok_or_else(|| host.blame(silent))?.members
+            }
+        };
+        members.sort_by_key(|member| (!member.here, member.name.clone()));
+        Ok(members)
+    }
+
+    /// Creates a join token. The first one creates the cluster.
+    pub(crate) async fn token(&self) -> Result<String, Failure> {
+        self.token_for(TOKEN_SECONDS).await
+    }
+
+    /// Creates the cluster, unless it exists.
+    pub(crate) async fn create(&self) -> Result<(), Failure> {
+        self.token_for(1).await.map(drop)
+    }
+
+    async fn token_for(&self, ttl: u64) -> Result<String, Failure> {
+        match self {
+            Self::Agent(agent) => {
+                let request = TokenRequest { ttl };
+                let reply: TokenReply = agent.post_json("/v1/cluster/token", &request).await?;
+                Ok(reply.token)
+            }
+            Self::Host(host) => {
+                let script = Script::new("create a join token", r#"wharfie token --ttl "$ttl""#);
+                let token = host.run(script.set("ttl", &format!("{ttl}s"))).await?;
+                Ok(token.trim().to_owned())
+            }
+        }
+    }
+
+    /// Stores where `ssh` reaches a node.
+    pub(crate) async fn remember(&self, id: &str, destination: &str) -> Result<(), Failure> {
+        match self {
+            Self::Agent(agent) => {
+                let labels = [(SSH_LABEL.to_owned(), Some(destination.to_owned()))].into();
+                let path = format!("/v1/nodes/{id}");
+                let node = agent.post_json(&path, &Labels { labels }).await;
+                node.map(|_: serde_json::Value| ())
+            }
+            Self::Host(host) => {
+                let script =
+                    Script::new("label the node", r#"wharfie node label -- "$id" "$label""#)
+                        .set("id", id)
+                        .set("label", &format!("{SSH_LABEL}={destination}"));
+                host.run(script).await.map(drop)
+            }
+        }
+    }
+}

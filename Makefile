@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines test-ingress test-api test-boot sim bench image soak lint docs clean prerequisites
+.PHONY: help demo test test-engines test-ingress test-api test-boot test-nodes sim bench image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -26,7 +26,7 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 	@scripts/test
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::api_ --skip traefik::
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip ::soak_
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
 	@scripts/prerequisites api
@@ -38,6 +38,10 @@ test-api: ## use the APIs with real clients: docker, docker compose, Python, Tra
 test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a container
 	@scripts/prerequisites boot
 	$(CARGO) test --locked --workspace --test e2e -- --ignored boot_
+
+test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
+	@scripts/prerequisites nodes
+	$(CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
 
 test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, and hold 20,000 idle connections
 	@scripts/prerequisites ingress
@@ -77,7 +81,8 @@ image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static
 	@scripts/image wharfie.tar
 
-soak: prerequisites ## hours of random faults on a host and in a cluster, and of hostile DNS packets (SOAK="--seconds 600" for less)
+soak: prerequisites ## upgrades under traffic, hours of random faults on a host and in a cluster, and of hostile DNS packets (SOAK="--seconds 600" for less)
+	$(CARGO) test --locked --workspace --test e2e -- --ignored ::soak_
 	@scripts/soak $(SOAK)
 	@scripts/dns-conformance --differences
 	@scripts/soak-dns $(SOAK)

@@ -1,90 +1,19 @@
 //! `wharfie install` and `wharfie uninstall` under init systems, on hosts with a root file system of their own.
 
-use std::process::Command;
-
-use anyhow::{Result, ensure};
+use anyhow::ensure;
 use serde_json::json;
-use wharfie_lab::EngineKind;
 
-use crate::WAIT_TIMEOUT;
 use crate::boot_files::{compose, wait_for_versions};
-use crate::engines::{SharedHost, own_host};
-use crate::stack::{text, wait_until, wharfie};
+use crate::stack::{text, wait_until};
+use crate::system::System;
 
-const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const READ_ONLY: &str = "mount -o remount,ro /";
 
-/// A host with an empty root file system. The program under test is `/wharfie`.
-struct System {
-    host: SharedHost,
-    /// A process in the namespaces of the system.
-    pid: u32,
-}
-
 impl System {
-    fn new() -> Option<Self> {
-        let host = own_host(EngineKind::Debian)?;
-        let mut command = host.command("unshare");
-        command.args(["--mount", "sh", "-c", include_str!("boot_root.sh"), "sh"]);
-        command.arg(host.dir()).arg(wharfie()).env("PATH", PATH);
-        let holder = host.spawn(command).unwrap();
-        holder.wait_for_output("ready\n", WAIT_TIMEOUT).unwrap();
-        let pid = holder.id();
-        Some(Self { host, pid })
-    }
-
-    fn command(&self, namespaces: &[&str], script: &str) -> Command {
-        let mut command = self.host.command("nsenter");
-        command
-            .arg(format!("--target={}", self.pid))
-            .args(namespaces);
-        command.args(["sh", "-ec", script, "sh"]);
-        command.env_clear().env("PATH", PATH);
-        command
-    }
-
-    fn run(&self, script: &str) -> Result<String> {
-        let output = self.command(&["--mount", "--pid"], script).output()?;
-        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
-        ensure!(output.status.success(), "{script}: {said}");
-        Ok(said)
-    }
-
-    #[track_caller]
-    fn ok(&self, script: &str) -> String {
-        self.run(script).unwrap()
-    }
-
-    #[track_caller]
-    fn wait_for(&self, script: &str, text: &str) {
-        wait_until(|| {
-            let said = self.run(script)?;
-            ensure!(said.contains(text), "{script}: {said}");
-            Ok(())
-        });
-    }
-
-    fn append(&self, path: &str, content: &str) {
-        self.ok(&format!(
-            "mkdir -p $(dirname {path}); cat >>{path} <<'END'\n{content}\nEND"
-        ));
-    }
-
     /// Moves both directories of the agent off the root file system.
     fn use_data_partition(&self) {
         let settings = "state-dir = '/data/my state'\nruntime-dir = '/data/run'";
         self.append("/etc/wharfie/wharfie.toml", settings);
-    }
-
-    fn boot_systemd(&mut self) {
-        let mut command = self.command(&["--mount"], include_str!("boot_systemd.sh"));
-        command.arg(format!("{}/h1/init", self.host.lab().name()));
-        let parent = self.host.spawn(command).unwrap();
-        self.pid = wait_until(|| {
-            ensure!(parent.is_running(), "{}", parent.log());
-            let child = ["-xP", &parent.id().to_string(), "systemd"];
-            Ok(self.host.run("pgrep", child)?.trim().parse()?)
-        });
     }
 
     /// Kills the agent, and waits until the init system has started another one.

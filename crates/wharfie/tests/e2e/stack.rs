@@ -478,6 +478,15 @@ impl Drop for RunningCommand<'_> {
 }
 
 impl CommandOutput {
+    pub(crate) fn new(line: &str, output: std::process::Output) -> Self {
+        Self {
+            line: line.to_owned(),
+            stdout: String::from_utf8_lossy(&output.stdout).into_owned(),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+            status: output.status,
+        }
+    }
+
     /// Fails unless the command ended with this exit code.
     #[track_caller]
     pub(crate) fn has_code(&self, code: i32) -> &Self {

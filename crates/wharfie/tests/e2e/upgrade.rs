@@ -2,20 +2,25 @@
 //! are upgraded one by one. The program is `../shared/released/*.xz` beside the checkout, or `WHARFIE_RELEASED`.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
 use serde_json::Value;
+use wharfie_lab::Machine;
 
 use crate::cluster::{Cluster, Node};
 use crate::cluster_secrets::files_with;
 use crate::cluster_spread::running_tasks;
+use crate::echo::{ask_http, http_echo_service};
 use crate::stack::{text, wait_until, wharfie};
 
 /// The released program. Without it the tests say so and pass, except in CI.
-fn released() -> Option<&'static str> {
+pub(crate) fn released() -> Option<&'static str> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
     let program = PROGRAM.get_or_init(|| {
         if let Some(path) = std::env::var_os("WHARFIE_RELEASED") {
@@ -202,4 +207,94 @@ fn nodes_are_upgraded_one_by_one() {
         ensure!(logs.stdout.matches("ran").count() == 3, "{logs}");
         Ok(())
     });
+}
+
+const FRONT: &str = concat!(
+    http_echo_service!("exec httpd -f -h /w"),
+    "services: {web: {<<: *serve, ports: ['18080:80'], deploy: {mode: global}}}"
+);
+
+/// Makes a change while a client asks the published port of every node. No request may fail.
+#[track_caller]
+fn with_traffic(user: &Machine, addresses: &[Ipv4Addr], change: impl FnOnce()) {
+    let ask = |address: &Ipv4Addr| ask_http(user, *address, 18080);
+    // Every node leads to the tasks of all nodes.
+    for address in addresses {
+        wait_until(|| {
+            let tasks = (0..12).map(|_| Ok(ask(address)?.0));
+            let tasks = tasks.collect::<anyhow::Result<BTreeSet<_>>>()?;
+            ensure!(tasks.len() == addresses.len(), "{address}: {tasks:?}");
+            Ok(())
+        });
+    }
+    let stopped = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let client = scope.spawn(|| {
+            let asked = addresses.iter().cycle();
+            let mut asked = asked.take_while(|_| !stopped.load(Ordering::Relaxed));
+            asked.try_for_each(|address| ask(address).map(drop))
+        });
+        let changed = catch_unwind(AssertUnwindSafe(change));
+        stopped.store(true, Ordering::Relaxed);
+        changed.unwrap_or_else(|panic| resume_unwind(panic));
+        client.join().unwrap().unwrap();
+    });
+}
+
+/// Each node is upgraded under traffic and during a rollout. Between two nodes, the versions are partitioned.
+fn soak(order: [usize; 3]) {
+    let Some(released) = released() else {
+        return;
+    };
+    let Some(mut cluster) = Cluster::with_program(3, "upgraded", APP, released) else {
+        return;
+    };
+    let user = cluster.lab().client("user").unwrap();
+    let addresses: Vec<_> = cluster.nodes().iter().map(|n| n.host.address()).collect();
+    for node in cluster.nodes() {
+        node.write(".env", "NOTE=note");
+    }
+    cluster.node(1).write("front.yaml", FRONT);
+    cluster.node(1).ok("-p front -f front.yaml up -d");
+    works(&cluster, cluster.node(1), "1", 3);
+    let of_version = |version: &str| APP.replace("\"1\"", &format!("{version:?}"));
+
+    for (step, number) in order.into_iter().enumerate() {
+        let version = format!("rollout-{step}");
+        with_traffic(&user, &addresses, || {
+            let slow = of_version(&version).replace("monitor: 1s", "monitor: 4s");
+            cluster.node(1).write("compose.yaml", &slow);
+            // The agents go on with the rollout when the command is gone.
+            cluster.node(1).start("up -d").says("1 of 3");
+            cluster.upgrade(number, wharfie());
+            runs(&cluster, 3, &version);
+        });
+
+        // The node of one version is cut off from those of the other, which change the stack meanwhile.
+        let Some(alone) = [order[0], order[2]].get(step).map(|n| cluster.node(*n)) else {
+            continue;
+        };
+        let (other, version) = (cluster.node(order[1]), format!("partition-{step}"));
+        alone.host.cut().unwrap();
+        other.wait_to_see(alone, "down");
+        other.write("compose.yaml", &of_version(&version));
+        let mut up = other.start("up -d");
+        up.says("1 of 3");
+        alone.host.heal().unwrap();
+        cluster.wait_until_all_up();
+        runs(&cluster, 3, &version);
+    }
+    works(&cluster, cluster.node(1), "last", 4);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_upgrade_from_the_node_with_the_data() {
+    soak([1, 2, 3]);
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_upgrade_towards_the_node_with_the_data() {
+    soak([3, 2, 1]);
 }

@@ -8,6 +8,7 @@ use indexmap::IndexSet;
 use crate::fault::Fault;
 use crate::load::LoadOptions;
 use crate::paths::Base;
+use crate::source::FileSystem;
 use crate::{dotenv, paths};
 
 /// Default file names, in order of preference.
@@ -86,7 +87,7 @@ pub(crate) fn discover(options: &LoadOptions) -> Result<Found, Fault> {
                 }
             })
             .collect(),
-        None => find_files(&first, &mut warnings)?,
+        None => find_files(&options.file_system, &first, &mut warnings)?,
     };
     let directory = directory.unwrap_or_else(|| {
         let first = files.first().filter(|f| *f != Path::new("-"));
@@ -130,11 +131,15 @@ fn absolute(path: &Path) -> Result<PathBuf, Fault> {
         .map_err(|e| Fault::new(format!("cannot find the current directory: {e}")))
 }
 
-fn find_files(start: &Path, warnings: &mut Warnings) -> Result<Vec<PathBuf>, Fault> {
+fn find_files(
+    from: &FileSystem,
+    start: &Path,
+    warnings: &mut Warnings,
+) -> Result<Vec<PathBuf>, Fault> {
     for directory in start.ancestors() {
         let found: Vec<&str> = FILE_NAMES
             .into_iter()
-            .filter(|n| directory.join(n).is_file())
+            .filter(|n| from.is_file(&directory.join(n)))
             .collect();
         let Some(best) = found.first() else { continue };
         if found.len() > 1 {
@@ -146,7 +151,7 @@ fn find_files(start: &Path, warnings: &mut Warnings) -> Result<Vec<PathBuf>, Fau
         let mut files = vec![directory.join(best)];
         let overrides: Vec<&str> = OVERRIDE_FILE_NAMES
             .into_iter()
-            .filter(|n| directory.join(n).is_file())
+            .filter(|n| from.is_file(&directory.join(n)))
             .collect();
         if overrides.len() > 1 {
             warnings.insert(format!(
@@ -196,12 +201,12 @@ fn add_env_files(
         let disabled = environment
             .get("COMPOSE_DISABLE_ENV_FILE")
             .is_some_and(|v| matches!(v.as_str(), "1" | "true" | "TRUE" | "True" | "t" | "T"));
-        if disabled || !default.is_file() {
+        if disabled || !options.file_system.is_file(&default) {
             return Ok(());
         }
         files.push(default);
     }
-    let values = read_env_files(&files, environment, warnings)?;
+    let values = read_env_files(&options.file_system, &files, environment, warnings)?;
     for (name, value) in values {
         environment.entry(name).or_insert(value);
     }
@@ -211,13 +216,14 @@ fn add_env_files(
 /// Reads environment files. Values of later files take precedence. Variables in values use
 /// `environment` first.
 pub(crate) fn read_env_files(
+    from: &FileSystem,
     files: &[PathBuf],
     environment: &BTreeMap<String, String>,
     warnings: &mut Warnings,
 ) -> Result<BTreeMap<String, String>, Fault> {
     let mut values: BTreeMap<String, String> = BTreeMap::new();
     for file in files {
-        let text = crate::source::read_text(file).map_err(|e| {
+        let text = crate::source::read_text(from, file).map_err(|e| {
             Fault::new(format!(
                 "cannot read environment file {}: {e}",
                 file.display()

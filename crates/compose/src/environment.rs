@@ -6,25 +6,28 @@ use std::path::Path;
 use crate::discover::{Warnings, dotenv_fault, warn_of_unset};
 use crate::dotenv;
 use crate::fault::Fault;
+use crate::load::LoadOptions;
 use crate::model::{EnvFile, Project, Service};
+use crate::source::FileSystem;
 
 /// Reads the files of every enabled service. Returns each fault with the path of its attribute.
 /// Without `variables` it reads only label files (`--no-env-resolution`).
 pub(crate) fn resolve(
     project: &mut Project,
-    variables: bool,
+    options: &LoadOptions,
     warnings: &mut Warnings,
 ) -> Vec<(String, Fault)> {
     let mut faults = Vec::new();
     let environment = &project.environment;
-    let directory = project.working_dir.clone();
+    let (directory, from) = (project.working_dir.clone(), &options.file_system);
     for (name, service) in &mut project.services {
-        if variables
-            && let Err((i, fault)) = resolve_environment(service, environment, &directory, warnings)
+        if options.resolve_environment
+            && let Err((i, fault)) =
+                resolve_environment(service, environment, from, &directory, warnings)
         {
             faults.push((format!("services.{name}.env_file[{i}]"), fault));
         }
-        if let Err((i, fault)) = resolve_labels(service, environment, &directory, warnings) {
+        if let Err((i, fault)) = resolve_labels(service, environment, from, &directory, warnings) {
             faults.push((format!("services.{name}.label_file[{i}]"), fault));
         }
     }
@@ -34,6 +37,7 @@ pub(crate) fn resolve(
 fn resolve_environment(
     service: &mut Service,
     environment: &BTreeMap<String, String>,
+    from: &FileSystem,
     directory: &Path,
     warnings: &mut Warnings,
 ) -> Result<(), (usize, Fault)> {
@@ -47,7 +51,7 @@ fn resolve_environment(
                 .or_else(|| own.get(name).cloned().flatten())
                 .or_else(|| values.get(name).cloned().flatten())
         };
-        let pairs = read(file, directory, &lookup, warnings).map_err(|fault| (i, fault))?;
+        let pairs = read(file, from, directory, &lookup, warnings).map_err(|fault| (i, fault))?;
         values.extend(pairs.into_iter().map(|(k, v)| (k, Some(v))));
     }
     for (name, value) in own {
@@ -67,7 +71,7 @@ fn resolve_environment(
 /// # Errors
 /// The file cannot be read, or one of its lines is not a variable.
 pub fn read_env_file(path: &Path) -> Result<Vec<(String, String)>, Fault> {
-    let text = crate::source::read_text(path)
+    let text = crate::source::read_text(&FileSystem::Disk, path)
         .map_err(|e| Fault::new(format!("cannot read {}: {e}", path.display())))?;
     let parsed = dotenv::parse(&text, &|_| None).map_err(|fault| dotenv_fault(path, &fault))?;
     Ok(parsed.pairs)
@@ -75,13 +79,14 @@ pub fn read_env_file(path: &Path) -> Result<Vec<(String, String)>, Fault> {
 
 fn read(
     file: &EnvFile,
+    from: &FileSystem,
     directory: &Path,
     lookup: &dyn Fn(&str) -> Option<String>,
     warnings: &mut Warnings,
 ) -> Result<dotenv::Pairs, Fault> {
     // Paths are already absolute, except with `--no-path-resolution`.
     let path = &directory.join(&file.path);
-    let text = match crate::source::read_text(path) {
+    let text = match crate::source::read_text(from, path) {
         Ok(text) => text,
         Err(e) if e.kind() == std::io::ErrorKind::NotFound && !file.required => {
             return Ok(Vec::new());
@@ -114,13 +119,14 @@ fn read(
 fn resolve_labels(
     service: &mut Service,
     environment: &BTreeMap<String, String>,
+    from: &FileSystem,
     directory: &Path,
     warnings: &mut Warnings,
 ) -> Result<(), (usize, Fault)> {
     let mut labels = BTreeMap::new();
     for (i, file) in std::mem::take(&mut service.label_file).iter().enumerate() {
         let path = &directory.join(file);
-        let text = crate::source::read_text(path)
+        let text = crate::source::read_text(from, path)
             .map_err(|e| (i, Fault::new(format!("cannot read label_file {file}: {e}"))))?;
         let lookup = |name: &str| environment.get(name).cloned();
         let parsed =

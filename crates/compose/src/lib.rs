@@ -52,4 +52,5 @@ pub use load::{LoadOptions, Loaded, load, variables};
 pub use model::Project;
 pub use output::{config_hash, network_hash, volume_hash};
 pub use schema::attribute_paths;
+pub use source::FileSystem;
 pub use template::Variable;

@@ -1,5 +1,6 @@
 //! Reads files and keeps their texts, so that faults can quote the line.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,6 +13,35 @@ use crate::node::Mark;
 /// Maximum size of a file. It bounds memory, and real Compose files are far smaller.
 const MAX_BYTES: u64 = 4 << 20;
 
+/// The place from which a load reads files.
+#[derive(Debug, Clone, Default)]
+pub enum FileSystem {
+    /// The disk and standard input.
+    #[default]
+    Disk,
+    /// Only these texts, by their absolute paths. A project from another machine learns nothing about this one.
+    Memory(BTreeMap<PathBuf, String>),
+}
+
+impl FileSystem {
+    pub(crate) fn is_file(&self, path: &Path) -> bool {
+        match self {
+            Self::Disk => path.is_file(),
+            Self::Memory(texts) => texts.contains_key(path),
+        }
+    }
+
+    fn open(&self, path: &Path) -> std::io::Result<Box<dyn std::io::Read + '_>> {
+        match self {
+            Self::Disk => Ok(Box::new(std::fs::File::open(path)?)),
+            Self::Memory(texts) => match texts.get(path) {
+                Some(text) => Ok(Box::new(text.as_bytes())),
+                None => Err(std::io::ErrorKind::NotFound.into()),
+            },
+        }
+    }
+}
+
 /// The texts of all files of one load.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
@@ -20,16 +50,21 @@ pub(crate) struct Sources {
 
 impl Sources {
     /// Reads a file (`-` is standard input); returns its index and text.
-    pub(crate) fn read(&mut self, path: &Path, shown: PathBuf) -> Result<(u16, Arc<str>), Fault> {
+    pub(crate) fn read(
+        &mut self,
+        from: &FileSystem,
+        path: &Path,
+        shown: PathBuf,
+    ) -> Result<(u16, Arc<str>), Fault> {
         let name = shown.display().to_string();
-        let bytes = if path == Path::new("-") {
-            read_bounded(std::io::stdin().lock(), &name)?
-        } else {
-            let file = std::fs::File::open(path).map_err(|e| cannot_read(&name, &e))?;
-            if file.metadata().is_ok_and(|m| m.is_dir()) {
+        let bytes = match from {
+            FileSystem::Disk if path == Path::new("-") => {
+                read_bounded(std::io::stdin().lock(), &name)?
+            }
+            FileSystem::Disk if path.is_dir() => {
                 return Err(Fault::new(format!("{name} is a directory, not a file")));
             }
-            read_bounded(file, &name)?
+            _ => read_bounded(from.open(path).map_err(|e| cannot_read(&name, &e))?, &name)?,
         };
         let text: Arc<str> = decode(bytes)
             .map_err(|Undecodable { before, encoding }| {
@@ -81,10 +116,10 @@ impl Sources {
 }
 
 /// Reads an environment or label file of up to [`MAX_BYTES`].
-pub(crate) fn read_text(path: &Path) -> std::io::Result<String> {
+pub(crate) fn read_text(from: &FileSystem, path: &Path) -> std::io::Result<String> {
     let invalid = |why: String| std::io::Error::new(std::io::ErrorKind::InvalidData, why);
     let mut bytes = Vec::new();
-    std::fs::File::open(path)?
+    from.open(path)?
         .take(MAX_BYTES + 1)
         .read_to_end(&mut bytes)?;
     if bytes.len() as u64 > MAX_BYTES {

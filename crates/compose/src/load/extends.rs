@@ -152,7 +152,7 @@ impl Loader<'_> {
         if let Some(known) = self.extended.get(path) {
             return known.clone();
         }
-        if !path.is_file() {
+        if !self.options.file_system.is_file(path) {
             let message = format!(
                 "cannot read {}: no such file",
                 self.display_path(path).display()

@@ -112,7 +112,7 @@ impl Loader<'_> {
         let env_files: Vec<PathBuf> = match strings("env_file") {
             listed if listed.is_empty() => Some(directory.join(".env"))
                 .into_iter()
-                .filter(|f| f.is_file())
+                .filter(|f| self.options.file_system.is_file(f))
                 .collect(),
             listed => listed
                 .iter()
@@ -120,7 +120,12 @@ impl Loader<'_> {
                 .collect(),
         };
         let mut environment = context.environment.clone();
-        match discover::read_env_files(&env_files, context.environment, &mut self.warnings) {
+        match discover::read_env_files(
+            &self.options.file_system,
+            &env_files,
+            context.environment,
+            &mut self.warnings,
+        ) {
             Ok(values) => {
                 for (name, value) in values {
                     environment.entry(name).or_insert(value);

@@ -231,9 +231,7 @@ impl<'a> Loader<'a> {
         if !self.options.all_resources {
             project.drop_unused();
         }
-        let read_variables = self.options.resolve_environment;
-        for (path, fault) in environment::resolve(&mut project, read_variables, &mut self.warnings)
-        {
+        for (path, fault) in environment::resolve(&mut project, self.options, &mut self.warnings) {
             let mark = mark_of(tree, &path);
             let mut shown = self.sources.fault(mark, fault.message);
             shown.help = fault.help;
@@ -253,7 +251,7 @@ impl<'a> Loader<'a> {
         } else {
             self.display_path(path)
         };
-        let (index, text) = match self.sources.read(path, shown) {
+        let (index, text) = match self.sources.read(&self.options.file_system, path, shown) {
             Ok(read) => read,
             Err(fault) => {
                 self.faults.push(fault);

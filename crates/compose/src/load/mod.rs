@@ -11,7 +11,7 @@ use std::path::PathBuf;
 
 use crate::discover;
 use crate::node::{Mark, Node, Value};
-use crate::source::Sources;
+use crate::source::{FileSystem, Sources};
 use crate::template::{self, Variable};
 use crate::{Fault, Faults, Location, Project};
 use loader::Loader;
@@ -47,6 +47,8 @@ pub struct LoadOptions {
     pub resolve_environment: bool,
     /// Keep networks, volumes and others that no service uses (`--all-resources`).
     pub all_resources: bool,
+    /// The place from which files are read.
+    pub file_system: FileSystem,
 }
 
 impl Default for LoadOptions {
@@ -66,6 +68,7 @@ impl Default for LoadOptions {
             check_consistency: true,
             resolve_environment: true,
             all_resources: false,
+            file_system: FileSystem::Disk,
         }
     }
 }

@@ -9,10 +9,11 @@ use jiff::Timestamp;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
 
+use wharfie_host::timestamps::{LogPiece, TimestampParser};
+
 use crate::control::{Container, ContainerEvent, Control, LogOptions, Output};
 use crate::output::logs::{StdioPrinter, Stream};
 use crate::output::progress::Progress;
-use crate::output::timestamps::{LogPiece, TimestampParser};
 
 /// What [`LogFollower::next`] did or received.
 #[derive(Debug)]

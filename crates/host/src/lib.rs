@@ -43,6 +43,7 @@ mod stats;
 mod streams;
 pub mod support;
 pub mod sweep;
+pub mod timestamps;
 pub mod translate;
 pub mod volume;
 mod watch;

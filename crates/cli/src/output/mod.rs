@@ -7,7 +7,6 @@ pub(crate) mod ports;
 pub(crate) mod progress;
 pub(crate) mod style;
 pub(crate) mod table;
-pub(crate) mod timestamps;
 pub(crate) mod when;
 
 use std::io::{self, Write};

@@ -6,7 +6,7 @@ const TIMESTAMP_LEN: usize = 30;
 
 /// Splits one output stream of a container, sent with timestamps, into pieces.
 #[derive(Debug, Default)]
-pub(crate) struct TimestampParser {
+pub struct TimestampParser {
     /// Bytes at the end of the last chunk that may be the beginning of a timestamp.
     pending: Vec<u8>,
     /// Whether the next byte continues a line.
@@ -17,18 +17,18 @@ pub(crate) struct TimestampParser {
 
 /// A piece of output: a line, or part of one.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct LogPiece {
+pub struct LogPiece {
     /// When it was written, as the Engine formats it. Sorting by this text sorts by time.
-    pub(crate) time: String,
+    pub time: String,
     /// Whether this piece is the beginning of a line.
-    pub(crate) begins: bool,
+    pub begins: bool,
     /// The text without the timestamp.
-    pub(crate) text: Vec<u8>,
+    pub text: Vec<u8>,
 }
 
 impl TimestampParser {
     /// Splits a chunk of the stream into pieces.
-    pub(crate) fn split(&mut self, chunk: &[u8]) -> Vec<LogPiece> {
+    pub fn split(&mut self, chunk: &[u8]) -> Vec<LogPiece> {
         let mut bytes = std::mem::take(&mut self.pending);
         bytes.extend_from_slice(chunk);
         let mut pieces = Vec::new();
@@ -62,7 +62,7 @@ impl TimestampParser {
     }
 
     /// Returns the bytes that are left at the end of the stream.
-    pub(crate) fn finish(&mut self) -> Vec<u8> {
+    pub fn finish(&mut self) -> Vec<u8> {
         self.within_line = false;
         std::mem::take(&mut self.pending)
     }

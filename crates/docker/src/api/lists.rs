@@ -45,8 +45,29 @@ async fn gather<'n>(call: &'n Call<'_>, key: Option<&str>) -> Result<Vec<(&'n No
     Ok(all)
 }
 
+/// Ids of the nodes that have the containers with these whole ids. `None` unless reports of reachable nodes show all of them.
+fn homes_of(nodes: &[&Node], ids: &[String]) -> Option<Vec<String>> {
+    let home_of = |id: &String| {
+        let has_it = |node: &&&Node| {
+            let containers = node
+                .report
+                .as_ref()
+                .map_or(&[][..], |report| &report.containers);
+            node.away.is_none() && containers.binary_search_by(|c| c.id.cmp(id)).is_ok()
+        };
+        nodes.iter().find(has_it).map(|node| node.id.clone())
+    };
+    ids.iter()
+        .map(home_of)
+        .collect::<Option<Vec<_>>>()
+        .filter(|homes| !homes.is_empty())
+}
+
 pub(crate) async fn containers(call: &Call<'_>) -> Result<Response> {
-    let (nodes, mut filters) = selected(call)?;
+    let (mut nodes, mut filters) = selected(call)?;
+    if let Some(homes) = homes_of(&nodes, filters.get("id")) {
+        nodes.retain(|node| homes.contains(&node.id));
+    }
     let mut query = call.query.clone();
     let limit = query
         .get("limit")
@@ -212,4 +233,48 @@ pub(crate) async fn volumes(call: &Call<'_>) -> Result<Response> {
         StatusCode::OK,
         &json!({"Volumes": volumes, "Warnings": call.warnings()}),
     ))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_list_of_known_ids_asks_only_their_nodes() {
+        let node = |name: &str, id: &str, away: Option<&str>| Node {
+            id: name.to_owned(),
+            name: name.to_owned(),
+            me: false,
+            skew: 0,
+            away: away.map(str::to_owned),
+            report: Some(Arc::new(
+                serde_json::from_value(json!({"containers": [{"id": id}]})).unwrap(),
+            )),
+        };
+        let nodes = [
+            node("h1", "aa", None),
+            node("h2", "bb", None),
+            node("h3", "cc", Some("away")),
+        ];
+        let homes = |ids: &[&str]| {
+            homes_of(
+                &nodes.each_ref(),
+                &Vec::from_iter(ids.iter().map(|id| (*id).to_owned())),
+            )
+        };
+        assert_eq!(homes(&["bb"]).unwrap(), ["h2"]);
+        assert_eq!(homes(&["aa", "bb"]).unwrap(), ["h1", "h2"]);
+        // Any node may have a container that is new, or whose id begins like this.
+        assert_eq!(
+            [
+                homes(&[]),
+                homes(&["b"]),
+                homes(&["aa", "new"]),
+                homes(&["cc"])
+            ],
+            [None, None, None, None]
+        );
+    }
 }

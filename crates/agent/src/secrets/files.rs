@@ -106,11 +106,20 @@ impl SecretManager {
 
     /// Writes the content of a file to its object, if it is another one. Returns the id of the content.
     async fn store_file(&self, kind: Kind, name: &str, file: &str) -> Result<String, Failure> {
-        let content = read(Path::new(file)).map_err(Failure::failed)?;
         let scope = scope(kind, name);
         let source = (self.context.nodes.id(), file.to_owned());
-        if let Some(object) = self.object(kind, name)
-            && object.file.as_ref() == Some(&source)
+        let stored = self
+            .object(kind, name)
+            .filter(|object| object.file.as_ref() == Some(&source));
+        let content = match (read(Path::new(file)), &stored) {
+            (Ok(content), _) => content,
+            // A stack can be scaled after its directory was removed.
+            (Err(_), Some(object)) if !Path::new(file).exists() => {
+                return Ok(object.content.id.clone());
+            }
+            (Err(why), _) => return Err(Failure::failed(why)),
+        };
+        if let Some(object) = stored
             && self.is_same(&scope, &object.content, &content).await
         {
             return Ok(object.content.id);

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::session::{PASSWORD, Password, SESSION, Session};
 use crate::{Owners, Principal, Role};
 
 /// Kind of all these objects in the store. Their names begin with one of the prefixes below.
@@ -91,6 +92,8 @@ pub enum Proof {
     Credential(CredentialKind, String),
     /// It has connected to the restricted socket of this name.
     Socket(String),
+    /// The cookie of a browser, with this digest.
+    Session(String),
 }
 
 impl Proof {
@@ -155,6 +158,10 @@ pub struct Directory {
     pub credentials: BTreeMap<String, Credential>,
     /// Restricted sockets by name.
     pub sockets: BTreeMap<String, Socket>,
+    /// Passwords, by the names of their users.
+    pub passwords: BTreeMap<String, Password>,
+    /// Sessions of browsers and one-time links, by id.
+    pub sessions: BTreeMap<String, Session>,
     /// Owners of stacks.
     pub owners: Arc<Owners>,
 }
@@ -188,6 +195,8 @@ impl Directory {
             users: readable(objects, USER),
             credentials: readable(objects, CREDENTIAL),
             sockets: readable(objects, SOCKET),
+            passwords: readable(objects, PASSWORD),
+            sessions: readable(objects, SESSION),
             owners: Arc::new(Owners(owners.collect())),
         }
     }
@@ -202,6 +211,7 @@ impl Directory {
                 let user = self.principal(&credential.user).filter(|_| matches)?;
                 (user, credential.expires)
             }
+            Proof::Session(digest) => self.session_login(digest)?,
             Proof::Socket(name) => match self.sockets.get(name)? {
                 Socket::User { user } => (self.principal(user)?, i64::MAX),
                 Socket::Role { role, stacks } => {
@@ -217,7 +227,7 @@ impl Directory {
         (now < expires).then_some(Login { principal, expires })
     }
 
-    fn principal(&self, name: &str) -> Option<Principal> {
+    pub(crate) fn principal(&self, name: &str) -> Option<Principal> {
         let user = self.users.get(name)?;
         Some(Principal {
             teams: user.teams.clone(),
@@ -233,10 +243,11 @@ impl Directory {
     }
 
     /// The changes that remove a user, by the names of the objects. A later user of that name inherits no credential,
-    /// socket or stack.
+    /// password, session, socket or stack.
     #[must_use]
     pub fn without_user(&self, name: &str) -> Vec<(String, Option<Value>)> {
         let mut changes = vec![(format!("{USER}{name}"), None)];
+        changes.extend(self.with_password(name, None));
         let credentials = self.credentials.iter().filter(|(_, c)| c.user == name);
         changes.extend(credentials.map(|(id, _)| (format!("{CREDENTIAL}{id}"), None)));
         let is_own = |socket: &Socket| matches!(socket, Socket::User { user } if user == name);

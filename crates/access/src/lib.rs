@@ -3,6 +3,7 @@
 pub mod confine;
 pub mod directory;
 mod policy;
+pub mod session;
 
 pub use policy::{
     Action, CLIENT_LEFT, Caller, Denied, OWNER_LABEL, Object, Owners, Ownership, Principal, Role,

@@ -3,7 +3,7 @@
 //! Each part owns its state and depends only on those below it:
 //!
 //! ```text
-//! http, members, dockermod ─▶ rest, access, docker    what clients ask for; the check of each call, logins, Docker's API
+//! http, members, dockermod, dashboard ─▶ rest, access, docker    what clients ask for; the check of each call, logins, Docker's API
 //! observe    the Engine's events and the node's report      volumes    moves of local volumes
 //! metrics    metrics, discovery of targets, export of traces
 //! jobs       schedules, runs and notifications
@@ -19,6 +19,7 @@ mod accept;
 mod access;
 mod boot;
 mod context;
+mod dashboard;
 mod detached;
 mod docker;
 mod dockermod;
@@ -123,14 +124,14 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// Starts all parts of the agent. Must be called in a Tokio runtime.
+    /// Starts all parts of the agent, and returns it with its REST API. Must be called in a Tokio runtime.
     fn start(
         start: Start,
         settings: Settings,
         replica: Arc<Replica>,
         (cluster, peers): (Option<Arc<Cluster>>, Arc<dyn Peers>),
         log: log::Log,
-    ) -> Result<Arc<Self>, Failure> {
+    ) -> Result<(Arc<Self>, axum::Router), Failure> {
         let report = tokio::sync::watch::Sender::default();
         let nodes = Arc::new(Nodes::new(peers, report.subscribe()));
         let templates = Templates::new(Arc::clone(&replica), Arc::clone(&nodes));
@@ -178,12 +179,14 @@ impl Agent {
         proxy::offer_engine(&context.nodes, move || of.engine_address());
         images::offer(&context.nodes, images);
         volumes::offer(&context.nodes, &agent.volumes);
-        proxy::offer_agent(&context.nodes, http::router(Arc::clone(&agent)));
+        let api = http::router(Arc::clone(&agent));
+        proxy::offer_agent(&context.nodes, api.clone());
         tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
         tokio::spawn(Arc::clone(&agent.jobs).run());
         tokio::spawn(Arc::clone(&secrets.identity).run());
         tokio::spawn(secrets::run(secrets));
         tokio::spawn(metrics::export_traces(Arc::clone(&context)));
+        tokio::spawn(metrics::record_history(Arc::clone(&agent.metrics)));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
         tokio::spawn(network::track_underlay(Arc::clone(&networks)));
@@ -200,7 +203,7 @@ impl Agent {
             stacks,
         };
         tokio::spawn(observer.run(report));
-        Ok(agent)
+        Ok((agent, api))
     }
 
     /// The nodes.
@@ -360,7 +363,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     let events = cluster.events();
     let peers: Arc<dyn Peers> = Arc::new(ClusterPeers::new(Arc::clone(&cluster)));
     let ways = (Some(Arc::clone(&cluster)), peers);
-    let agent = Agent::start(start, settings.clone(), replica, ways, log)?;
+    let (agent, api) = Agent::start(start, settings.clone(), replica, ways, log)?;
     let (context, stacks) = (Arc::clone(&agent.context), Arc::clone(&agent.stacks));
     open_first(&agent.dockermod, &settings).await?;
     guards::warn(&agent.start, &settings);
@@ -378,17 +381,17 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
         "agent started"
     );
     let apis = access::Apis {
-        rest: http::router(Arc::clone(&agent)),
+        rest: api.clone(),
+        dashboard: dashboard::router(Arc::clone(&agent), api.clone()),
         docker: agent.docker.clone(),
     };
     let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());
     let served = {
         let over = Arc::clone(&over);
-        let router = http::router(Arc::clone(&agent));
         tokio::spawn(accept::serve_local(
             listener,
-            router,
+            api,
             accept::LOCAL_IDLE_TIMEOUT,
             over,
         ))

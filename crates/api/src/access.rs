@@ -87,6 +87,36 @@ pub struct CredentialInfo {
     pub expires: i64,
 }
 
+/// `PUT /v1/users/{name}/password`.
+#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+pub struct SetPassword {
+    /// The password for the dashboard: at least 12 characters, at most 71 bytes. Null removes it.
+    pub password: Option<String>,
+}
+
+/// `POST /v1/sessions`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NewLink {
+    /// Name of the user that the link logs in; by default the one who asks.
+    pub user: Option<String>,
+}
+
+/// The answer to [`NewLink`]: a link that logs one browser in to the dashboard of the answering node.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct IssuedLink {
+    /// The link, without scheme, host and port.
+    pub path: String,
+    /// Address for browsers on the node, over HTTP. Unset if the node does not listen on its loopback.
+    pub local: Option<std::net::SocketAddr>,
+    /// Host and port for browsers on other machines, over HTTPS. Unset while no user has a password or a token.
+    pub remote: Option<String>,
+    /// Name of the node.
+    pub node: String,
+    /// When the link expires, in milliseconds since 1970.
+    pub expires: i64,
+}
+
 /// One restricted socket in `GET /v1/sockets`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct SocketInfo {

@@ -77,6 +77,11 @@ impl Client {
         self.remote.is_some()
     }
 
+    /// The URL of an agent on another machine.
+    pub fn url(&self) -> Option<&str> {
+        self.remote.as_ref().map(|remote| remote.url.as_str())
+    }
+
     /// Whether the client may do everything. It may, unless it has logged in as a user with another role.
     pub async fn is_admin(&self) -> Result<bool, Failure> {
         let ask = async || match &self.remote {

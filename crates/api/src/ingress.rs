@@ -77,6 +77,15 @@ pub struct ConnectTo {
     pub to: String,
 }
 
+/// One name in `GET /v1/ingress/certificates`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CertifiedName {
+    /// The host name.
+    pub name: String,
+    /// When the certificate that clients get expires, in milliseconds since 1970.
+    pub expires: i64,
+}
+
 /// One certificate in `POST /v1/ingress/certificates`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ImportedCertificate {

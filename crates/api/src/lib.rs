@@ -16,6 +16,7 @@ pub mod nodes;
 pub mod schema;
 pub mod secrets;
 pub mod settings;
+pub mod status;
 pub mod template;
 pub mod usage;
 mod volumes;

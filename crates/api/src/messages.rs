@@ -50,6 +50,9 @@ pub struct StackInfo {
     pub revision: u64,
     /// Services of the desired state.
     pub services: Vec<String>,
+    /// Number of desired tasks, by service.
+    #[serde(default)]
+    pub replicas: BTreeMap<String, u32>,
     /// Tasks that the user stopped. Healing does not start them again.
     pub halted: Vec<String>,
     /// Tasks that fail, or failed recently.
@@ -98,6 +101,13 @@ pub struct Version {
     pub changes: Vec<String>,
     /// Whether the version is lost: a node that did not know it wrote another one in its place.
     pub lost: bool,
+}
+
+/// Query of `GET /v1/stacks/{name}/definition`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct OfVersion {
+    /// [`Version::id`] of an earlier version; by default the current one.
+    pub version: Option<String>,
 }
 
 /// One template in `GET /v1/templates`. `GET /v1/templates/{name}` returns the template itself, and
@@ -221,6 +231,25 @@ pub struct Explained {
     pub moves: bool,
 }
 
+/// One task in `GET /v1/nodes/{node}/drain`: what happens to it if its node is drained.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct DrainedTask {
+    /// The stack.
+    pub stack: String,
+    /// Its placement after the drain.
+    #[serde(flatten)]
+    pub placement: Explained,
+}
+
+impl std::fmt::Display for Explained {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.node {
+            Some(node) => write!(f, "task {} on {node}: {}", self.task, self.why),
+            None => write!(f, "task {} nowhere: {}", self.task, self.why),
+        }
+    }
+}
+
 /// An operation on a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
@@ -264,6 +293,21 @@ pub enum What {
         /// [`Version::id`] of that version. The previous version if unset.
         to: Option<String>,
     },
+}
+
+impl Request {
+    /// A request without options.
+    #[must_use]
+    pub fn new(what: What) -> Self {
+        Self {
+            what,
+            parallel: 0,
+            on: None,
+            replicated: None,
+            images: BTreeMap::new(),
+            if_revision: None,
+        }
+    }
 }
 
 /// One line of a streamed answer.

@@ -11,6 +11,44 @@ pub struct OfNode {
     pub node: Option<String>,
 }
 
+/// Number of samples in a [`NodeHistory`].
+pub const HISTORY_SAMPLES: usize = 120;
+/// Period that a node keeps, in minutes.
+pub const MAX_HISTORY_MINUTES: u32 = 60;
+
+/// Query of `GET /v1/usage/history`. Without a stack or a container it is about the hosts.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct HistoryQuery {
+    /// Name or id of the only node to report.
+    pub node: Option<String>,
+    /// Only containers of this stack.
+    pub stack: Option<String>,
+    /// Only containers of this service.
+    pub service: Option<String>,
+    /// Only the container of this name.
+    pub container: Option<String>,
+    /// Length of the period; an hour by default.
+    #[schemars(range(min = 1, max = MAX_HISTORY_MINUTES))]
+    pub minutes: Option<u32>,
+}
+
+/// The usage of one host, or of some of its containers together.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodeHistory {
+    /// Name of the node.
+    pub name: String,
+    /// Why there are no samples, if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// 120 samples at equal distances, of which the last is the present. Null where nothing was measured.
+    pub samples: Vec<Option<Rates>>,
+}
+
+/// Usage at one time: thousandths of a core, bytes of memory, and bytes per second received, sent, read and written.
+pub type Rates = [u64; 6];
+
 /// Query of `GET /sd`.
 #[derive(Debug, Clone, Deserialize, JsonSchema)]
 pub struct Discover {

@@ -193,6 +193,7 @@ pub(crate) enum Command {
     Rollout(commands::rollout::Rollout),
     Rebalance(commands::rebalance::Rebalance),
     Status(commands::status::Status),
+    Dashboard(commands::access::dashboard::Dashboard),
     Agent(Box<commands::agent::Agent>),
     Reload(commands::reload::Reload),
     Dockermod(commands::dockermod::Dockermod),

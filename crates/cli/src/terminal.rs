@@ -1,9 +1,9 @@
 //! The user's terminal: its size, and raw mode while a process in a container uses it.
 
-use std::io;
+use std::io::{self, Read};
 use std::os::fd::AsFd;
 
-use rustix::termios::{self, OptionalActions, Termios};
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// Whether a stream is a terminal.
@@ -39,6 +39,42 @@ impl Drop for RawMode {
         // The terminal may be gone by now. Then there is nothing to restore.
         let _ = termios::tcsetattr(rustix::stdio::stdin(), OptionalActions::Drain, &self.before);
     }
+}
+
+/// Reads a line of standard input, without its end or a byte-order mark. A terminal shows a prompt, and not the line.
+pub(crate) fn read_hidden_line(prompt: &str) -> io::Result<String> {
+    /// More than any password, in bytes.
+    const MAX_LINE_BYTES: u64 = 4096;
+    let stdin = rustix::stdio::stdin();
+    let _restore = match termios::tcgetattr(stdin) {
+        Ok(before) => {
+            let mut hidden = before.clone();
+            // Ctrl-C ends the line instead of the process, which would leave the terminal without echo.
+            hidden
+                .local_modes
+                .remove(LocalModes::ECHO | LocalModes::ISIG);
+            hidden.local_modes.insert(LocalModes::ECHONL);
+            hidden.special_codes[SpecialCodeIndex::VEOL] =
+                hidden.special_codes[SpecialCodeIndex::VINTR];
+            termios::tcsetattr(stdin, OptionalActions::Drain, &hidden)?;
+            eprint!("{prompt}");
+            Some(RawMode { before })
+        }
+        Err(_) => None,
+    };
+    let mut line = Vec::new();
+    for byte in io::stdin().lock().take(MAX_LINE_BYTES).bytes() {
+        match byte? {
+            b'\n' => break,
+            0x03 => return Err(io::ErrorKind::Interrupted.into()),
+            byte => line.push(byte),
+        }
+    }
+    let line = String::from_utf8(line).map_err(io::Error::other)?;
+    Ok(line
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches('\r')
+        .to_owned())
 }
 
 /// Receives changes of the terminal's size.

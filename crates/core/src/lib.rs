@@ -17,6 +17,7 @@ pub mod ingress;
 pub mod intent;
 pub mod jobs;
 pub mod labels;
+pub mod listing;
 pub mod names;
 pub mod needs;
 pub mod network;

@@ -62,6 +62,19 @@ pub fn expand(project: &mut Project) -> Result<(), (String, String)> {
     Ok(())
 }
 
+/// Removes the services that [`expand`] has added, and the dependencies on them.
+pub fn collapse(project: &mut Project) {
+    for services in [&mut project.services, &mut project.disabled_services] {
+        let steps = services.extract_if(.., |_, service| service.labels.contains_key(STEP_OF));
+        let steps: BTreeMap<String, Service> = steps.collect();
+        for service in services.values_mut() {
+            service
+                .depends_on
+                .retain(|name, _| !steps.contains_key(name));
+        }
+    }
+}
+
 fn wait_for_completion(step: &str) -> BTreeMap<String, Dependency> {
     let ended = Dependency {
         condition: Condition::CompletedSuccessfully,

@@ -10,6 +10,7 @@ use crate::boot::BootReport;
 use crate::director;
 use crate::heal::Trouble;
 use crate::labels;
+use crate::listing::Listing;
 use crate::network::encrypt::Encryption;
 use crate::network::{Attachment, Mac, cidr};
 use crate::observed::{Container, Health, PortBinding, State};
@@ -210,6 +211,16 @@ impl ReportedContainer {
             State::Running | State::Paused | State::Restarting
         )
     }
+
+    /// State and health in one word.
+    #[must_use]
+    pub fn condition(&self) -> &'static str {
+        match self.health {
+            Health::Healthy if self.is_running() => "healthy",
+            Health::Unhealthy if self.is_running() => "unhealthy",
+            _ => self.state.as_str(),
+        }
+    }
 }
 
 /// A container in a [`Report`].
@@ -261,6 +272,9 @@ pub struct ReportedContainer {
     /// Its labels for Prometheus, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scrape: Option<Box<Scrape>>,
+    /// Its labels for the index page, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub listing: Option<Box<Listing>>,
 }
 
 impl From<Container> for ReportedContainer {
@@ -269,6 +283,7 @@ impl From<Container> for ReportedContainer {
         let (project, revision) = (label(labels::PROJECT), label(labels::REVISION));
         let address = label(director::ADDRESS_LABEL);
         let scrape = Scrape::of(&c).map(Box::new);
+        let listing = Listing::of(&c.labels).map(Box::new);
         let mut ports = c.ports;
         // The Engine lists ports in any order.
         ports.sort();
@@ -291,6 +306,7 @@ impl From<Container> for ReportedContainer {
             address,
             dying: false,
             scrape,
+            listing,
         }
     }
 }

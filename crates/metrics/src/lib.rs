@@ -15,6 +15,7 @@ pub mod hostile;
 mod parallel;
 mod procfs;
 mod reading;
+pub mod series;
 pub mod text;
 pub mod trace;
 

@@ -124,7 +124,7 @@ impl AccessManager {
     }
 
     /// Makes a change, and waits until this node's listeners follow it.
-    async fn change_and_listen(
+    pub(super) async fn change_and_listen(
         &self,
         note: &'static str,
         decide: impl FnOnce(&Directory) -> Result<crate::context::AccessChanges, Failure>,

@@ -19,13 +19,16 @@ use wharfie_api::failure::Failure;
 use wharfie_edge::ConnectionLimiter;
 
 use super::AccessManager;
-use super::session::Connection;
+use super::session::{Connection, Transport};
 use crate::accept::accept_next;
+use crate::context::now;
 
 /// Pause before a listener that could not be opened is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Time for a TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// First byte that a TLS client sends (RFC 8446, section 5.1).
+const TLS_HANDSHAKE: u8 = 22;
 /// Connections of one listener at a time. Further clients wait.
 const MAX_CONNECTIONS: usize = 4096;
 /// Connections of one address at a time. Further ones are closed at once.
@@ -35,6 +38,7 @@ const MAX_CONNECTIONS_PER_ADDRESS: usize = 1100;
 pub(crate) struct Apis {
     pub(crate) rest: Router,
     pub(crate) docker: Router,
+    pub(crate) dashboard: Router,
 }
 
 /// A listener.
@@ -82,7 +86,13 @@ pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
         let must_retry = !faults.is_empty();
         manager.set_faults(faults);
         manager.settled.notify_waiters();
+        let sessions_left = manager
+            .context
+            .access
+            .directory()
+            .time_to_last_expiry(now());
         tokio::select! {
+            () = tokio::time::sleep(Duration::from_millis(sessions_left.unwrap_or(0))), if sessions_left.is_some() => {}
             _ = directory.changed() => {}
             _ = settings.changed() => {}
             () = tokio::time::sleep(RETRY_PAUSE), if must_retry => {}
@@ -149,12 +159,32 @@ impl AccessManager {
             .cloned()
             .map(Place::Socket)
             .collect();
+        all.extend(self.api_address().map(Place::Rest));
         if !directory.credentials.is_empty() {
-            let settings = self.context.settings.borrow();
-            all.extend(settings.api.listen.map(Place::Rest));
-            all.extend(settings.api.docker_listen.map(Place::Docker));
+            all.extend(
+                self.context
+                    .settings
+                    .borrow()
+                    .api
+                    .docker_listen
+                    .map(Place::Docker),
+            );
         }
         all
+    }
+
+    /// Address of the REST API and the dashboard. While only one-time links log in, it is on the loopback.
+    pub(super) fn api_address(&self) -> Option<SocketAddr> {
+        let (directory, listen) = (
+            self.context.access.directory(),
+            self.context.settings.borrow().api.listen?,
+        );
+        if directory.has_logins() {
+            return Some(listen);
+        }
+        directory
+            .time_to_last_expiry(now())
+            .map(|_| (Ipv4Addr::LOCALHOST, listen.port()).into())
     }
 
     /// Whether users rely on this agent to listen.
@@ -176,12 +206,15 @@ impl AccessManager {
     async fn open(self: &Arc<Self>, place: &Place, apis: &Apis) -> Result<JoinHandle<()>, Failure> {
         let manager = Arc::clone(self);
         Ok(match place {
-            Place::Rest(address) => tokio::spawn(
-                manager.accept_tls(bind_tcp("api-listen", *address).await?, apis.rest.clone()),
-            ),
+            Place::Rest(address) => tokio::spawn(manager.accept_tls(
+                bind_tcp("api-listen", *address).await?,
+                apis.rest.clone(),
+                Some(apis.dashboard.clone()),
+            )),
             Place::Docker(address) => tokio::spawn(manager.accept_tls(
                 bind_tcp("docker-listen", *address).await?,
                 apis.docker.clone(),
+                None,
             )),
             Place::Socket(name) => {
                 let path = self.socket_path(name);
@@ -205,13 +238,19 @@ impl AccessManager {
                 stream: Box::new(stream),
                 source: format!("socket {name}").into(),
                 proof: Some(Proof::Socket(name.clone())),
+                transport: Transport::Private,
                 guard: Box::new(permit),
             };
-            tokio::spawn(Arc::clone(&self).serve(connection, router.clone()));
+            tokio::spawn(Arc::clone(&self).serve(connection, router.clone(), None));
         }
     }
 
-    async fn accept_tls(self: Arc<Self>, listener: TcpListener, router: Router) {
+    async fn accept_tls(
+        self: Arc<Self>,
+        listener: TcpListener,
+        router: Router,
+        dashboard: Option<Router>,
+    ) {
         let (permits, never) = (Arc::new(Semaphore::new(MAX_CONNECTIONS)), Notify::new());
         let limiter = ConnectionLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_ADDRESS);
         while let Some((permit, (stream, source))) =
@@ -220,11 +259,13 @@ impl AccessManager {
             let Some(place) = limiter.take(source.ip()) else {
                 continue;
             };
-            let (manager, router) = (Arc::clone(&self), router.clone());
+            let (manager, router, dashboard) =
+                (Arc::clone(&self), router.clone(), dashboard.clone());
             tokio::spawn(async move {
-                let handshake = manager.handshake(stream, Box::new((place, permit)));
+                let handshake =
+                    manager.handshake(stream, dashboard.is_some(), Box::new((place, permit)));
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-                    Ok(Ok(connection)) => manager.serve(connection, router).await,
+                    Ok(Ok(connection)) => manager.serve(connection, router, dashboard).await,
                     Ok(Err(failure)) => {
                         debug!("no TLS connection with {source}: {}", failure.text())
                     }
@@ -237,12 +278,29 @@ impl AccessManager {
     async fn handshake(
         &self,
         stream: TcpStream,
+        allows_http: bool,
         guard: Box<dyn Send>,
     ) -> Result<Connection, Failure> {
         stream.set_nodelay(true)?;
         // A client that has vanished must not hold a stream for ever.
         rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
-        let source = stream.peer_addr()?.ip().to_canonical().to_string().into();
+        let peer = stream.peer_addr()?.ip().to_canonical();
+        let source = peer.to_string().into();
+        let mut first = [0];
+        if allows_http && stream.peek(&mut first).await? == 1 && first != [TLS_HANDSHAKE] {
+            let transport = if peer.is_loopback() {
+                Transport::Loopback
+            } else {
+                Transport::Exposed
+            };
+            return Ok(Connection {
+                stream: Box::new(stream),
+                source,
+                proof: None,
+                transport,
+                guard,
+            });
+        }
         let config = self
             .tls_config(stream.local_addr()?.ip().to_canonical())
             .await?;
@@ -257,6 +315,7 @@ impl AccessManager {
             stream: Box::new(stream),
             source,
             proof,
+            transport: Transport::Private,
             guard,
         })
     }

@@ -4,6 +4,7 @@
 mod audit;
 mod credentials;
 mod listeners;
+mod logins;
 mod session;
 mod tls;
 mod users;
@@ -27,6 +28,7 @@ pub(crate) struct AccessManager {
     certificates: Arc<CertificateManager>,
     tls: tls::Configs,
     guesses: Guesses,
+    attempts: logins::PasswordAttempts,
     /// Why listeners cannot be opened, by listener.
     faults: Mutex<BTreeMap<listeners::Place, String>>,
     /// Signalled when the listeners follow the latest state.
@@ -40,6 +42,7 @@ impl AccessManager {
             certificates,
             tls: tls::Configs::default(),
             guesses: Guesses::default(),
+            attempts: logins::PasswordAttempts::default(),
             faults: Mutex::default(),
             settled: Notify::new(),
         })
@@ -60,6 +63,11 @@ pub(crate) fn routes(manager: &Arc<AccessManager>) -> Router {
         .route(
             "/v1/users/{name}",
             get(users::show).post(users::change).delete(users::remove),
+        )
+        .route("/v1/users/{name}/password", put(logins::set_password))
+        .route(
+            "/v1/sessions",
+            post(logins::create_link).delete(logins::end_all),
         )
         .route("/v1/owners", get(users::list_owners))
         .route(

@@ -8,8 +8,10 @@ use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use axum::Router;
-use axum::http::header::AUTHORIZATION;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::header::{AUTHORIZATION, HOST};
+use axum::http::uri::Authority;
+use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture};
 use hyper::service::{Service, service_fn};
@@ -20,6 +22,7 @@ use tokio::sync::watch;
 use tracing::debug;
 use wharfie_access::Caller;
 use wharfie_access::directory::{CredentialKind, Login, Proof};
+use wharfie_dashboard::Peer;
 use wharfie_host::BoxedStream;
 
 use super::AccessManager;
@@ -71,6 +74,30 @@ impl Guesses {
     }
 }
 
+/// Who else can read a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transport {
+    /// Nobody: it has TLS, or is of a Unix socket.
+    Private,
+    /// HTTP from this host. It gets the dashboard, and no API.
+    Loopback,
+    /// HTTP from the network. It gets a redirect to HTTPS.
+    Exposed,
+}
+
+/// Sends a client to the same URL with TLS.
+async fn redirect_to_https(headers: HeaderMap, uri: Uri) -> Response {
+    let host = headers
+        .get(HOST)
+        .and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    match (host, uri.path_and_query()) {
+        (Some(host), Some(path)) if path.path().starts_with('/') => {
+            Redirect::temporary(&format!("https://{host}{path}")).into_response()
+        }
+        _ => (StatusCode::BAD_REQUEST, "this port needs HTTPS").into_response(),
+    }
+}
+
 /// An accepted connection.
 pub(super) struct Connection {
     pub(super) stream: BoxedStream,
@@ -78,17 +105,24 @@ pub(super) struct Connection {
     pub(super) source: Arc<str>,
     /// What the connection itself proves. A token in a request takes the place of a certificate.
     pub(super) proof: Option<Proof>,
+    pub(super) transport: Transport,
     /// Dropped when the connection ends, also after an upgrade.
     pub(super) guard: Box<dyn Send>,
 }
 
 impl AccessManager {
-    /// Serves the requests of a connection.
-    pub(super) async fn serve(self: Arc<Self>, connection: Connection, router: Router) {
+    /// Serves the requests of a connection. Only cookies log in to the dashboard, and they log in to nothing else.
+    pub(super) async fn serve(
+        self: Arc<Self>,
+        connection: Connection,
+        api: Router,
+        dashboard: Option<Router>,
+    ) {
         let Connection {
             stream,
             source,
             proof,
+            transport,
             guard,
         } = connection;
         let (last_login, logins) = watch::channel(None);
@@ -97,13 +131,35 @@ impl AccessManager {
             revoked: revoked(Arc::clone(&self.context), logins).boxed().fuse(),
             _guard: guard,
         };
-        let router = TowerToHyperService::new(router);
+        let api = TowerToHyperService::new(match transport {
+            Transport::Private => api,
+            _ => Router::new().fallback(redirect_to_https),
+        });
+        let dashboard = dashboard
+            .filter(|_| transport != Transport::Exposed)
+            .map(TowerToHyperService::new);
         let service = service_fn(move |mut request: hyper::Request<hyper::body::Incoming>| {
-            let token =
-                bearer(request.headers()).filter(|_| !matches!(proof, Some(Proof::Socket(_))));
-            let proof = token
-                .map(|token| Proof::of(CredentialKind::Token, token))
-                .or(proof.clone());
+            let page = dashboard
+                .as_ref()
+                .filter(|_| wharfie_dashboard::serves(request.uri().path()));
+            let proof = match page {
+                Some(_) => {
+                    let peer = Peer {
+                        address: Arc::clone(&source),
+                        has_tls: transport == Transport::Private,
+                    };
+                    let session = peer.session_digest(request.headers());
+                    request.extensions_mut().insert(peer);
+                    session.map(Proof::Session)
+                }
+                None => {
+                    let token = bearer(request.headers())
+                        .filter(|_| !matches!(proof, Some(Proof::Socket(_))));
+                    token
+                        .map(|token| Proof::of(CredentialKind::Token, token))
+                        .or(proof.clone())
+                }
+            };
             // Requests are forwarded to other nodes and to Engines.
             request.headers_mut().remove(AUTHORIZATION);
             request.extensions_mut().insert(Origin::User);
@@ -118,11 +174,14 @@ impl AccessManager {
                         source: Arc::clone(&source),
                     });
                 }
-                None if proof.is_some() => self.guesses.audit(&self.context, &source),
+                // A browser sends its cookie also after the session has ended.
+                None if proof.is_some() && page.is_none() => {
+                    self.guesses.audit(&self.context, &source)
+                }
                 None => {}
             }
             last_login.send_replace(proof.zip(login));
-            router.call(request)
+            page.unwrap_or(&api).call(request)
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(TokioTimer::new())

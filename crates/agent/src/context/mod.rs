@@ -7,7 +7,7 @@ pub(crate) mod cache;
 mod director;
 mod drain;
 mod networks;
-mod notify;
+pub(crate) mod notify;
 mod ports;
 mod reached;
 mod sleep;

@@ -10,7 +10,8 @@ use axum::response::Response;
 use axum::routing::{get, post, put};
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{
-    ExplainUrl, Explained, ImportedCertificate, IngressLine, IngressStatus, SetIngress,
+    CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine, IngressStatus,
+    SetIngress,
 };
 use wharfie_cluster::Key;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
@@ -33,7 +34,10 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
         .route("/v1/ingress/explain", get(explain_url))
         .route("/v1/ingress/root", get(root))
         .route("/v1/ingress/renew", post(renew))
-        .route("/v1/ingress/certificates", post(import))
+        .route(
+            "/v1/ingress/certificates",
+            get(list_certificates).post(import),
+        )
         .route("/v1/ingress/routes/{name}", put(add).delete(remove))
         .route(sleep::USAGE_PATH, post(sleep::usage))
         .route(PORT_OWNER_PATH, post(ports::owner))
@@ -110,6 +114,15 @@ async fn renew(
     Json(names): Json<Vec<String>>,
 ) -> Response {
     reply(manager.certificates.renew(&names).await)
+}
+
+async fn list_certificates(State(manager): State<Arc<IngressManager>>) -> Json<Vec<CertifiedName>> {
+    let expiries = manager.certificate_expiries().await.into_iter();
+    Json(
+        expiries
+            .map(|(name, expires)| CertifiedName { name, expires })
+            .collect(),
+    )
 }
 
 async fn import(

@@ -1,9 +1,10 @@
-//! Metrics for Prometheus, its discovery of targets, the figures of `wharfie top`, and the export of traces. Nothing is
-//! read while nobody asks.
+//! Metrics for Prometheus, its discovery of targets, the figures of `wharfie top`, and the export of traces. While
+//! nobody asks, only `history` reads, twice a minute.
 
 mod containers;
 mod discovery;
 mod export;
+mod history;
 mod own;
 mod scrape;
 mod usage;
@@ -22,6 +23,7 @@ use crate::zone::ZoneManager;
 use containers::ContainerReader;
 
 pub(crate) use export::{export_traces, flush_traces, trace_request};
+pub(crate) use history::record_history;
 
 /// The parts of the agent that have metrics.
 pub(crate) struct MetricsManager {
@@ -31,6 +33,7 @@ pub(crate) struct MetricsManager {
     zone: Arc<ZoneManager>,
     ingress: Arc<IngressManager>,
     containers: Arc<ContainerReader>,
+    history: history::History,
     /// When the agent started, in milliseconds since 1970.
     started: i64,
 }
@@ -45,6 +48,7 @@ impl MetricsManager {
         Arc::new(Self {
             context: Arc::clone(&stacks.context),
             containers: ContainerReader::new(Arc::clone(&stacks.context)),
+            history: history::History::new(),
             stacks: Arc::clone(stacks),
             jobs: Arc::clone(jobs),
             zone: Arc::clone(zone),
@@ -60,5 +64,6 @@ pub(crate) fn routes(manager: &Arc<MetricsManager>) -> Router {
         .route("/metrics", get(scrape::metrics))
         .route("/sd", get(discovery::targets))
         .route(usage::PATH, get(usage::usage))
+        .route(history::PATH, get(history::history))
         .with_state(Arc::clone(manager))
 }

@@ -1,12 +1,14 @@
 //! `GET /v1/usage`: the figures of `wharfie top`, from all nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use wharfie_access::OWNER_LABEL;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
@@ -36,8 +38,8 @@ pub(super) async fn usage(
         Some(Ok(node)) => vec![node],
         None => all.remaining(),
     };
-    let mut usage = join_all(nodes.iter().map(|node| manager.usage_of(node))).await;
     let view = View::of(&manager.context, &parts);
+    let mut usage = join_all(nodes.iter().map(|node| manager.usage_of(node, &view))).await;
     for node in &mut usage {
         node.containers
             .retain(|c| view.sees_container(&c.stack, c.owner.as_deref()));
@@ -83,12 +85,13 @@ fn container(sample: &Sample) -> ContainerUsage {
 }
 
 impl MetricsManager {
-    async fn usage_of(&self, node: &Node) -> NodeUsage {
+    async fn usage_of(&self, node: &Node, view: &View) -> NodeUsage {
         let usage = match node.me {
             true => Ok(self.own_usage().await),
-            false => tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.ask_usage(node))
-                .await
-                .unwrap_or_else(|_| Err(Failure::failed("it does not answer"))),
+            false => {
+                self.ask_for_own(node, PATH, view, NODE_RESPONSE_TIMEOUT)
+                    .await
+            }
         };
         NodeUsage {
             name: node.name.clone(),
@@ -99,7 +102,7 @@ impl MetricsManager {
         }
     }
 
-    async fn own_usage(&self) -> NodeUsage {
+    pub(super) async fn own_usage(&self) -> NodeUsage {
         let reading = self.containers.read().await.reading;
         NodeUsage {
             time: reading.time,
@@ -111,18 +114,31 @@ impl MetricsManager {
         }
     }
 
-    async fn ask_usage(&self, node: &Node) -> Result<NodeUsage, Failure> {
-        let mut request = Request::new(Body::empty());
-        *request.uri_mut() = axum::http::Uri::from_static(PATH);
-        let answer = forward_request(&self.context.nodes, node, request).await?;
-        if answer.status() == StatusCode::NOT_FOUND {
-            return Err(too_old(node));
-        }
-        let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
-        let usage = body.ok().and_then(|body| {
-            let mut nodes: Vec<NodeUsage> = serde_json::from_slice(&body).ok()?;
-            nodes.pop()
-        });
-        usage.ok_or_else(|| Failure::failed("its answer cannot be read"))
+    /// Asks another node for a list by node, which then has only its own entry.
+    pub(super) async fn ask_for_own<T: DeserializeOwned>(
+        &self,
+        node: &Node,
+        path: &str,
+        view: &View,
+        timeout: Duration,
+    ) -> Result<T, Failure> {
+        let ask = async {
+            let mut request = Request::get(path)
+                .body(Body::empty())
+                .map_err(|e| Failure::failed(e.to_string()))?;
+            view.pass_on(request.headers_mut());
+            let answer = forward_request(&self.context.nodes, node, request).await?;
+            if answer.status() == StatusCode::NOT_FOUND {
+                return Err(too_old(node));
+            }
+            let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
+            let entry = body
+                .ok()
+                .and_then(|body| serde_json::from_slice::<Vec<T>>(&body).ok()?.pop());
+            entry.ok_or_else(|| Failure::failed("its answer cannot be read"))
+        };
+        tokio::time::timeout(timeout, ask)
+            .await
+            .unwrap_or_else(|_| Err(Failure::failed("it does not answer")))
     }
 }

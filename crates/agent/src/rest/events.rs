@@ -12,15 +12,17 @@ use axum::extract::State;
 use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
+use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use wharfie_access::Caller;
+use wharfie_access::{Caller, Principal};
 use wharfie_api::access::Event;
-use wharfie_core::observed::Health;
+use wharfie_core::report::Report;
 
 use super::Rest;
 use super::visible::Viewer;
-use crate::context::now;
+use crate::context::notify::StackChanges;
+use crate::context::{Context, now};
 use crate::handler::ActiveRequest;
 
 /// Events that are kept for clients that come back.
@@ -85,6 +87,35 @@ impl Recording {
     }
 }
 
+/// The sources of events.
+struct Changes {
+    others: watch::Receiver<StackChanges>,
+    stacks: watch::Receiver<()>,
+    own: watch::Receiver<Arc<Report>>,
+}
+
+impl Changes {
+    fn of(context: &Context) -> Self {
+        Self {
+            others: context.notify.stacks.subscribe(),
+            stacks: context.notify.revisions.subscribe(),
+            own: context.nodes.report(),
+        }
+    }
+
+    async fn next(&mut self) {
+        tokio::select! {
+            _ = self.others.changed() => {}
+            _ = self.stacks.changed() => {}
+            _ = self.own.changed() => {}
+        }
+    }
+}
+
+fn is_visible(event: &Event, viewer: &Viewer<'_>) -> bool {
+    event.kind == "node" || viewer.sees(&event.stack)
+}
+
 fn differences(old: &States, new: &States, time: i64) -> Vec<Event> {
     let removed = old.iter().filter(|(key, _)| !new.contains_key(key));
     let removed = removed.map(|(_, event)| (event, "removed"));
@@ -136,27 +167,62 @@ impl Rest {
             add("node", &node.name, [&node.name, "", ""], state.to_owned());
             let report = self.context.nodes.report_of(&node);
             for container in report.iter().flat_map(|report| &report.containers) {
-                let state = match container.health {
-                    Health::Healthy if container.is_running() => "healthy",
-                    Health::Unhealthy if container.is_running() => "unhealthy",
-                    _ => container.state.as_str(),
-                };
                 add(
                     "container",
                     &container.id,
                     [&container.name, &container.project, &node.name],
-                    state.to_owned(),
+                    container.condition().to_owned(),
                 );
             }
         }
         states
     }
 
+    /// Makes sure that events are recorded, as long as the receiver exists.
+    fn subscribe(self: &Arc<Self>) -> watch::Receiver<Option<Recording>> {
+        let log = self.events.0.subscribe();
+        self.events.0.send_if_modified(|recording| {
+            recording.get_or_insert_with(|| {
+                tokio::spawn(Arc::clone(self).record(self.states()));
+                Recording {
+                    epoch: rand::random(),
+                    count: 0,
+                    recent: VecDeque::new(),
+                }
+            });
+            false
+        });
+        log
+    }
+
+    /// Yields whenever nodes, stacks or containers may have changed. Events are recorded meanwhile.
+    pub(crate) fn changes(self: &Arc<Self>) -> BoxStream<'static, ()> {
+        let sources = (Changes::of(&self.context), self.subscribe());
+        let next = async |(mut changes, log): (Changes, _)| {
+            changes.next().await;
+            Some(((), (changes, log)))
+        };
+        Box::pin(futures_util::stream::unfold(sources, next))
+    }
+
+    /// The latest recorded events that a user sees, the newest first.
+    pub(crate) fn recent_events(&self, who: &Principal, count: usize) -> Vec<Event> {
+        let owners = self.context.access.owners();
+        let viewer = Viewer::new(&owners, who);
+        let recording = self.events.0.borrow();
+        let events = recording
+            .iter()
+            .flat_map(|recording| recording.recent.iter().rev());
+        events
+            .filter(|event| is_visible(event, &viewer))
+            .take(count)
+            .cloned()
+            .collect()
+    }
+
     /// Records events until no client has listened for [`LINGER`].
     async fn record(self: Arc<Self>, mut old: States) {
-        let (notify, log) = (&self.context.notify, &self.events.0);
-        let (mut others, mut stacks) = (notify.stacks.subscribe(), notify.revisions.subscribe());
-        let mut own = self.context.nodes.report();
+        let (mut changes, log) = (Changes::of(&self.context), &self.events.0);
         let mut listened = Instant::now();
         while listened.elapsed() < LINGER || log.receiver_count() > 0 {
             let new = self.states();
@@ -174,12 +240,7 @@ impl Rest {
                 true
             });
             let had_clients = log.receiver_count() > 0;
-            tokio::select! {
-                _ = others.changed() => {}
-                _ = stacks.changed() => {}
-                _ = own.changed() => {}
-                () = tokio::time::sleep(LINGER) => {}
-            }
+            let _ = tokio::time::timeout(LINGER, changes.next()).await;
             if had_clients {
                 listened = Instant::now();
             }
@@ -194,18 +255,7 @@ pub(super) async fn follow(
     Extension(caller): Extension<Caller>,
     headers: HeaderMap,
 ) -> Response {
-    let mut log = rest.events.0.subscribe();
-    rest.events.0.send_if_modified(|recording| {
-        recording.get_or_insert_with(|| {
-            tokio::spawn(Arc::clone(&rest).record(rest.states()));
-            Recording {
-                epoch: rand::random(),
-                count: 0,
-                recent: VecDeque::new(),
-            }
-        });
-        false
-    });
+    let mut log = rest.subscribe();
     log.mark_changed();
     let last = headers
         .get("last-event-id")
@@ -223,9 +273,8 @@ pub(super) async fn follow(
                 let (mut text, last) = {
                     let recording = log.borrow_and_update();
                     let recording = recording.as_ref()?;
-                    let text = recording.render(last.as_deref(), |event| {
-                        event.kind == "node" || viewer.sees(&event.stack)
-                    });
+                    let text =
+                        recording.render(last.as_deref(), |event| is_visible(event, &viewer));
                     (text, recording.id(recording.count))
                 };
                 if is_quiet {

@@ -10,7 +10,9 @@ use wharfie_access::directory::{ACCESS, OWNER, SOCKET, Socket, USER};
 use wharfie_api::access::*;
 use wharfie_api::director::{DirectorTable, SetDirector};
 use wharfie_api::dns::*;
-use wharfie_api::ingress::{ConnectTo, ExplainUrl, ImportedCertificate, IngressStatus, SetIngress};
+use wharfie_api::ingress::{
+    CertifiedName, ConnectTo, ExplainUrl, ImportedCertificate, IngressStatus, SetIngress,
+};
 use wharfie_api::jobs::*;
 use wharfie_api::network::*;
 use wharfie_api::schema::{Definition, Object};
@@ -114,6 +116,8 @@ fn of_nodes() -> Vec<Route> {
         post("/v1/nodes/{node}", "node label", "Sets and removes labels")
             .body::<Labels>().answers::<Option<Node>>(),
         delete("/v1/nodes/{node}", "node rm", "Removes a node from the cluster"),
+        get("/v1/nodes/{node}/drain", "node drain plan", "Where the tasks of a node would run after a drain")
+            .lists::<DrainedTask>(),
         post("/v1/nodes/{node}/drain", "node drain", "Moves all tasks off a node, or allows tasks again")
             .body::<Drain>().answers::<Value>(),
         get("/v1/nodes/{node}/{service}", "node connect", "A stream to the `engine` or `agent` of a node")
@@ -136,6 +140,8 @@ fn of_metrics() -> Vec<Route> {
             .needs(Login).query::<usage::Discover>().answers::<Vec<Object>>(),
         get("/v1/usage", "usage", "Usage of all nodes and their containers")
             .needs(Login).query::<usage::OfNode>().lists::<usage::NodeUsage>(),
+        get("/v1/usage/history", "usage history", "Usage of hosts or containers in the last hour")
+            .needs(Login).query::<usage::HistoryQuery>().lists::<usage::NodeHistory>(),
     ]
 }
 
@@ -156,6 +162,8 @@ fn of_stacks() -> Vec<Route> {
             .needs(Deploy(Payload::Definition)).read_only().body::<Definition>().answers::<ProtectedProject>(),
         get("/v1/stacks/{name}/history", "stack history", "Versions of a stack, the latest first")
             .needs(See).lists::<Version>(),
+        get("/v1/stacks/{name}/definition", "stack definition", "The desired state, with the values of variables")
+            .needs(Change).query::<OfVersion>().answers::<Object>(),
         get("/v1/stacks/{name}/rollout", "rollout status", "Progress of rollouts")
             .needs(See).lists::<wharfie_api::Rollout>(),
         post("/v1/stacks/{name}/rollout", "rollout", "Pauses, resumes or undoes rollouts")
@@ -278,6 +286,8 @@ fn of_networks() -> Vec<Route> {
             .needs(Login).answers::<String>(),
         post("/v1/ingress/renew", "ingress renew", "Orders new certificates for these names")
             .body::<Vec<String>>(),
+        get("/v1/ingress/certificates", "ingress certificates", "Names that have a certificate, and its expiry")
+            .lists::<CertifiedName>(),
         post("/v1/ingress/certificates", "ingress import", "Stores certificates")
             .body::<Vec<ImportedCertificate>>(),
         put("/v1/ingress/routes/{name}", "ingress add", "Stores a route")
@@ -308,6 +318,12 @@ fn of_access() -> Vec<Route> {
             .body::<ChangeUser>().versioned(ACCESS, USER),
         delete("/v1/users/{name}", "user rm", "Removes a user with all credentials")
             .versioned(ACCESS, USER),
+        put("/v1/users/{name}/password", "user password", "Sets or removes the password for the dashboard")
+            .body::<SetPassword>(),
+        post("/v1/sessions", "dashboard link", "Creates a one-time link to the dashboard")
+            .body::<NewLink>().answers::<IssuedLink>(),
+        delete("/v1/sessions", "dashboard log-out-all", "Ends the sessions of all browsers; returns their number")
+            .answers::<usize>(),
         get("/v1/tokens", "token ls", "Tokens and client certificates: the user's own, or all for admins")
             .needs(Login).lists::<CredentialInfo>(),
         post("/v1/tokens", "token create", "Creates a token or client certificate")

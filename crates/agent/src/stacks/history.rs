@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::failure::Failure;
-use wharfie_api::{Fault, Version, What};
+use wharfie_api::{Fault, OfVersion, Version, What};
 use wharfie_cluster::Record;
 use wharfie_core::desired::changes;
 use wharfie_core::{Intent, Stack};
@@ -36,13 +36,38 @@ pub(super) async fn history(
     }
 }
 
+/// `GET /v1/stacks/{name}/definition`.
+pub(super) async fn definition(
+    State(manager): State<Arc<StackManager>>,
+    Path(name): Path<String>,
+    Query(OfVersion { version }): Query<OfVersion>,
+) -> Response {
+    let missing = |failure| error_response(StatusCode::NOT_FOUND, failure);
+    if version.is_none() {
+        return match manager.context.cache.stack(&name) {
+            Some(entry) => Json(&*entry.stack).into_response(),
+            None => missing(Failure::failed(format!("there is no stack {name}"))),
+        };
+    }
+    match manager.version(&name, version).await {
+        Ok(stack) => Json(stack).into_response(),
+        Err(fault) => missing(fault.into()),
+    }
+}
+
 impl StackManager {
     /// The intent of a request. An `undo` becomes an [`Intent::Restore`] of the version that it selects.
     pub(crate) async fn intent(&self, name: &str, what: What) -> Result<Intent, Fault> {
-        let revision = match what {
-            What::Intent(intent) => return Ok(*intent),
-            What::Undo { to } => to,
-        };
+        Ok(match what {
+            What::Intent(intent) => *intent,
+            What::Undo { to } => Intent::Restore {
+                stack: Box::new(self.version(name, to).await?),
+            },
+        })
+    }
+
+    /// The desired state of a version; by default of the last good one before the current one.
+    async fn version(&self, name: &str, revision: Option<String>) -> Result<Stack, Fault> {
         let usage = |text: String| {
             Fault::from(Failure::usage(text).help(format!(
                 "`wharfie history {name}` lists the revisions that are kept"
@@ -54,9 +79,7 @@ impl StackManager {
             None => last_good(history),
         };
         match version {
-            Some((_, Some(stack))) => Ok(Intent::Restore {
-                stack: Box::new(stack),
-            }),
+            Some((_, Some(stack))) => Ok(stack),
             Some((version, None)) => Err(usage(format!(
                 "in revision {} stack {name} was taken down: `wharfie down` does that",
                 version.id()

@@ -6,11 +6,11 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::failure::Failure;
-use wharfie_api::{Drain, Explained, Moved, Rebalance};
+use wharfie_api::{Drain, DrainedTask, Explained, Moved, Rebalance};
 use wharfie_cluster::Options;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
-use wharfie_core::schedule::{self, Verdict};
+use wharfie_core::schedule::{self, Decision, Readiness, Verdict};
 use wharfie_core::snapshot::{Placement, tasks};
 
 use super::placement::phrase_wait;
@@ -87,6 +87,86 @@ impl StackManager {
         }
         Ok(all)
     }
+
+    fn describe_decision(&self, d: Decision) -> Explained {
+        let called = |id: String| self.context.name_of(&id);
+        let moves = matches!(d.verdict, Verdict::Moved { .. });
+        let (node, why) = match d.verdict {
+            Verdict::Stays { on } => {
+                let why = match &d.host_path {
+                    Some(file) => format!("it stays: {file} is there"),
+                    None => "it stays".to_owned(),
+                };
+                (Some(called(on)), why)
+            }
+            Verdict::Chosen { on, why } => (Some(called(on)), why),
+            Verdict::Moved { from, to, why } => {
+                let why = format!("moved from {}: {why}", called(from));
+                (Some(called(to)), why)
+            }
+            Verdict::Waits { on, why } => (on.map(&called), phrase_wait(&why)),
+        };
+        Explained {
+            task: format!("{}/{}", d.service, d.slot),
+            node,
+            why,
+            moves,
+        }
+    }
+
+    /// The placement of a node's tasks if the node were drained.
+    fn plan_drain(&self, id: &str) -> Vec<DrainedTask> {
+        let mut all = Vec::new();
+        for (name, entry) in self.context.cache.stacks() {
+            let current = tasks(&entry.assignments);
+            if !current
+                .values()
+                .flat_map(|slots| slots.values())
+                .any(|node| node == id)
+            {
+                continue;
+            }
+            let mut snapshot = self.snapshot_for(&entry.stack);
+            let places = snapshot.places.iter_mut();
+            places
+                .filter(|place| place.id == id)
+                .for_each(|place| place.readiness = Readiness::Drained);
+            let decided = schedule::explain(
+                &entry.stack,
+                &current,
+                &snapshot.running(&name),
+                &snapshot.cluster(),
+            );
+            let is_there = |d: &Decision| {
+                current
+                    .get(&d.service)
+                    .and_then(|slots| slots.get(&d.slot))
+                    .is_some_and(|node| node == id)
+            };
+            all.extend(
+                decided
+                    .decisions
+                    .into_iter()
+                    .filter(is_there)
+                    .map(|decision| DrainedTask {
+                        stack: name.clone(),
+                        placement: self.describe_decision(decision),
+                    }),
+            );
+        }
+        all
+    }
+}
+
+/// `GET /v1/nodes/{node}/drain`.
+pub(super) async fn plan_drain(
+    State(manager): State<Arc<StackManager>>,
+    Path(wanted): Path<String>,
+) -> Response {
+    match manager.context.nodes.find(&wanted) {
+        Ok(node) => Json(manager.plan_drain(&node.id)).into_response(),
+        Err(failure) => error_response(StatusCode::NOT_FOUND, failure),
+    }
 }
 
 /// `POST /v1/nodes/{node}/drain`: drains a node, or ends that.
@@ -133,34 +213,12 @@ pub(super) async fn explain(
     if stack.home.is_empty() {
         stack.home = manager.context.nodes.id();
     }
-    let called = |id: String| manager.context.name_of(&id);
     let decisions = match manager.context.is_alone() {
         true => Vec::new(),
         false => manager.explain(&name, &stack, after_up),
     };
-    let each = decisions.into_iter().map(|d| {
-        let moves = matches!(d.verdict, Verdict::Moved { .. });
-        let (node, why) = match d.verdict {
-            Verdict::Stays { on } => {
-                let why = match &d.host_path {
-                    Some(file) => format!("it stays: {file} is there"),
-                    None => "it stays".to_owned(),
-                };
-                (Some(called(on)), why)
-            }
-            Verdict::Chosen { on, why } => (Some(called(on)), why),
-            Verdict::Moved { from, to, why } => {
-                let why = format!("moved from {}: {why}", called(from));
-                (Some(called(to)), why)
-            }
-            Verdict::Waits { on, why } => (on.map(&called), phrase_wait(&why)),
-        };
-        Explained {
-            task: format!("{}/{}", d.service, d.slot),
-            node,
-            why,
-            moves,
-        }
-    });
+    let each = decisions
+        .into_iter()
+        .map(|decision| manager.describe_decision(decision));
     Json::<Vec<Explained>>(each.collect()).into_response()
 }

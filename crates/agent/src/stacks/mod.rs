@@ -246,13 +246,17 @@ pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
         .route("/v1/stacks/{name}", get(status::stack).post(request::act))
         .route("/v1/stacks/{name}/plan", post(plan::plan))
         .route("/v1/stacks/{name}/history", get(history::history))
+        .route("/v1/stacks/{name}/definition", get(history::definition))
         .route("/v1/stacks/{name}/share", post(fan_out::share))
         .route("/v1/stacks/{name}/placement", post(maintenance::explain))
         .route(
             "/v1/stacks/{name}/rollout",
             get(rollouts::status).post(rollouts::change),
         )
-        .route("/v1/nodes/{node}/drain", post(maintenance::drain))
+        .route(
+            "/v1/nodes/{node}/drain",
+            get(maintenance::plan_drain).post(maintenance::drain),
+        )
         .route("/v1/rebalance", post(maintenance::rebalance))
         .with_state(Arc::clone(manager))
 }

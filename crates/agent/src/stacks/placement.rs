@@ -10,7 +10,7 @@ use wharfie_api::failure::Failure;
 use wharfie_core::controller::{Action, Event, RolloutWrite};
 use wharfie_core::heal::Millis;
 use wharfie_core::presence::Partition;
-use wharfie_core::schedule::{self, Decision, Verdict};
+use wharfie_core::schedule::{self, Decision, Tasks, Verdict};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
 use wharfie_core::{ClusterSnapshot, Stack, StackController};
 
@@ -198,11 +198,7 @@ impl StackManager {
     }
 
     /// Why tasks of a stack wait for a node, one line for each reason.
-    pub(super) fn waiting(&self, name: &str, stack: &Stack) -> Vec<String> {
-        if self.context.is_alone() {
-            return Vec::new();
-        }
-        let running = self.context.snapshot().running(name);
+    pub(super) fn waiting(&self, decisions: &[Decision], running: &Tasks) -> Vec<String> {
         let answers = |id: &String| {
             let node = self.context.nodes.by_id(id);
             node.is_some_and(|n| n.me || n.may_answer())
@@ -212,12 +208,12 @@ impl StackManager {
             on.is_some() && there == on.as_ref() && on.as_ref().is_some_and(answers)
         };
         let mut waiting: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
-        for decision in self.explain(name, stack, false) {
+        for decision in decisions {
             if let Verdict::Waits { on, why } = &decision.verdict
-                && !runs(&decision, on)
+                && !runs(decision, on)
             {
                 let of = waiting.entry(phrase_wait(why)).or_default();
-                *of.entry(decision.service).or_default() += 1;
+                *of.entry(decision.service.clone()).or_default() += 1;
             }
         }
         let line = |(why, services): (String, BTreeMap<String, usize>)| {
@@ -231,17 +227,13 @@ impl StackManager {
     }
 
     /// Services that stay on one host because their files are there, one line each.
-    pub(super) fn tied(&self, name: &str, stack: &Stack) -> Vec<String> {
-        if self.context.is_alone() {
-            return Vec::new();
-        }
-        let decisions = self.explain(name, stack, false).into_iter();
-        let tied = decisions.filter_map(|d| {
+    pub(super) fn tied(&self, decisions: &[Decision]) -> Vec<String> {
+        let tied = decisions.iter().filter_map(|d| {
             let on = match &d.verdict {
                 Verdict::Stays { on } | Verdict::Chosen { on, .. } => on,
                 _ => return None,
             };
-            let (file, node) = (d.host_path?, self.context.name_of(on));
+            let (file, node) = (d.host_path.as_ref()?, self.context.name_of(on));
             Some(format!("{} stays on {node}, which has {file}", d.service))
         });
         tied.collect::<BTreeSet<_>>().into_iter().collect()

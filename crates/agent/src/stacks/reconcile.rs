@@ -374,6 +374,7 @@ impl StackManager {
             name: worker.name.clone(),
             revision: state.revision,
             services: stack.active.iter().cloned().collect(),
+            replicas: std::collections::BTreeMap::new(),
             halted: stack.halted.iter().cloned().collect(),
             troubles: with_waits(heal::troubles(stack, &controller.history), state),
             ended: Vec::new(),

@@ -10,8 +10,9 @@ use wharfie_api::failure::Failure;
 use wharfie_api::{Node, StackInfo};
 use wharfie_core::desired::service_of;
 use wharfie_core::heal::Trouble;
-use wharfie_core::pod;
-use wharfie_core::snapshot::StackEntry;
+use wharfie_core::schedule::{self, Cluster, Tasks};
+use wharfie_core::snapshot::{self, StackEntry};
+use wharfie_core::{ClusterSnapshot, pod};
 
 use super::StackManager;
 use crate::handler::error_response;
@@ -43,27 +44,30 @@ impl StackManager {
     }
 }
 
-impl StackManager {
-    /// Services with fewer running tasks than desired, because their restart policy leaves ended tasks as they are. One
-    /// line each.
-    fn short(&self, name: &str, entry: &StackEntry, ended: &[Trouble]) -> BTreeSet<String> {
-        if ended.is_empty() {
-            return BTreeSet::new();
-        }
-        let running = self.context.snapshot().running(name);
-        let line = |t: &Trouble| {
-            let service = service_of(&t.task);
-            let run = running.get(service).map_or(0, BTreeMap::len);
-            let assigned = entry.assignments.get(service).map_or(0, |a| a.tasks.len());
-            let wanted = assigned.max(entry.stack.count(service) as usize);
-            format!("{service}: {run} of {wanted} run; {}", t.reason)
-        };
-        ended.iter().map(line).collect()
-    }
+/// Services with fewer running tasks than desired, because their restart policy leaves ended tasks as they are. One line
+/// each.
+fn short(entry: &StackEntry, running: &Tasks, ended: &[Trouble]) -> BTreeSet<String> {
+    let line = |t: &Trouble| {
+        let service = service_of(&t.task);
+        let run = running.get(service).map_or(0, BTreeMap::len);
+        let wanted = replicas(entry, service);
+        format!("{service}: {run} of {wanted} run; {}", t.reason)
+    };
+    ended.iter().map(line).collect()
+}
+
+/// Number of desired tasks of a service. A global service has as many as nodes.
+fn replicas(entry: &StackEntry, service: &str) -> u32 {
+    let assigned = entry.assignments.get(service).map_or(0, |a| a.tasks.len());
+    entry
+        .stack
+        .count(service)
+        .max(assigned.try_into().unwrap_or(u32::MAX))
 }
 
 /// The pods of a stack, for people: `web with proxy: 2 pods on h1, h2`. A single host is not named.
-fn pods(StackEntry { stack, assignments }: &StackEntry, nodes: &[Node]) -> Vec<String> {
+fn pods(entry: &StackEntry, nodes: &[Node]) -> Vec<String> {
+    let StackEntry { stack, assignments } = entry;
     let each = stack.active.iter().filter_map(|owner| {
         let sidecars = pod::sidecars(&stack.project, owner).map(|(s, _)| s);
         let sidecars: Vec<&str> = sidecars.filter(|s| stack.active.contains(*s)).collect();
@@ -74,10 +78,7 @@ fn pods(StackEntry { stack, assignments }: &StackEntry, nodes: &[Node]) -> Vec<S
         let ids: BTreeSet<&String> = tasks.into_iter().flat_map(BTreeMap::values).collect();
         let names = nodes.iter().filter(|n| ids.contains(&n.id));
         let names: BTreeSet<&str> = names.map(|n| n.name.as_str()).collect();
-        // A global service has as many tasks as nodes.
-        let count = tasks
-            .map_or(0, BTreeMap::len)
-            .max(stack.count(owner) as usize);
+        let count = replicas(entry, owner);
         let plural = if count == 1 { "" } else { "s" };
         let mut line = format!("{owner} with {}: {count} pod{plural}", sidecars.join(", "));
         if !names.is_empty() {
@@ -90,7 +91,12 @@ fn pods(StackEntry { stack, assignments }: &StackEntry, nodes: &[Node]) -> Vec<S
 }
 
 /// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait.
-fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Option<StackInfo> {
+fn describe(
+    manager: &StackManager,
+    (snapshot, cluster): (&ClusterSnapshot, &Cluster<'_>),
+    name: &str,
+    shown: Option<StackInfo>,
+) -> Option<StackInfo> {
     let entry = manager.context.cache.stack(name)?;
     let nodes = manager.context.nodes.members();
     let mut count: BTreeMap<&str, usize> = BTreeMap::new();
@@ -107,7 +113,21 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
     // Of the nodes that answer, the one with most tasks.
     let most = on.iter().filter(|n| n.me || n.may_answer());
     let most = most.max_by_key(|n| (count.get(n.id.as_str()), n.id == entry.stack.home));
-    let reasons = manager.waiting(name, &entry.stack);
+    let running = snapshot.running(name);
+    let decisions = match manager.networks.is_of_one_host(&entry.stack) {
+        _ if manager.context.is_alone() => Vec::new(),
+        true => manager.explain(name, &entry.stack, false),
+        false => {
+            schedule::explain(
+                &entry.stack,
+                &snapshot::tasks(&entry.assignments),
+                &running,
+                cluster,
+            )
+            .decisions
+        }
+    };
+    let reasons = manager.waiting(&decisions, &running);
     let revision = shown.as_ref().map_or(0, |s| s.revision);
     let trouble = shown.as_ref().and_then(|s| s.trouble.clone());
     let mut troubles = shown.map(|s| s.troubles).unwrap_or_default();
@@ -118,11 +138,17 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
     }
     let (ended, troubles): (Vec<_>, Vec<_>) = troubles.into_iter().partition(|t| t.attempts == 0);
     let mut whole: Vec<String> = trouble.into_iter().chain(reasons).collect();
-    whole.extend(manager.short(name, &entry, &ended));
+    whole.extend(short(&entry, &running, &ended));
     Some(StackInfo {
         name: name.to_owned(),
         revision,
         services: entry.stack.active.iter().cloned().collect(),
+        replicas: entry
+            .stack
+            .active
+            .iter()
+            .map(|service| (service.clone(), replicas(&entry, service)))
+            .collect(),
         halted: entry.stack.halted.iter().cloned().collect(),
         troubles,
         ended: ended
@@ -132,7 +158,7 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
             .collect(),
         trouble: (!whole.is_empty()).then(|| whole.join("; ")),
         stays: manager.networks.one_host_notice(&entry.stack),
-        tied: manager.tied(name, &entry.stack),
+        tied: manager.tied(&decisions),
         pods: pods(&entry, &nodes),
         sleep: manager.context.describe_sleep(name),
         node: on
@@ -147,9 +173,12 @@ fn describe(manager: &StackManager, name: &str, shown: Option<StackInfo>) -> Opt
 /// `GET /v1/stacks`: all stacks, by name.
 pub(crate) async fn stacks(State(manager): State<Arc<StackManager>>) -> Json<Vec<StackInfo>> {
     let workers = manager.workers();
+    // Counting the load of the nodes takes a pass over all stacks, so it is done once.
+    let snapshot = manager.context.snapshot();
+    let cluster = snapshot.cluster();
     let all = workers
         .iter()
-        .filter_map(|w| describe(&manager, &w.name, w.shown()));
+        .filter_map(|w| describe(&manager, (&snapshot, &cluster), &w.name, w.shown()));
     Json(all.collect())
 }
 
@@ -160,7 +189,10 @@ pub(crate) async fn stack(
 ) -> Response {
     let workers = manager.workers();
     let worker = workers.iter().find(|w| w.name == name);
-    match worker.and_then(|w| describe(&manager, &name, w.shown())) {
+    let snapshot = manager.context.snapshot();
+    match worker
+        .and_then(|w| describe(&manager, (&snapshot, &snapshot.cluster()), &name, w.shown()))
+    {
         Some(info) => Json(info).into_response(),
         None => error_response(
             StatusCode::NOT_FOUND,

@@ -178,12 +178,11 @@ impl Cluster {
                 id: id.clone(),
             });
             let log = log::init(settings.log_level, settings.log_format);
-            let agent =
+            let (agent, router) =
                 Agent::start(start, settings, Arc::clone(&replica), (None, peers), log).unwrap();
             let nodes = Arc::downgrade(agent.nodes());
             net.agents.lock().unwrap().insert(id, nodes);
             let listener = http::bind(&socket, None).await.unwrap();
-            let router = http::router(Arc::clone(&agent));
             let idle = accept::LOCAL_IDLE_TIMEOUT;
             tokio::spawn(accept::serve_local(listener, router, idle, Arc::default()));
             members.push(Member {

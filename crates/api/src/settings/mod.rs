@@ -161,7 +161,7 @@ pub struct Given {
     #[arg(long, value_name = "URL")]
     pub identity_issuer: Option<String>,
 
-    /// Address of the REST API over HTTPS, or "none"; it opens once the cluster has a token
+    /// Address of the REST API and the dashboard over HTTPS, or "none"; it opens once a user has a token or a password
     /// [default: [::]:7701]
     #[arg(long, value_name = "ADDRESS:PORT")]
     #[serde(deserialize_with = "listen::text_or_port")]

@@ -143,6 +143,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Undo(c) => c.run(&context).await,
         Command::Template(c) => c.run(&context).await,
         Command::Token(c) => c.run(&context).await,
+        Command::Dashboard(c) => c.run(&context).await,
         Command::User(c) => c.run(&context).await,
         Command::Team(c) => c.run(&context).await,
         Command::Owner(c) => c.run(&context).await,

@@ -69,11 +69,7 @@ impl Plan {
             }
             return Ok(output::json(&plan)?);
         }
-        for task in &placement {
-            let node = task.node.as_ref();
-            let node = node.map_or_else(|| "nowhere".to_owned(), |n| format!("on {n}"));
-            output::lines([format!("task {} {node}: {}", task.task, task.why)])?;
-        }
+        output::lines(placement.iter().map(ToString::to_string))?;
         if plan.steps.is_empty() && !placement.iter().any(|task| task.moves) {
             say("Nothing to do: all containers match the compose file");
         }

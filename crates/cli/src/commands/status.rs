@@ -3,9 +3,8 @@
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_api::{NodeState, StackInfo};
+use wharfie_api::status::counted;
 
-use super::node;
 use crate::context::Context;
 use crate::output::{self, Listing, when};
 
@@ -26,43 +25,16 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let agent = context.agent();
-        let nodes = node::nodes(&agent).await?;
-        let stacks: Vec<StackInfo> = agent.get("/v1/stacks").await?;
-        let lost: Vec<String> = agent.get("/v1/lost").await?;
-        let up = nodes.iter().filter(|n| n.state == NodeState::Up).count();
-        // The last reports of unreachable nodes are outdated.
-        let there = nodes.iter().filter(|n| n.may_answer());
-        let containers = there.filter_map(|n| n.report.as_ref());
-        let containers = containers.flat_map(|r| &r.containers);
-        let running = containers.filter(|c| c.is_running()).count();
-        let mut problems: Vec<String> = nodes.iter().flat_map(node::describe_problems).collect();
-        problems.extend(lost);
-        // Older agents have no jobs.
-        problems.extend(
-            agent
-                .get::<Vec<String>>("/v1/job-alarms")
-                .await
-                .unwrap_or_default(),
+        let status = wharfie_api::status::Status::fetch(&context.agent()).await?;
+        let (nodes, stacks, up, running) = (
+            &status.nodes,
+            &status.stacks,
+            status.nodes_up(),
+            status.running(),
         );
-        for stack in &stacks {
-            let of = |what: &str| format!("stack {}: {what}", stack.name);
-            problems.extend(stack.trouble.iter().map(|t| of(t)));
-            let tasks = stack.troubles.iter();
-            problems.extend(tasks.map(|t| of(&t.told(when::now_nanos() / 1_000_000))));
-        }
-        let mut notes: Vec<String> = stacks.iter().filter_map(|s| s.stays.clone()).collect();
-        for stack in &stacks {
-            let said = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
-            notes.extend(said.map(|t| format!("stack {}: {t}", stack.name)));
-        }
-        let there = nodes.iter().filter(|n| n.may_answer());
-        let boot = there.filter_map(|n| Some((n.name.as_str(), &n.report.as_ref()?.boot)));
-        let boot = wharfie_core::boot::status(boot);
-        problems.extend(boot.problems);
-        notes.extend(boot.notes);
-        let info = agent.info().await?;
-        notes.extend(info.into_iter().flat_map(|i| i.notes));
+        let problems = status.problems(when::now_nanos() / 1_000_000).into_iter();
+        let problems: Vec<String> = problems.map(|problem| problem.text).collect();
+        let notes = status.notes();
         if self.quiet {
             return match problems.first() {
                 Some(first) => Err(Failure::failed(first.clone())),
@@ -92,13 +64,5 @@ impl Status {
         }
         let problems = problems.into_iter().map(|t| format!("! {t}"));
         Ok(output::lines(problems.chain(notes))?)
-    }
-}
-
-fn counted(n: usize, what: &str) -> String {
-    if n == 1 {
-        format!("1 {what}")
-    } else {
-        format!("{n} {what}s")
     }
 }

@@ -80,6 +80,19 @@ pub fn expand(project: &mut Project, options: &UpOptions) -> Result<Vec<String>,
     Ok(awaited)
 }
 
+/// Removes the jobs that [`expand`] has added.
+pub fn collapse(project: &mut Project) {
+    let all = project
+        .services
+        .values()
+        .chain(project.disabled_services.values());
+    let with_job = all.filter(|service| command(project, service).is_some());
+    for job in Vec::from_iter(with_job.map(|service| job_name(&service.name))) {
+        project.services.remove(&job);
+        project.disabled_services.remove(&job);
+    }
+}
+
 /// The request that brings up a job alone, with those of its dependencies that do not run well.
 #[must_use]
 pub fn first_step(

@@ -1,6 +1,5 @@
 //! The index page: lists the services of the cluster for browsers. Every node serves it.
 
-mod html;
 mod port_owner;
 mod schemes;
 
@@ -21,9 +20,10 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use wharfie_api::director::DirectorLine;
 use wharfie_core::heal::Millis;
+use wharfie_core::listing::Listing;
 use wharfie_core::report::ReportedContainer;
+use wharfie_dashboard::index::{POLICY, Port, Row, render_page};
 
-use self::html::{Port, Row, render_page};
 use self::port_owner::PortUsers;
 use self::schemes::SchemeCache;
 use crate::accept::{ConnectionLimits, LimitedServer};
@@ -185,13 +185,25 @@ async fn show(State(context): State<PageContext>) -> Response {
     let table = manager.director_table();
     let title = table.settings.map(|s| s.title).unwrap_or_default();
     let lines: Vec<DirectorLine> = table.lines.into_iter().filter(|l| !l.reserved).collect();
-    let exposed = manager.exposed_ports();
+    let reported = manager.reported_containers();
+    let containers_of = |line: &DirectorLine| -> Vec<&ReportedContainer> {
+        let keys = line
+            .containers
+            .iter()
+            .map(|c| (c.node.clone(), c.name.clone()));
+        keys.filter_map(|key| reported.get(&key)).collect()
+    };
     let ports = |line: &DirectorLine| -> BTreeSet<(u16, String)> {
         // Without an address of its own, a service is only reachable at its published ports.
-        let containers = line.containers.iter().filter(|_| !line.published);
-        let exposed = containers.filter_map(|c| exposed.get(&(c.node.clone(), c.name.clone())));
-        let own = line.ports.iter().cloned();
-        let all = own.chain(exposed.flatten().cloned());
+        let containers = containers_of(line).into_iter().filter(|_| !line.published);
+        let exposed = containers
+            .flat_map(|c| &c.ports)
+            .map(|p| (p.private, p.protocol.clone()));
+        let all = line
+            .ports
+            .iter()
+            .cloned()
+            .chain(BTreeSet::from_iter(exposed));
         all.take(MAX_PORTS).collect()
     };
     let probes = lines.iter().flat_map(|line| {
@@ -223,6 +235,14 @@ async fn show(State(context): State<PageContext>) -> Response {
             let nodes: BTreeSet<String> = line.containers.iter().map(|c| c.node.clone()).collect();
             Row {
                 name: line.name.clone(),
+                listing: manager
+                    .listing_of_service(line)
+                    .or_else(|| {
+                        containers_of(line)
+                            .iter()
+                            .find_map(|c| c.listing.as_deref().cloned())
+                    })
+                    .unwrap_or_default(),
                 host,
                 addresses: line.addresses.iter().map(ToString::to_string).collect(),
                 ports: ports(line)
@@ -242,35 +262,33 @@ async fn show(State(context): State<PageContext>) -> Response {
     let mut answer = Html(render_page(&title, &rows)).into_response();
     let headers = answer.headers_mut();
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let policy = "default-src 'none'; style-src 'unsafe-inline'";
     headers.insert(
         header::CONTENT_SECURITY_POLICY,
-        HeaderValue::from_static(policy),
+        HeaderValue::from_static(POLICY),
     );
     answer
 }
 
 impl LanManager {
-    /// The ports that containers expose, by the names of node and container.
-    fn exposed_ports(&self) -> BTreeMap<(String, String), BTreeSet<(u16, String)>> {
-        let ports = |c: &ReportedContainer| {
-            c.ports
-                .iter()
-                .map(|p| (p.private, p.protocol.clone()))
-                .collect()
-        };
-        let mut all = BTreeMap::new();
-        for node in self.context.nodes.members() {
-            let Some(report) = self.context.nodes.report_of(&node) else {
-                continue;
-            };
-            for container in &report.containers {
-                all.insert(
-                    (node.name.clone(), container.name.clone()),
-                    ports(container),
-                );
-            }
-        }
-        all
+    /// All containers, by the names of node and container.
+    fn reported_containers(&self) -> BTreeMap<(String, String), ReportedContainer> {
+        let nodes = self.context.nodes.with_reports().into_iter();
+        let each = nodes.flat_map(|node| {
+            let containers = node
+                .report
+                .map(|report| report.containers)
+                .unwrap_or_default();
+            containers
+                .into_iter()
+                .map(move |c| ((node.name.clone(), c.name.clone()), c))
+        });
+        each.collect()
+    }
+
+    /// The listing in the labels of a service. Users of Swarm write them below `deploy`.
+    fn listing_of_service(&self, line: &DirectorLine) -> Option<Listing> {
+        let entry = self.context.cache.stack(&line.stack)?;
+        let service = entry.stack.project.any_service(&line.name)?;
+        Listing::of(&service.labels).or_else(|| Listing::of(&service.deploy.as_ref()?.labels))
     }
 }

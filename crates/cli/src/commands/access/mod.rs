@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod credentials;
+pub(crate) mod dashboard;
 pub(crate) mod owner;
 pub(crate) mod socket;
 pub(crate) mod user;

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wharfie_access::Role;
-use wharfie_api::access::{ChangeUser, NewUser, UserInfo};
-use wharfie_api::failure::Failure;
+use wharfie_api::access::{ChangeUser, NewUser, SetPassword, UserInfo};
+use wharfie_api::failure::{Failure, Message};
 
 use super::{Ls, only_says, plain_name};
 use crate::context::Context;
+use crate::terminal;
 
 /// Manages the users who log in over the network.
 ///
@@ -48,6 +49,20 @@ enum OfUser {
         #[arg(long)]
         role: Role,
     },
+    /// Sets the password with which a user logs in to the dashboard, and ends the user's sessions.
+    ///
+    /// The command asks for the password, or reads the first line of standard input.
+    #[command(
+        after_help = "Examples:\n  wharfie user password ada\n  wharfie user password ada < password.txt"
+    )]
+    Password {
+        /// Name of the user
+        #[arg(value_parser = plain_name)]
+        name: String,
+        /// Remove the password
+        #[arg(long)]
+        remove: bool,
+    },
     /// Lists the users.
     #[command(alias = "list", after_help = "Example:\n  wharfie user ls")]
     Ls(Ls),
@@ -75,7 +90,10 @@ impl User {
                     ]
                 },
             ),
-            OfUser::Add { name, .. } | OfUser::Set { name, .. } | OfUser::Rm { name }
+            OfUser::Add { name, .. }
+            | OfUser::Set { name, .. }
+            | OfUser::Password { name, .. }
+            | OfUser::Rm { name }
                 if only_says(context, &format!("change user {name}"))? =>
             {
                 Ok(())
@@ -93,8 +111,34 @@ impl User {
                 };
                 agent.post_json(&format!("/v1/users/{name}"), &change).await
             }
+            OfUser::Password { name, remove } => {
+                let password = (!remove).then(read_password).transpose()?;
+                agent
+                    .put(
+                        &format!("/v1/users/{name}/password"),
+                        &SetPassword { password },
+                    )
+                    .await
+            }
             OfUser::Rm { name } => agent.delete(&format!("/v1/users/{name}")).await,
         }
+    }
+}
+
+fn read_password() -> Result<String, Failure> {
+    let read = |prompt| {
+        terminal::read_hidden_line(prompt).map_err(|e| match e.kind() {
+            std::io::ErrorKind::Interrupted => {
+                Failure::Interrupted(Message::new("the password stays as it was"))
+            }
+            _ => Failure::usage(format!("cannot read the password: {e}"))
+                .help("it must be text in UTF-8"),
+        })
+    };
+    let password = read("Password: ")?;
+    match terminal::is_terminal(std::io::stdin()) && read("Again: ")? != password {
+        true => Err(Failure::usage("the two passwords differ").help("run the command again")),
+        false => Ok(password),
     }
 }
 

@@ -187,36 +187,6 @@ pub(super) async fn nodes(agent: &Client) -> Result<Vec<Member>, Failure> {
     agent.get("/v1/nodes").await
 }
 
-/// Describes the problems of a node.
-pub(super) fn describe_problems(node: &Member) -> Vec<String> {
-    let mut problems = Vec::new();
-    if node.state != NodeState::Up {
-        problems.push(node.unreachable_reason());
-    }
-    if let Some(why) = node.report.as_ref().and_then(|r| r.engine_away.as_ref()) {
-        problems.push(format!("node {}: {why}", node.name));
-    }
-    if node.report.as_ref().is_some_and(|r| r.unwritable) {
-        problems.push(format!(
-            "node {}: it cannot save the desired state: check whether its disk is full",
-            node.name
-        ));
-    }
-    // The last report of an unreachable node is outdated.
-    let report = node.report.as_ref().filter(|_| node.may_answer());
-    let faults = report.into_iter().flat_map(|r| &r.network_faults);
-    problems.extend(faults.map(|f| format!("node {}: {}", node.name, f.what)));
-    if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
-        problems.push(format!(
-            "node {}: its clock is {} s {} this node's clock",
-            node.name,
-            skew.abs() / 1000,
-            if skew > 0 { "ahead of" } else { "behind" }
-        ));
-    }
-    problems
-}
-
 impl Ls {
     async fn run(&self, agent: &Client) -> Result<(), Failure> {
         let nodes = nodes(agent).await?;

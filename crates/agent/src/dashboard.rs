@@ -1,0 +1,81 @@
+//! Connects the dashboard to this agent. It reads and changes the cluster through the REST API, as its user.
+
+use std::sync::Arc;
+
+use axum::Router;
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use wharfie_access::directory::Directory;
+use wharfie_access::session::end_session;
+use wharfie_access::{Caller, Principal};
+use wharfie_api::access::Event;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Client, Remote};
+use wharfie_dashboard::Credentials;
+use wharfie_host::{BoxedStream, Dialer};
+
+use crate::Agent;
+use crate::handler::Origin;
+use crate::nodes::PIPE_BYTES;
+use crate::nodes::proxy::serve_as;
+
+/// The pages of the dashboard. `api` is the REST API with its gate.
+pub(crate) fn router(agent: Arc<Agent>, api: Router) -> Router {
+    wharfie_dashboard::router(Arc::new(Backend { agent, api }))
+}
+
+struct Backend {
+    agent: Arc<Agent>,
+    api: Router,
+}
+
+impl wharfie_dashboard::Agent for Backend {
+    fn client(&self, caller: &Caller) -> Client {
+        let (api, caller) = (self.api.clone(), caller.clone());
+        let dialer = Dialer::new(move || {
+            let (client, server) = tokio::io::duplex(PIPE_BYTES);
+            tokio::spawn(serve_as(
+                Box::new(server),
+                api.clone(),
+                (caller.clone(), Origin::User),
+            ));
+            Box::pin(async { Ok(Box::new(client) as BoxedStream) })
+        });
+        Client::remote(Remote {
+            url: "this node".to_owned(),
+            dialer,
+            token: None,
+        })
+    }
+
+    fn log_in(
+        &self,
+        credentials: Credentials,
+        cookie_digest: String,
+        address: Arc<str>,
+    ) -> BoxFuture<'_, Result<(), Failure>> {
+        Box::pin(async move {
+            self.agent
+                .access
+                .log_in(credentials, cookie_digest, &address)
+                .await
+        })
+    }
+
+    fn log_out(&self, cookie_digest: String) -> BoxFuture<'_, Result<(), Failure>> {
+        let end = move |_: &Directory| Ok(vec![end_session(&cookie_digest)]);
+        Box::pin(self.agent.context.change_access("log out", end))
+    }
+
+    fn may_change(&self, who: &Principal, stack: &str) -> bool {
+        self.agent.context.may_change_stack(who, stack).is_ok()
+    }
+
+    fn changes(&self) -> BoxStream<'static, ()> {
+        self.agent.rest.changes()
+    }
+
+    fn recent_events(&self, who: &Principal, count: usize) -> Vec<Event> {
+        self.agent.rest.recent_events(who, count)
+    }
+}

@@ -1,0 +1,247 @@
+//! The state of a cluster in a few lines, for `wharfie status` and the dashboard.
+
+use crate::failure::Failure;
+use crate::{Client, Node, NodeState, StackInfo};
+
+/// The answers from which the status is derived.
+#[derive(Debug, Clone, Default)]
+pub struct Status {
+    /// All nodes, with their reports.
+    pub nodes: Vec<Node>,
+    /// All stacks.
+    pub stacks: Vec<StackInfo>,
+    overwritten: Vec<String>,
+    job_alarms: Vec<String>,
+    agent_notes: Vec<String>,
+}
+
+/// Something that is wrong.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Problem {
+    /// The object that it is about.
+    pub subject: Subject,
+    /// Description in one line.
+    pub text: String,
+}
+
+/// The object of a [`Problem`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Subject {
+    /// A node, by name.
+    Node(String),
+    /// A stack as a whole.
+    Stack(String),
+    /// A task: its stack, and `service/number`.
+    Task(String, String),
+    /// A job.
+    Job,
+    /// The cluster.
+    Cluster,
+}
+
+impl Status {
+    /// Asks an agent.
+    ///
+    /// # Errors
+    /// The agent does not answer.
+    pub async fn fetch(agent: &Client) -> Result<Self, Failure> {
+        Ok(Self {
+            nodes: agent.get("/v1/nodes").await?,
+            stacks: agent.get("/v1/stacks").await?,
+            overwritten: agent.get("/v1/lost").await?,
+            // Older agents have no jobs.
+            job_alarms: agent.get("/v1/job-alarms").await.unwrap_or_default(),
+            agent_notes: agent
+                .info()
+                .await?
+                .map(|info| info.notes)
+                .unwrap_or_default(),
+        })
+    }
+
+    /// Number of nodes that are up.
+    #[must_use]
+    pub fn nodes_up(&self) -> usize {
+        self.nodes
+            .iter()
+            .filter(|node| node.state == NodeState::Up)
+            .count()
+    }
+
+    /// Number of running containers.
+    #[must_use]
+    pub fn running(&self) -> usize {
+        let containers = self
+            .current_reports()
+            .flat_map(|(_, report)| &report.containers);
+        containers
+            .filter(|container| container.is_running())
+            .count()
+    }
+
+    /// Reports with the names of their nodes. Those of unreachable nodes are outdated, and left out.
+    fn current_reports(&self) -> impl Iterator<Item = (&str, &wharfie_core::report::Report)> {
+        let reachable = self.nodes.iter().filter(|node| node.may_answer());
+        reachable.filter_map(|node| Some((node.name.as_str(), node.report.as_ref()?)))
+    }
+
+    fn boot(&self) -> wharfie_core::boot::BootStatus {
+        wharfie_core::boot::status(
+            self.current_reports()
+                .map(|(name, report)| (name, &report.boot)),
+        )
+    }
+
+    /// All problems at a time in milliseconds since 1970, those of nodes first.
+    #[must_use]
+    pub fn problems(&self, now: i64) -> Vec<Problem> {
+        let mut all = Vec::new();
+        let mut add = |subject: Subject, texts: Vec<String>| {
+            all.extend(texts.into_iter().map(|text| Problem {
+                subject: subject.clone(),
+                text,
+            }));
+        };
+        for node in &self.nodes {
+            add(Subject::Node(node.name.clone()), problems_of(node));
+        }
+        add(Subject::Cluster, self.overwritten.clone());
+        add(Subject::Job, self.job_alarms.clone());
+        for StackInfo {
+            name,
+            trouble,
+            troubles,
+            ..
+        } in &self.stacks
+        {
+            add(
+                Subject::Stack(name.clone()),
+                trouble
+                    .iter()
+                    .map(|text| format!("stack {name}: {text}"))
+                    .collect(),
+            );
+            for trouble in troubles {
+                add(
+                    Subject::Task(name.clone(), trouble.task.clone()),
+                    vec![format!("stack {name}: {}", trouble.told(now))],
+                );
+            }
+        }
+        for (stack, task, text) in self.unwell_tasks() {
+            add(
+                Subject::Task(stack.to_owned(), task.clone()),
+                vec![format!("stack {stack}: {task} {text}")],
+            );
+        }
+        add(Subject::Cluster, self.boot().problems);
+        all
+    }
+
+    /// Tasks that fail without the agent's repairs, because their Engine restarts them or healing is off: stack, task and
+    /// what is wrong.
+    fn unwell_tasks(&self) -> impl Iterator<Item = (&str, String, &'static str)> {
+        let containers = self
+            .current_reports()
+            .flat_map(|(_, report)| &report.containers);
+        containers.filter(|c| !c.oneoff).filter_map(|c| {
+            let text = match c.condition() {
+                "restarting" => "has ended, and its Engine is about to restart it",
+                "unhealthy" => "is unhealthy",
+                _ => return None,
+            };
+            let stack = self
+                .stacks
+                .iter()
+                .find(|stack| stack.name == c.project && stack.services.contains(&c.service))?;
+            let task = wharfie_core::desired::task(&c.service, c.number);
+            stack
+                .troubles
+                .iter()
+                .all(|trouble| trouble.task != task)
+                .then_some((stack.name.as_str(), task, text))
+        })
+    }
+
+    /// Facts that users should know, and that are no problems.
+    #[must_use]
+    pub fn notes(&self) -> Vec<String> {
+        let mut notes: Vec<String> = self
+            .stacks
+            .iter()
+            .filter_map(|stack| stack.stays.clone())
+            .collect();
+        for stack in &self.stacks {
+            let texts = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
+            notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));
+        }
+        notes.extend(self.boot().notes);
+        notes.extend(self.agent_notes.iter().cloned());
+        notes
+    }
+}
+
+/// A number with its noun: `1 node`, `2 nodes`.
+#[must_use]
+pub fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Describes the problems of a node.
+fn problems_of(node: &Node) -> Vec<String> {
+    let mut problems = Vec::new();
+    if node.state != NodeState::Up {
+        problems.push(node.unreachable_reason());
+    }
+    if let Some(why) = node.report.as_ref().and_then(|r| r.engine_away.as_ref()) {
+        problems.push(format!("node {}: {why}", node.name));
+    }
+    if node.report.as_ref().is_some_and(|r| r.unwritable) {
+        problems.push(format!(
+            "node {}: it cannot save the desired state: check whether its disk is full",
+            node.name
+        ));
+    }
+    // The last report of an unreachable node is outdated.
+    let report = node.report.as_ref().filter(|_| node.may_answer());
+    let faults = report.into_iter().flat_map(|r| &r.network_faults);
+    problems.extend(faults.map(|f| format!("node {}: {}", node.name, f.what)));
+    if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
+        problems.push(format!(
+            "node {}: its clock is {} s {} this node's clock",
+            node.name,
+            skew.abs() / 1000,
+            if skew > 0 { "ahead of" } else { "behind" }
+        ));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_task_that_its_engine_keeps_restarting_is_a_problem() {
+        let container = |project, number, state| json!({"project": project, "service": "web", "number": number, "state": state});
+        let containers = [
+            container("shop", 1, "running"),
+            container("shop", 2, "restarting"),
+            container("unmanaged", 1, "restarting"),
+        ];
+        let node = json!({"id": "", "name": "h1", "me": true, "state": "up", "since": 0, "report": {"containers": containers}});
+        let stack = json!({"name": "shop", "revision": 1, "services": ["web"], "halted": [], "troubles": []});
+        let status = Status {
+            nodes: vec![serde_json::from_value(node).unwrap()],
+            stacks: vec![serde_json::from_value(stack).unwrap()],
+            ..Status::default()
+        };
+        let problem = Problem {
+            subject: Subject::Task("shop".to_owned(), "web/2".to_owned()),
+            text: "stack shop: web/2 has ended, and its Engine is about to restart it".to_owned(),
+        };
+        assert_eq!(status.problems(0), [problem]);
+    }
+}

@@ -1,0 +1,101 @@
+//! Drains a node, and ends that.
+
+use std::time::Duration;
+
+use axum::response::{IntoResponse, Response};
+use maud::html;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Drain, DrainedTask};
+use wharfie_core::desired::task;
+
+use super::plan::Description;
+use super::progress::{self, Outcome, Progress};
+use super::{confirmation, done, is_confirmed};
+use crate::feeds::Pace;
+use crate::html::Tone;
+use crate::params::{Scope, segment};
+use crate::sse::Update;
+use crate::view::View;
+
+/// Time for which the moves are followed.
+const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
+
+fn path(view: &View) -> String {
+    format!("/v1/nodes/{}/drain", segment(view.params.get("node")))
+}
+
+pub(super) async fn drain(view: View) -> Result<Response, Failure> {
+    let tasks: Vec<DrainedTask> = view.api.get(&path(&view)).await?;
+    let title = format!("Drain {}", view.params.get("node"));
+    if is_confirmed(&view) {
+        return Ok(progress::run(title, async move |progress| {
+            let () = view
+                .api
+                .post_json(&path(&view), &Drain { drained: true })
+                .await?;
+            let late = || {
+                Failure::failed("some tasks have not moved within ten minutes")
+                    .help("the drain goes on; the overview says what they wait for")
+            };
+            tokio::time::timeout(MOVE_TIMEOUT, follow(&view, &tasks, &progress))
+                .await
+                .map_err(|_| late())??;
+            Ok(Outcome::default())
+        }));
+    }
+    let plan = Description {
+        lines: tasks
+            .iter()
+            .map(|task| format!("{}: {}", task.stack, task.placement))
+            .collect(),
+        ..Description::default()
+    };
+    let body = html! { (plan.render("the node has no tasks. It gets none while it is drained.")) (confirmation(&view, "drain", "Drain", &[])) };
+    Ok(Update::dialog(&title, &body).into_response())
+}
+
+/// Waits until the tasks that can move have left the node, and those that ran there run on others.
+async fn follow(view: &View, tasks: &[DrainedTask], progress: &Progress) -> Result<(), Failure> {
+    let (node, mut pace) = (view.params.get("node"), Pace::new(view));
+    loop {
+        let status = view.status_since(pace.changed).await?;
+        let mut is_complete = true;
+        for DrainedTask { stack, placement } in tasks {
+            let mut containers = Scope::of_stack(stack).select(&status.nodes);
+            containers
+                .retain(|(on, c)| on.may_answer() && task(&c.service, c.number) == placement.task);
+            let is_left = containers
+                .iter()
+                .any(|(on, c)| on.name == node && c.is_running());
+            let arrived = containers
+                .iter()
+                .find(|(on, c)| on.name != node && (c.is_running() || c.exit_code.is_some()));
+            let is_halted = status
+                .stacks
+                .iter()
+                .any(|info| info.name == *stack && info.halted.contains(&placement.task));
+            let (tone, state) = match arrived {
+                _ if !placement.moves || is_halted => (Tone::Neutral, placement.why.clone()),
+                Some((on, _)) if !is_left => (Tone::Good, format!("On {}", on.name)),
+                _ => (Tone::Warning, "Moving".to_owned()),
+            };
+            is_complete &= tone != Tone::Warning;
+            progress.set(format!("Task {stack}/{}", placement.task), tone, &state);
+        }
+        if is_complete {
+            return Ok(());
+        }
+        pace.wait().await;
+    }
+}
+
+pub(super) async fn undrain(view: &View) -> Result<Update, Failure> {
+    let () = view
+        .api
+        .post_json(&path(view), &Drain { drained: false })
+        .await?;
+    Ok(done(
+        &format!("Node {}", view.params.get("node")),
+        "the node accepts tasks again. `wharfie rebalance` moves some back.",
+    ))
+}

@@ -1,0 +1,121 @@
+//! The forms of the pages. An action that changes a stack or a node first answers with its plan, and is carried out when
+//! the form in that answer comes back.
+
+mod drain;
+mod inspect;
+pub(crate) mod plan;
+pub(crate) mod progress;
+mod stack;
+mod users;
+
+use axum::response::{IntoResponse, Response};
+use maud::{Markup, html};
+use serde_json::{Value, json};
+use wharfie_api::failure::Failure;
+
+use crate::html::{Tone, dialog_footer, form, notice, sentence};
+use crate::params::segment;
+use crate::sse::Update;
+use crate::view::View;
+use crate::{editor, files, terminal};
+
+/// Most tasks that a form may ask for. A slip of the finger must not flood the cluster.
+pub(crate) const MAX_REPLICAS: u32 = 10_000;
+/// Field of a form that confirms a plan.
+const CONFIRMED: &str = "confirmed";
+
+/// Answers a form.
+pub(crate) async fn perform(name: &str, view: View) -> Result<Response, Failure> {
+    let update = match name {
+        "start" | "stop" | "restart" | "scale" | "undo" | "down" => {
+            return stack::change(name, view).await;
+        }
+        "drain" => return drain::drain(view).await,
+        "deploy" => return editor::deploy(view).await,
+        "terminal" => return terminal::open(view).await,
+        "keys" => return terminal::input(&view).await,
+        "download" => return files::download(&view).await,
+        "source" => editor::open(&view).await?,
+        "check" => editor::check(&view).await?,
+        "diff" => editor::diff(&view).await?,
+        "undrain" => drain::undrain(&view).await?,
+        "rollout" => change_rollout(&view).await?,
+        "job" => change_job(&view).await?,
+        "job-output" => inspect::job_output(&view).await?,
+        "inspect" => inspect::container(&view).await?,
+        "trace" => inspect::trace(&view).await?,
+        "add-user" => users::add(&view).await?,
+        "password" => users::set_password(&view).await?,
+        "remove-user" => users::remove(&view).await?,
+        _ => return Err(Failure::usage("there is no such action").help("load the page again")),
+    };
+    Ok(update.into_response())
+}
+
+fn is_confirmed(view: &View) -> bool {
+    !view.params.get(CONFIRMED).is_empty()
+}
+
+/// The buttons below a plan. The second one sends the form again, with more fields.
+fn confirmation(view: &View, action: &str, label: &str, more: &[(&str, &str)]) -> Markup {
+    let fields = view
+        .params
+        .pairs()
+        .chain(more.iter().copied())
+        .chain([(CONFIRMED, "yes")]);
+    dialog_footer(&form(action, fields, &html! { button.primary { (label) } }))
+}
+
+/// The dialog after a change that takes no time.
+fn done(title: &str, message: &str) -> Update {
+    Update::dialog(
+        title,
+        &html! { (notice(Tone::Good, &sentence(message))) (dialog_footer(&html! {})) },
+    )
+}
+
+async fn change_rollout(view: &View) -> Result<Update, Failure> {
+    let (service, change) = (view.params.get("service"), view.params.get("change"));
+    let _: Value = view
+        .api
+        .post_json(
+            &view.stack_path("/rollout"),
+            &json!({"change": change, "services": [service]}),
+        )
+        .await?;
+    Ok(done(
+        &format!("Rollout of {service}"),
+        if change == "pause" {
+            "the rollout is paused."
+        } else {
+            "the rollout goes on."
+        },
+    ))
+}
+
+fn job_path(view: &View) -> String {
+    let scope = view.params.scope();
+    format!(
+        "/v1/jobs/{}/{}",
+        segment(scope.stack),
+        segment(scope.service)
+    )
+}
+
+async fn change_job(view: &View) -> Result<Update, Failure> {
+    let operation = view.params.get("do");
+    let _: Value = view
+        .api
+        .post_json(&job_path(view), &json!({"do": operation}))
+        .await?;
+    let message = match operation {
+        "run" => "a run was added.",
+        "pause" => "the schedule is paused.",
+        "resume" => "the schedule goes on.",
+        _ => "the runs that had not ended were cancelled.",
+    };
+    Ok(done(
+        &format!("Job {}", view.params.get("service")),
+        message,
+    ))
+}

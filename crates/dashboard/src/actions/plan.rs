@@ -1,0 +1,70 @@
+//! Plans, in the words of `wharfie plan`.
+
+use maud::{Markup, html};
+use wharfie_api::failure::Failure;
+use wharfie_api::{NodePlan, Planned, Request};
+
+use crate::html::{Tone, empty, notice, sentence};
+use crate::params::segment;
+use crate::text::plain;
+use crate::view::View;
+
+/// Lines of a plan that a page shows.
+const MAX_LINES: usize = 500;
+
+/// Asks what a request for the stack of a view would do.
+pub(crate) async fn ask(view: &View, request: &Request) -> Result<Planned, Failure> {
+    let planned = view
+        .api
+        .plan_stack(&segment(view.params.get("stack")), request)
+        .await?;
+    planned.ok_or_else(|| {
+        Failure::failed("the node that coordinates this stack has an older version of Wharfie, which cannot plan a change")
+            .help("finish the upgrade of the cluster, or use the command line meanwhile")
+    })
+}
+
+/// The steps of all nodes, and remarks about them.
+#[derive(Debug, Default)]
+pub(crate) struct Description {
+    pub(crate) lines: Vec<String>,
+    pub(crate) notices: Vec<String>,
+}
+
+impl Description {
+    pub(crate) fn add(&mut self, planned: &Planned) {
+        for NodePlan { node, plan, away } in &planned.nodes {
+            let prefix = if planned.nodes.len() > 1 {
+                format!("{node}: ")
+            } else {
+                String::new()
+            };
+            self.lines.extend(
+                plan.steps
+                    .iter()
+                    .map(|step| format!("{prefix}{}", step.operation)),
+            );
+            let away = away
+                .iter()
+                .map(|why| format!("{why}: it does its part when it is back"));
+            for notice in plan.notices.iter().cloned().chain(away) {
+                if !self.notices.contains(&notice) {
+                    self.notices.push(notice);
+                }
+            }
+        }
+    }
+
+    pub(crate) fn render(&self, if_empty: &str) -> Markup {
+        html! {
+            @for text in self.notices.iter().take(MAX_LINES) { (notice(Tone::Warning, &sentence(text))) }
+            @if self.lines.is_empty() { (empty(if_empty)) }
+            @else {
+                ol.plan tabindex="0" aria-label="Plan" {
+                    @for line in self.lines.iter().take(MAX_LINES) { li { (plain(line)) } }
+                    @if self.lines.len() > MAX_LINES { li { "and " (self.lines.len() - MAX_LINES) " more steps" } }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! The parts that pages are made of.
+
+pub(crate) mod chart;
+pub(crate) mod layout;
+pub(crate) mod table;
+
+use maud::{Markup, Render, html};
+use wharfie_api::failure::Failure;
+
+use crate::PREFIX;
+use crate::text::plain;
+
+/// The meaning of a colour.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Tone {
+    Bad,
+    Warning,
+    Good,
+    Neutral,
+}
+
+impl Render for Tone {
+    fn render_to(&self, buffer: &mut String) {
+        buffer.push_str(match self {
+            Self::Bad => "bad",
+            Self::Warning => "warn",
+            Self::Good => "good",
+            Self::Neutral => "neutral",
+        });
+    }
+}
+
+/// Text that a user or a container has chosen.
+pub(crate) fn text(text: &str) -> Markup {
+    html! { (plain(text)) }
+}
+
+pub(crate) fn code(text: &str) -> Markup {
+    html! { @if !text.is_empty() { code { (plain(text)) } } }
+}
+
+pub(crate) fn link(href: &str, label: &str) -> Markup {
+    html! { a href=(href) { (plain(label)) } }
+}
+
+pub(crate) fn badge(tone: Tone, label: &str) -> Markup {
+    html! { span.badge.(tone) { (label) } }
+}
+
+/// A message of the agent as a sentence, with its commands set off.
+pub(crate) fn sentence(message: &str) -> Markup {
+    let mut message = plain(message);
+    // A word with other characters is a name, such as the path of an attribute.
+    let is_word = message
+        .split(' ')
+        .next()
+        .is_some_and(|word| word.bytes().all(|b| b.is_ascii_lowercase()));
+    if let Some(first) = message.get_mut(..1).filter(|_| is_word) {
+        first.make_ascii_uppercase();
+    }
+    html! { @for (i, part) in message.split('`').enumerate() { @if i % 2 == 1 { code { (part) } } @else { (part) } } }
+}
+
+/// A time in milliseconds since 1970. The script shows it in the zone of the browser.
+pub(crate) fn time(millis: i64) -> Markup {
+    let time = jiff::Timestamp::from_millisecond(millis).unwrap_or_default();
+    html! { time datetime=(time.strftime("%Y-%m-%dT%H:%M:%SZ")) { (time.strftime("%Y-%m-%d %H:%M:%S UTC")) } }
+}
+
+pub(crate) fn notice(tone: Tone, body: &Markup) -> Markup {
+    html! { div.notice.(tone) { (body) } }
+}
+
+pub(crate) fn failure(failure: &Failure) -> Markup {
+    let lines = match failure {
+        Failure::Failed(m) | Failure::Usage(m) | Failure::NoEngine(m) | Failure::TimedOut(m) => {
+            [m.what.clone()].into_iter().chain(m.help.clone()).collect()
+        }
+        Failure::Several(all) => all.iter().map(|m| m.what.clone()).collect(),
+        other => vec![other.text()],
+    };
+    notice(
+        Tone::Bad,
+        &html! { @for line in lines { p { (sentence(&line)) } } },
+    )
+}
+
+pub(crate) fn empty(message: &str) -> Markup {
+    html! { p.empty { (sentence(message)) } }
+}
+
+pub(crate) fn section(title: &str, body: &Markup) -> Markup {
+    html! { section { h2 { (title) } (body) } }
+}
+
+/// Names with their values. Empty values are left out.
+pub(crate) fn facts<'a>(all: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
+    html! { dl.facts { @for (name, value) in all { @if !value.0.is_empty() { dt { (plain(name)) } dd { (value) } } } } }
+}
+
+/// A form that the script posts to an action.
+pub(crate) fn form<'a>(
+    action: &str,
+    fields: impl IntoIterator<Item = (&'a str, &'a str)>,
+    body: &Markup,
+) -> Markup {
+    html! { form method="post" action={ (PREFIX) (action) } { (hidden(fields)) (body) } }
+}
+
+pub(crate) fn hidden<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> Markup {
+    html! { @for (name, value) in fields { @if !value.is_empty() { input type="hidden" name=(name) value=(value); } } }
+}
+
+pub(crate) fn button<'a>(
+    label: &str,
+    action: &str,
+    fields: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Markup {
+    form(action, fields, &html! { button { (label) } })
+}
+
+/// The content of the dialog. The script opens the dialog when this arrives.
+pub(crate) fn dialog(title: &str, body: &Markup) -> Markup {
+    html! { div #dialog-body { h2 #dialog-title tabindex="-1" { (plain(title)) } (body) } }
+}
+
+pub(crate) fn dialog_footer(buttons: &Markup) -> Markup {
+    html! { div.actions.footer { form method="dialog" { button { "Close" } } (buttons) } }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_become_sentences_and_stay_text() {
+        assert_eq!(
+            sentence("run `a <b>` now").0,
+            "Run <code>a &lt;b&gt;</code> now"
+        );
+        assert_eq!(
+            sentence("services.web: <i>\x1b[0m").0,
+            "services.web: &lt;i&gt;"
+        );
+        assert_eq!(sentence("über").0, "über");
+    }
+}

@@ -1,0 +1,138 @@
+//! The first page: is all well, what is wrong, and what helps.
+
+use maud::{Markup, html};
+use wharfie_api::NodeState;
+use wharfie_api::access::Event;
+use wharfie_api::status::{Problem, Status, Subject, counted};
+use wharfie_core::desired::service_of;
+
+use super::{Rendered, nodes, tasks};
+use crate::html::layout::Page;
+use crate::html::{Tone, badge, button, code, empty, link, section, sentence, text, time};
+use crate::now;
+use crate::params::{Scope, href};
+use crate::view::View;
+
+const MAX_PROBLEMS: usize = 50;
+const MAX_NODES: usize = 12;
+const MAX_EVENTS: usize = 12;
+const MAX_NOTES: usize = 20;
+
+pub(super) async fn page(view: &View, status: &Status) -> Rendered {
+    let (problems, notes) = (status.problems(now()), status.notes());
+    let members = nodes::members(status);
+    let facts = format!(
+        "{} of {} up, {}, {} running.",
+        status.nodes_up(),
+        counted(members.len(), "node"),
+        counted(status.stacks.len(), "stack"),
+        counted(status.running(), "container")
+    );
+    let (tone, verdict) = match problems.len() {
+        0 => (Tone::Good, "All is well".to_owned()),
+        count => (Tone::Bad, counted(count, "problem")),
+    };
+    let events = view.app.agent.recent_events(&view.who, MAX_EVENTS);
+    let body = html! {
+        p #health .health.(tone) role="status" { strong { (verdict) ":" } " " (facts) }
+        div {
+            @if !problems.is_empty() { (section("Problems", &list_problems(view, status, &problems))) }
+        }
+        section {
+            h2 { "Nodes" }
+            (nodes::cards(view, &members[..members.len().min(MAX_NODES)]).await)
+            @if members.len() > MAX_NODES { p { (link(&href("nodes", []), &format!("All {} nodes", members.len()))) } }
+        }
+        section {
+            h2 { "Events" }
+            @if events.is_empty() { (empty("changes of nodes, stacks and containers appear here as they happen.")) }
+            @else { ol.card.events { @for event in &events { (describe_event(event)) } } }
+        }
+        @if !notes.is_empty() {
+            (section("Notes", &html! { ul.card.notes { @for note in notes.iter().take(MAX_NOTES) { li { (sentence(note)) } } } }))
+        }
+    };
+    Ok(Page::new("Overview", body))
+}
+
+pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) -> Markup {
+    html! {
+        ul.card.problems {
+            @for problem in problems.iter().take(MAX_PROBLEMS) {
+                @let (advice, actions) = remedy(view, status, &problem.subject);
+                li { div { p { (sentence(&problem.text)) } (advice) } div.actions { (actions) } }
+            }
+            @if problems.len() > MAX_PROBLEMS { li { p { (code("wharfie status")) " lists all " (problems.len()) "." } } }
+        }
+    }
+}
+
+/// Advice with commands, and buttons.
+fn remedy(view: &View, status: &Status, subject: &Subject) -> (Markup, Markup) {
+    let open = |href: String, label: &str| html! { a.button href=(href) { (label) } };
+    let advice = |text: &str| html! { p.muted { (sentence(text)) } };
+    match subject {
+        Subject::Node(name) => {
+            let state = status
+                .nodes
+                .iter()
+                .find(|node| node.name == *name)
+                .map(|node| node.state);
+            let text = match state {
+                Some(NodeState::Up) => format!("run `wharfie doctor` on {name}."),
+                Some(NodeState::Removed) => "`wharfie join` makes it a member again.".to_owned(),
+                _ => format!(
+                    "check the host, and start its agent with `systemctl start wharfie`. If it is gone for good: `wharfie node rm {name}`"
+                ),
+            };
+            (
+                advice(&text),
+                html! { @if view.params.get("node") != name { (open(Scope::of_node(name).href("node"), "Open node")) } },
+            )
+        }
+        Subject::Stack(stack) => {
+            let scope = Scope::of_stack(stack);
+            let buttons = html! {
+                (open(scope.href("logs"), "Logs"))
+                @if view.may_change(stack) { (open(scope.href("editor"), "Edit")) (button("Roll back", "undo", scope.fields())) }
+            };
+            (html! {}, buttons)
+        }
+        Subject::Task(stack, task) => {
+            let scope = Scope::of_service(stack, service_of(task));
+            let buttons = html! {
+                (open(scope.href("logs"), "Logs"))
+                @if view.may_change(stack) { (button("Restart", "restart", scope.fields())) (button("Roll back", "undo", [("stack", stack.as_str())])) }
+            };
+            (html! {}, buttons)
+        }
+        Subject::Job => (html! {}, open(href("jobs", []), "Open jobs")),
+        Subject::Cluster => (html! {}, html! {}),
+    }
+}
+
+fn describe_event(event: &Event) -> Markup {
+    let page = match event.kind.as_str() {
+        _ if event.state == "removed" => None,
+        "node" => Some(Scope::of_node(&event.name).href("node")),
+        "stack" => Some(Scope::of_stack(&event.name).href("stack")),
+        _ => Some(
+            Scope {
+                container: &event.name,
+                ..Scope::of_node(&event.node)
+            }
+            .href("task"),
+        ),
+    };
+    html! {
+        li {
+            (time(event.time))
+            div {
+                span.muted { (event.kind) " " }
+                @match &page { Some(page) => (link(page, &event.name)), None => (text(&event.name)) }
+                @if !event.node.is_empty() { span.muted { " on " (text(&event.node)) } }
+            }
+            (badge(tasks::tone_of(&event.state), &event.state))
+        }
+    }
+}

@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines test-ingress test-api test-boot test-nodes sim bench image soak lint docs clean prerequisites
+.PHONY: help demo test test-engines test-ingress test-api test-dashboard test-boot test-nodes sim bench image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -26,7 +26,7 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 	@scripts/test
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip ::soak_
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip ::soak_
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
 	@scripts/prerequisites api
@@ -34,6 +34,12 @@ test-api: ## use the APIs with real clients: docker, docker compose, Python, Tra
 	peers=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin; \
 		WHARFIE_TRAEFIK=$$peers/traefik WHARFIE_SCHEMATHESIS=$$peers/schemathesis \
 		$(CARGO) test --locked --workspace --test e2e -- --ignored ::api_
+
+test-dashboard: ## use the dashboard in Chromium, and check its pages with axe-core (WHARFIE_SCREENSHOTS=DIR keeps pictures)
+	@scripts/prerequisites dashboard
+	@scripts/peers axe
+	WHARFIE_AXE=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/axe \
+		$(CARGO) test --locked --workspace --test e2e -- --ignored ::browser_
 
 test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a container
 	@scripts/prerequisites boot
@@ -76,6 +82,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-jobs
 	@scripts/bench-api
 	@scripts/bench-metrics
+	@scripts/bench-dashboard
 
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static

@@ -362,6 +362,19 @@ def idle(wharfie, seconds):
     return statistics.median(memory), statistics.median(used)
 
 
+def share_of_a_core(pid, seconds, interval, each_interval):
+    """The processor time of a process in percent, while something is done at every interval."""
+    def used():
+        fields = pathlib.Path(f"/proc/{pid}/stat").read_text().rsplit(") ", 1)[1].split()
+        return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+    before, began = used(), time.monotonic()
+    for i in range(max(1, round(seconds / interval))):
+        each_interval()
+        time.sleep(max(0, began + (i + 1) * interval - time.monotonic()))
+    return (used() - before) / (time.monotonic() - began) * 100
+
+
 def ask(wharfie, host, method, path, body=None):
     connection = http.client.HTTPConnection("agent")
     connection.sock = socket.socket(socket.AF_UNIX)

@@ -1,0 +1,295 @@
+//! The dashboard without a browser: who gets in, and what each role gets.
+
+use anyhow::ensure;
+use wharfie_lab::Request;
+
+use crate::cluster::{Cluster, Node};
+use crate::stack::wait_until;
+
+const SHOP: &str = "services:
+  web:
+    image: busybox
+    command: sleep 1000
+    stop_grace_period: 0s
+    environment: {PASSWORD: value-of-a-variable}
+    secrets: [key]
+secrets: {key: {environment: KEY}}
+";
+const PAGES: &str = "stacks containers nodes networks names routes jobs secrets stack?stack=shop service?stack=shop&service=web \
+    history?stack=shop editor?stack=shop logs?stack=shop task?node=h1&container=shop-web-1 node?node=h1";
+const PASSWORD: &str = "correct horse battery";
+
+/// A session on the loopback of a node.
+#[derive(Default)]
+struct Session {
+    cookie: String,
+    key: String,
+}
+
+impl Session {
+    fn send(&self, node: &Node, request: Request) -> wharfie_lab::Response {
+        let request = request
+            .header("Cookie", &self.cookie)
+            .header("X-Wharfie-Key", &self.key);
+        wait_until(|| node.host.machine().http("http://127.0.0.1:7701", &request))
+    }
+
+    fn get(&self, node: &Node, page: &str) -> (u16, String) {
+        let response = self.send(node, Request::get(&format!("/ui/{page}")));
+        (response.status, response.text())
+    }
+
+    #[track_caller]
+    fn posts(&self, node: &Node, action: &str, form: &str, expected: &str) -> String {
+        let answer = self
+            .send(
+                node,
+                Request::new("POST", &format!("/ui/{action}")).body(form),
+            )
+            .text();
+        assert!(answer.contains(expected), "{action} {form}: {answer}");
+        answer
+    }
+
+    fn log_in(node: &Node, form: &str) -> Result<Self, String> {
+        let response = Self::default().send(node, Request::new("POST", "/ui/login").body(form));
+        let cookie = response
+            .header("set-cookie")
+            .ok_or_else(|| response.text())?;
+        assert!(cookie.contains("HttpOnly"), "{cookie}");
+        Ok(Self {
+            cookie: cookie.split(';').next().unwrap().to_owned(),
+            key: response.text().split('"').nth(1).unwrap().to_owned(),
+        })
+    }
+}
+
+#[test]
+fn nobody_gets_in_without_a_link_and_roles_hold() {
+    let Some(cluster) = Cluster::standalone(1, "shop", SHOP) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.write(".env", "KEY=content-of-a-secret");
+    h1.ok("up -d");
+    let outside = || {
+        h1.host
+            .machine()
+            .http_get(&format!("http://{}:7701/ui/", h1.host.address()))
+    };
+    assert!(
+        h1.host
+            .machine()
+            .http_get("http://127.0.0.1:7701/ui/")
+            .is_err()
+    );
+
+    let link = h1.ok("dashboard");
+    link.says(["http://127.0.0.1:7701/ui/login#", "ssh -L"]);
+    assert!(outside().is_err());
+    assert_eq!(Session::default().get(h1, "").0, 403);
+    let form = format!("link={}", link.stdout.trim().split('#').nth(1).unwrap());
+    let root = Session::log_in(h1, &form).unwrap();
+    assert!(
+        Session::log_in(h1, &form)
+            .err()
+            .unwrap()
+            .contains("used already")
+    );
+    let policy = root
+        .send(h1, Request::get("/ui/"))
+        .header("content-security-policy")
+        .unwrap()
+        .to_owned();
+    assert!(
+        policy.starts_with("default-src 'none'") && !policy.contains("unsafe"),
+        "{policy}"
+    );
+
+    // Other ports of the host get the cookie too. It reads no values, changes nothing, and is no token.
+    for page in PAGES.split(' ') {
+        let (status, html) = root.get(h1, page);
+        assert!(
+            status == 200 && !html.contains("value-of-a-variable"),
+            "{page}: {status} {html}"
+        );
+    }
+    let thief = Session {
+        cookie: root.cookie.clone(),
+        key: root.cookie.replace("wharfie-7701=", ""),
+    };
+    thief.posts(h1, "source", "stack=shop", "session has ended");
+    assert_eq!(root.send(h1, Request::get("/v1/stacks")).status, 307);
+
+    // The editor shows what the command line has brought up, and that deploys as it is.
+    let editor = root.posts(h1, "source", "stack=shop", "value-of-a-variable");
+    assert!(!editor.contains("content-of-a-secret"), "{editor}");
+    let file = editor
+        .split("verdict\\\">")
+        .nth(1)
+        .unwrap()
+        .split("</textarea>")
+        .next()
+        .unwrap()
+        .replace("\\n", "%0A")
+        .replace("&quot;", "%22");
+    root.posts(
+        h1,
+        "check",
+        &format!("stack=shop&revision=1&source={file}"),
+        "Nothing to do",
+    );
+    root.posts(
+        h1,
+        "check",
+        "stack=new&source=services: {a: {image: absent}}",
+        "pull image absent for a",
+    );
+    root.posts(
+        h1,
+        "scale",
+        "stack=shop&service=web&replicas=2",
+        "create container shop-web-2",
+    );
+    root.posts(
+        h1,
+        "scale",
+        "stack=shop&service=web&replicas=2&confirmed=yes&revision=1",
+        "Done.",
+    );
+    assert_eq!(
+        h1.ok("exec -T --index 2 web cat /run/secrets/key").stdout,
+        "content-of-a-secret"
+    );
+    root.posts(
+        h1,
+        "deploy",
+        &format!("stack=shop&revision=1&source={file}"),
+        "was changed since",
+    );
+
+    h1.write("password", &format!("\u{feff}{PASSWORD}\r\n"));
+    h1.write("short", "short");
+    let set_password = |user: &str, file: &str| {
+        h1.program(
+            "sh",
+            [
+                "-c",
+                &format!("{} user password {user} <{file}", h1.program),
+            ],
+        )
+    };
+    for (user, role) in [("ada", "operator"), ("eve", "viewer")] {
+        h1.ok(["user", "add", user, "--role", role]);
+        set_password(user, "password").has_code(0);
+    }
+    set_password("ada", "short")
+        .has_code(2)
+        .says(["at least 12 characters"]);
+    wait_until(|| {
+        ensure!(outside()?.0 == 307);
+        Ok(())
+    });
+    let [ada, eve] = ["Ada", "eve"]
+        .map(|user| Session::log_in(h1, &format!("user={user}&password={PASSWORD}")).unwrap());
+    let task = "node=h1&container=shop-web-1";
+    for user in [&ada, &eve] {
+        assert!(
+            !user
+                .posts(h1, "inspect", task, "PASSWORD")
+                .contains("value-of-a-variable")
+        );
+        assert!(!user.get(h1, "stack?stack=shop").1.contains("Restart"));
+        assert_eq!(
+            ["users", "audit"].map(|page| user.get(h1, page).0),
+            [403; 2]
+        );
+        let reason = if std::ptr::eq(user, &ada) {
+            "belong to ada"
+        } else {
+            "is a viewer"
+        };
+        for action in [
+            "source", "diff", "stop", "down", "undo", "terminal", "download",
+        ] {
+            let object = if matches!(action, "terminal" | "download") {
+                task
+            } else {
+                "stack=shop"
+            };
+            let expected = if action == "download" {
+                "did not work"
+            } else {
+                reason
+            };
+            user.posts(
+                h1,
+                action,
+                &format!("{object}&path=/etc/hostname&confirmed=yes"),
+                expected,
+            );
+        }
+        user.posts(h1, "drain", "node=h1&confirmed=yes", "only admins");
+        user.posts(
+            h1,
+            "add-user",
+            &format!("user=x&role=admin&password={PASSWORD}"),
+            "only admins",
+        );
+    }
+    ada.posts(
+        h1,
+        "deploy",
+        "stack=own&source=services: {a: {image: busybox, privileged: true}}",
+        "services.a.privileged",
+    );
+    ada.posts(
+        h1,
+        "check",
+        "stack=own&source=services: {a: {image: busybox, env_file: /etc/passwd}}",
+        "not found",
+    );
+    ada.posts(h1, "deploy", "stack=own&source=services: {a: {image: busybox, command: sleep 1000, stop_grace_period: 0s}}", "Done.");
+    assert_eq!(
+        [&ada, &eve].map(|user| user.get(h1, "containers").1.contains("own-a-1")),
+        [true, false]
+    );
+    assert!(root.get(h1, "audit?q=ada").1.contains("stack up"));
+
+    // A session outlives the agent, and ends with its token, with a new password, and on request.
+    let token = h1.ok("token create eve").stdout;
+    let of_token = Session::log_in(h1, &format!("token={}", token.trim())).unwrap();
+    h1.kill_agent();
+    h1.start_agent();
+    assert_eq!(
+        [&root, &ada, &of_token].map(|session| session.get(h1, "").0),
+        [200; 3]
+    );
+    h1.ok([
+        "token",
+        "revoke",
+        h1.ok("token ls --format json").json()[0]["id"]
+            .as_str()
+            .unwrap(),
+    ]);
+    set_password("ada", "password").has_code(0);
+    assert_eq!(
+        [&of_token, &ada, &eve].map(|session| session.get(h1, "").0),
+        [403, 403, 200]
+    );
+    eve.posts(h1, "logout", "", "event: key");
+    assert_eq!(
+        [&eve, &root].map(|session| session.get(h1, "").0),
+        [403, 200]
+    );
+    h1.ok("dashboard --log-out-all");
+    assert_eq!(root.get(h1, "").0, 403);
+
+    // The count begins again each minute.
+    let mut guesses = (0..21).map(|_| {
+        Session::log_in(h1, "user=ada&password=guess")
+            .err()
+            .unwrap()
+    });
+    assert!(guesses.any(|answer| answer.contains("many wrong passwords")));
+}

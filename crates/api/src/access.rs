@@ -177,7 +177,7 @@ pub struct AuditQuery {
     pub since: Option<i64>,
     /// Only entries up to this time, in milliseconds since 1970.
     pub until: Option<i64>,
-    /// Number of entries: the latest ones, 100 by default.
+    /// Number of entries to show, from the end, 100 by default.
     #[schemars(range(min = 1, max = MAX_AUDIT_ENTRIES))]
     pub limit: Option<usize>,
 }

@@ -101,9 +101,9 @@ fn of_nodes() -> Vec<Route> {
             .filtered(visible::info).answers::<Info>(),
         get("/v1/events", "events", "Changes of nodes, stacks and containers; `Last-Event-ID` resumes")
             .needs(Login).streams::<Event>("text/event-stream"),
-        get("/v1/lost", "lost ls", "Edits of this node that others overwrote")
+        get("/v1/lost", "lost ls", "Changes made on this node that a concurrent change overwrote")
             .filtered(visible::nothing).lists::<String>(),
-        post("/v1/reload", "agent reload", "Reads the settings again; returns those that changed")
+        post("/v1/reload", "agent reload", "Reloads the settings; returns those that changed")
             .answers::<Vec<String>>(),
         post("/v1/stop", "agent stop", "Stops the agent; containers keep running")
             .answer(Answer::Accepted),
@@ -194,25 +194,25 @@ fn of_data() -> Vec<Route> {
     vec![
         get("/v1/secrets/{kind}", "secret ls", "Names of all objects of the kind `secret` or `config`")
             .filtered(visible::secrets).lists::<SecretInfo>(),
-        post("/v1/secrets/{kind}", "secret put", "Creates or changes one")
+        post("/v1/secrets/{kind}", "secret put", "Creates or changes a secret or config")
             .needs(Secrets).body::<PutSecret>().answers::<PutReply>(),
-        post("/v1/secrets/{kind}/remove", "secret rm", "Removes some")
+        post("/v1/secrets/{kind}/remove", "secret rm", "Removes secrets or configs")
             .needs(Secrets).body::<RemoveSecrets>(),
-        post("/v1/secrets/{kind}/history", "secret history", "Versions of the one with this name")
+        post("/v1/secrets/{kind}/history", "secret history", "Versions of a secret or config")
             .needs(Secrets).read_only().body::<String>().answers::<Vec<SecretVersion>>(),
-        post("/v1/secrets/{kind}/rollback", "secret rollback", "Restores an earlier content")
+        post("/v1/secrets/{kind}/rollback", "secret rollback", "Restores an earlier version")
             .needs(Secrets).body::<RollBackSecret>().answers::<Value>(),
         post("/v1/secrets/run", "secret prepare", "Prepares the files for a one-off container")
             .query::<OnNode>().body::<FilesForContainer>().answers::<Vec<PreparedFile>>(),
         post("/v1/secrets/recovery-key", "secret recovery-key", "Creates the recovery key")
             .body::<CreateRecoveryKey>().answers::<RecoveryKey>(),
-        post("/v1/secrets/recover", "secret recover", "Regains access with the recovery key")
+        post("/v1/secrets/recover", "secret recover", "Recovers secrets with the recovery key")
             .body::<String>().answers::<usize>(),
-        post("/v1/secrets/rotate", "secret rotate-keys", "Encrypts contents with new keys")
+        post("/v1/secrets/rotate", "secret rotate-keys", "Encrypts secrets and configs with new keys")
             .body::<RotateKeys>().answers::<Rotated>(),
         post("/v1/images/fetch", "image fetch", "Copies an image from other nodes")
             .needs(Operator).query::<OnNode>().body::<FetchImage>().lines::<Fetching>(),
-        post("/v1/images/look", "image refresh", "Has a node report its images now")
+        post("/v1/images/look", "image refresh", "Makes a node report its images now")
             .needs(Operator).read_only().query::<OnNode>().body::<()>(),
         post("/v1/images/remove", "image rm", "Removes an image from a node")
             .query::<OnNode>().body::<RemoveImage>().answers::<ImagesRemoved>(),
@@ -266,9 +266,9 @@ fn of_networks() -> Vec<Route> {
             .read_only().body::<CheckZone>().answers::<Checked>(),
         get("/v1/director", "director show", "Settings of LAN addresses and the zone")
             .answers::<Option<Object>>().versioned(DIRECTOR, director::SETTINGS),
-        put("/v1/director", "director init", "Sets them; returns warnings")
+        put("/v1/director", "director init", "Changes the director's settings; returns warnings")
             .body::<SetDirector>().answers::<Vec<String>>().versioned(DIRECTOR, director::SETTINGS),
-        delete("/v1/director", "director release", "Deletes them; returns the number of addresses")
+        delete("/v1/director", "director release", "Deletes the director's settings; counts released addresses")
             .answers::<usize>().versioned(DIRECTOR, director::SETTINGS),
         get("/v1/director/table", "director status", "LAN addresses and their services")
             .filtered(visible::director).answers::<DirectorTable>(),
@@ -276,9 +276,9 @@ fn of_networks() -> Vec<Route> {
             .lists::<String>(),
         get("/v1/ingress", "ingress ls", "Settings and routes of the proxy")
             .filtered(visible::ingress).answers::<IngressStatus>().versioned(INGRESS, ingress::SETTINGS),
-        put("/v1/ingress", "ingress init", "Sets the settings")
+        put("/v1/ingress", "ingress init", "Changes the proxy's settings")
             .body::<SetIngress>().versioned(INGRESS, ingress::SETTINGS),
-        delete("/v1/ingress", "ingress release", "Deletes the settings")
+        delete("/v1/ingress", "ingress release", "Deletes the proxy's settings")
             .versioned(INGRESS, ingress::SETTINGS),
         get("/v1/ingress/explain", "ingress explain", "Which route serves a URL")
             .query::<ExplainUrl>().answers::<wharfie_api::ingress::Explained>(),
@@ -306,7 +306,7 @@ fn of_networks() -> Vec<Route> {
 #[rustfmt::skip]
 fn of_access() -> Vec<Route> {
     vec![
-        get("/v1/whoami", "whoami", "The user who asks")
+        get("/v1/whoami", "whoami", "The authenticated user")
             .needs(Login).answers::<Principal>(),
         get("/v1/users", "user ls", "All users")
             .lists::<UserInfo>(),
@@ -328,23 +328,23 @@ fn of_access() -> Vec<Route> {
             .needs(Login).lists::<CredentialInfo>(),
         post("/v1/tokens", "token create", "Creates a token or client certificate")
             .body::<NewCredential>().answers::<IssuedCredential>(),
-        delete("/v1/tokens/{id}", "token revoke", "Revokes one: the user's own, or any for admins")
+        delete("/v1/tokens/{id}", "token revoke", "Revokes a credential: the user's own, or any for admins")
             .needs(Login),
         get("/v1/sockets", "socket ls", "Restricted Docker sockets")
             .lists::<SocketInfo>(),
-        put("/v1/sockets/{name}", "socket create", "Creates or changes one on every node")
+        put("/v1/sockets/{name}", "socket create", "Creates or changes a socket on every node")
             .body::<Socket>().answers::<SocketInfo>().versioned(ACCESS, SOCKET),
-        delete("/v1/sockets/{name}", "socket rm", "Removes one")
+        delete("/v1/sockets/{name}", "socket rm", "Removes a socket")
             .versioned(ACCESS, SOCKET),
         get("/v1/owners", "owner ls", "Owners of stacks")
             .filtered(visible::by_stack).lists::<OwnerInfo>(),
         get("/v1/owners/{name}", "owner inspect", "The owner of a stack")
             .needs(See).answers::<OwnerInfo>().versioned(ACCESS, OWNER),
-        post("/v1/owners/{name}", "owner set", "Hands a stack over, or sets who sees it")
+        post("/v1/owners/{name}", "owner set", "Changes the owner or the visibility of a stack")
             .needs(Change).body::<ChangeOwner>().versioned(ACCESS, OWNER),
         get("/v1/identity/keys", "identity keys", "Public keys for the tokens of tasks (RFC 7517)")
             .needs(Need::Public).answers::<Object>(),
-        get("/.well-known/openid-configuration", "identity configuration", "Where these keys are")
+        get("/.well-known/openid-configuration", "identity configuration", "OpenID Connect discovery document")
             .needs(Need::Public).answers::<Object>(),
         get("/v1/audit", "audit", "The audit trail of all nodes")
             .query::<AuditQuery>().answers::<AuditTrail>(),

@@ -47,7 +47,7 @@ pub struct Given {
     #[arg(long, value_name = "DIR")]
     pub runtime_dir: Option<PathBuf>,
 
-    /// Directory of compose files that run from boot on [default: "stacks" beside the
+    /// Directory of compose files that the agent brings up at boot [default: "stacks" beside the
     /// settings file]
     #[arg(long, value_name = "DIR")]
     pub stacks_dir: Option<PathBuf>,
@@ -87,8 +87,7 @@ pub struct Given {
     #[arg(long, value_name = "DURATION")]
     pub backoff_most: Option<String>,
 
-    /// Running time after which a task counts as stable and its earlier attempts no longer
-    /// count [default: 10s]
+    /// Time that a task must run to be considered stable, which resets its healing delay [default: 10s]
     #[arg(long, value_name = "DURATION")]
     pub stable_after: Option<String>,
 
@@ -119,7 +118,7 @@ pub struct Given {
     #[arg(long, value_name = "BOOL")]
     pub cluster_discover: Option<bool>,
 
-    /// Time without an answer after which a node counts as down [default: 3s]
+    /// Time without an answer after which a node is considered down [default: 3s]
     #[arg(long, value_name = "DURATION")]
     pub cluster_failure_timeout: Option<String>,
 
@@ -128,7 +127,7 @@ pub struct Given {
     #[arg(long, value_name = "RANGES")]
     pub network_pool: Option<String>,
 
-    /// Prefix length of these subnets; the same on all nodes [default: 18]
+    /// Prefix length of the subnets of cluster networks; the same on all nodes [default: 18]
     #[arg(long, value_name = "BITS")]
     pub network_prefix: Option<u8>,
 
@@ -142,7 +141,7 @@ pub struct Given {
     #[arg(long, value_name = "WHEN")]
     pub network_encrypt: Option<String>,
 
-    /// Ranges of node addresses within which auto does not encrypt, separated by commas
+    /// Ranges of node addresses within which `network-encrypt = "auto"` does not encrypt, separated by commas
     /// [default: none]
     #[arg(long, value_name = "RANGES")]
     pub network_private: Option<String>,
@@ -172,7 +171,7 @@ pub struct Given {
     #[serde(deserialize_with = "listen::text_or_port")]
     pub docker_listen: Option<String>,
 
-    /// More host names and addresses by which clients reach these two, separated by commas
+    /// More host names and addresses for the certificate of the REST API and Docker's API, separated by commas
     /// [default: none]
     #[arg(long, value_name = "NAMES")]
     pub api_names: Option<String>,
@@ -183,7 +182,7 @@ pub struct Given {
     #[serde(deserialize_with = "listen::text_or_port")]
     pub dockermod_listen: Option<String>,
 
-    /// Token that these requests must send as "Authorization: Bearer TOKEN"; required if
+    /// Token that DockerMod requests must send as "Authorization: Bearer TOKEN"; required if
     /// other hosts can reach the port; "auto" generates one [default: none]
     #[arg(
         long,

@@ -19,7 +19,7 @@ use crate::signals::Interrupts;
 /// How often the names of servers are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Leads a port of every node to a service or a server, whatever their protocol.
+/// Forwards a TCP or UDP port of every node to a service or a server.
 ///
 /// Clients keep the address when the target moves.
 #[derive(Debug, Args)]
@@ -28,7 +28,7 @@ const LOOKUP_INTERVAL: Duration = Duration::from_secs(30);
     after_help = "Examples:\n  wharfie ambassador add redis --port 6379 --to 192.168.1.52:6379\n  wharfie ambassador retarget redis shop/redis:6379\n  REDIS_PORT_6379_TCP=tcp://192.168.1.52:6379 wharfie ambassador --env     without an agent, as in a container"
 )]
 pub(crate) struct Ambassador {
-    /// Forward the ports in the variables that Docker's links set, until it is stopped
+    /// Forward the ports named in Docker's link variables, until the command is stopped
     #[arg(long, required = true)]
     env: bool,
     #[command(subcommand)]
@@ -58,8 +58,8 @@ struct Add {
     /// Forward UDP packets, not TCP connections
     #[arg(long)]
     udp: bool,
-    /// Target, as STACK/SERVICE:PORT, HOST:PORT or AMBASSADOR@NODE (repeatable: clients get one after the other). With =3 behind it, it gets
-    /// three times as many clients; with =0 only those that no other accepts
+    /// Target, as STACK/SERVICE:PORT, HOST:PORT or AMBASSADOR@NODE (repeatable: round robin). Append a weight: =3 gets
+    /// three times as many clients, and =0 only those that no other target accepts
     #[arg(long, value_name = "TARGET", required = true)]
     to: Vec<String>,
     /// Tell the targets the client's address with a PROXY header of this version
@@ -76,7 +76,7 @@ struct Ls {
     format: Listing,
 }
 
-/// Leads an ambassador to other targets. New connections go there at once, open ones continue.
+/// Changes the targets of an ambassador. New connections go there at once; open ones continue.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ambassador retarget redis 192.168.1.53:6379")]
 struct Retarget {
@@ -86,7 +86,7 @@ struct Retarget {
     /// Targets, as STACK/SERVICE:PORT, HOST:PORT or AMBASSADOR@NODE
     #[arg(value_name = "TARGET", required = true)]
     to: Vec<String>,
-    /// Cut open connections, so that all clients come back to the new targets
+    /// Close open connections, so that all clients reconnect to the new targets
     #[arg(long)]
     cut: bool,
 }

@@ -15,7 +15,7 @@ const MAX_KEY_BYTES: u64 = 64 << 10;
 
 /// Writes the desired state of the cluster to a file: stacks, secrets, configs, and settings.
 ///
-/// The file is encrypted; only the recovery key opens it (`wharfie secret recovery-key`). Images and
+/// The file is encrypted; only the recovery key decrypts it (`wharfie secret recovery-key`). Images and
 /// volumes are not part of it.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie backup cluster.backup")]

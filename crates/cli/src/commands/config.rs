@@ -21,8 +21,8 @@ use crate::output::table::Table;
 
 /// Shows the compose model that Wharfie uses, or manages the configs of the cluster.
 ///
-/// For the model, the files are merged, variables are interpolated, short forms are expanded, and
-/// defaults are filled in. The commands work as those of `wharfie secret`.
+/// Without a subcommand, this merges the files, interpolates variables, expands short forms, and fills in defaults. The
+/// subcommands work like those of `wharfie secret`.
 #[derive(Debug, Args)]
 #[command(
     group = clap::ArgGroup::new("what").multiple(false),

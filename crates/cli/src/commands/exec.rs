@@ -11,7 +11,7 @@ use crate::session::{self, SessionOptions};
 
 /// Runs a command in a running container of a service.
 ///
-/// The command gets a terminal if standard input and output are one. Returns the command's exit
+/// The command gets a terminal if standard input and output are terminals. Returns the command's exit
 /// code.
 #[derive(Debug, Args)]
 #[command(
@@ -39,7 +39,7 @@ pub(crate) struct Exec {
         value_name = "BOOL"
     )]
     interactive: bool,
-    /// Allocate a terminal for the command even if standard output is none
+    /// Allocate a terminal for the command even if standard output is not a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
     /// Do not allocate a terminal for the command

@@ -10,7 +10,7 @@ use crate::context::Context;
 use crate::output::{self, warn};
 use crate::signals::Interrupts;
 
-/// Brings a port of a service to this machine, until the command is stopped.
+/// Forwards a local port to a service, until the command is stopped.
 ///
 /// The service need not publish the port, and may run on any node.
 #[derive(Debug, Args)]
@@ -21,10 +21,10 @@ pub(crate) struct Forward {
     /// The service, or STACK/SERVICE
     #[arg(value_name = "SERVICE")]
     service: String,
-    /// The service's port; with a local port in front if that differs
+    /// The service's port, optionally preceded by a different local port
     #[arg(value_name = "[LOCAL:]PORT", value_parser = ports)]
     ports: (u16, u16),
-    /// Address of this machine to listen at
+    /// Local address to listen on
     #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1")]
     address: IpAddr,
 }

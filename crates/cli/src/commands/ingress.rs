@@ -19,9 +19,9 @@ use crate::control::Control;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
 
-/// Leads HTTP requests to services, by host and path.
+/// Routes HTTP requests to services, by host and path.
 ///
-/// Services ask for requests with `x-wharfie.ingress` in their compose file.
+/// Services define their routes with `x-wharfie.ingress` in their compose file.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie ingress ls\n  wharfie ingress explain https://shop.example.org/cart\n  wharfie ingress init --labels traefik        read Traefik's labels too\n  wharfie ingress add nas nas.example.org --to 192.168.1.20:5000"
@@ -53,7 +53,7 @@ struct Ls {
     format: Listing,
 }
 
-/// Says which route serves a URL, which tasks are behind it, and why other routes do not serve it.
+/// Shows which route serves a URL, which tasks are behind it, and why other routes do not match.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress explain https://shop.example.org/cart")]
 struct Explain {
@@ -71,7 +71,7 @@ struct Add {
     /// Name of the route
     #[arg(value_name = "NAME")]
     name: String,
-    /// Requests, as HOST, HOST/PATH or /PATH
+    /// Requests to match, as HOST, HOST/PATH or /PATH
     #[arg(value_name = "REQUESTS")]
     requests: String,
     /// Address of the server
@@ -82,7 +82,7 @@ struct Add {
     strip_prefix: bool,
 }
 
-/// Removes routes that were added.
+/// Removes routes that were added with `ingress add`.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress rm nas")]
 struct Rm {
@@ -91,9 +91,9 @@ struct Rm {
     names: Vec<String>,
 }
 
-/// Prints the root certificate of the cluster's own authority, in PEM format.
+/// Prints the root certificate of the cluster's own certificate authority (CA), in PEM format.
 ///
-/// It certifies names that no public authority does, such as nas.lan. Browsers accept these certificates once the root is
+/// This CA issues certificates for private names, such as nas.lan. Browsers accept these certificates once the root is
 /// installed.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress ca > wharfie.pem")]
@@ -103,12 +103,12 @@ struct Ca {}
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress renew shop.example.org")]
 struct Renew {
-    /// Names of hosts
+    /// Host names
     #[arg(value_name = "HOST", required = true)]
     hosts: Vec<String>,
 }
 
-/// Takes over the certificates in Traefik's acme.json. They are renewed when they are due.
+/// Imports the certificates in Traefik's acme.json. They are renewed when they are due.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress import /etc/traefik/acme.json")]
 struct Import {
@@ -117,7 +117,7 @@ struct Import {
     file: PathBuf,
 }
 
-/// Deletes the settings. The proxy runs on only if a service has `x-wharfie.ingress`.
+/// Deletes the proxy's settings. It keeps running only if a service has `x-wharfie.ingress`.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie ingress release")]
 struct Release {}

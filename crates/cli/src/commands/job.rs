@@ -45,7 +45,7 @@ enum Action {
         after_help = "Examples:\n  wharfie job run backup\n  wharfie job run -d backup -- --full"
     )]
     Run {
-        /// Print the run's instant, and do not wait for its end
+        /// Print the run's scheduled time, which identifies it, and do not wait
         #[arg(short, long)]
         detach: bool,
         #[command(flatten)]
@@ -73,13 +73,13 @@ enum Action {
         /// The run, as `job history` shows it [default: the last one that started]
         run: Option<jiff::Timestamp>,
     },
-    /// Suspends a job's schedule. Runs that have begun continue.
+    /// Pauses a job's schedule. Active runs continue.
     #[command(after_help = "Example:\n  wharfie job pause backup")]
     Pause(Named),
-    /// Continues a job's schedule with its next instant.
+    /// Resumes a job's schedule, from its next scheduled time.
     #[command(after_help = "Example:\n  wharfie job resume backup")]
     Resume(Named),
-    /// Stops the runs of a job that have not ended.
+    /// Cancels the waiting and active runs of a job.
     #[command(after_help = "Example:\n  wharfie job cancel backup")]
     Cancel(Named),
 }

@@ -24,7 +24,7 @@ pub(crate) struct Plan {
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Listing,
-    /// Services to bring up, with those they depend on [default: all]
+    /// Services to bring up, with their dependencies [default: all]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 }

@@ -23,7 +23,7 @@ use crate::signals::Interrupts;
 /// Runs a one-off command in a new container of a service.
 ///
 /// The service's dependencies are started first. Its ports are published only with -P. The command
-/// gets a terminal if standard input and output are one. Returns the command's exit code.
+/// gets a terminal if standard input and output are terminals. Returns the command's exit code.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie run --rm web sh\n  wharfie run --rm -T -e DEBUG=1 test make check\n  wharfie run -d --name seed -p 8080:80 web"
@@ -54,7 +54,7 @@ pub(crate) struct Run {
     /// Do not allocate a terminal for the command
     #[arg(short = 'T', long = "no-tty", alias = "no-TTY")]
     no_tty: bool,
-    /// Allocate a terminal for the command even if standard output is none
+    /// Allocate a terminal for the command even if standard output is not a terminal
     #[arg(short, long, conflicts_with = "no_tty")]
     tty: bool,
     /// Name of the container

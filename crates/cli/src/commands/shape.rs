@@ -17,7 +17,7 @@ use crate::output::{warn, when};
 /// Which images are pulled and built.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct Images {
-    /// Build images even if they are there
+    /// Build images even if they exist
     #[arg(long, conflicts_with = "no_build")]
     pub(crate) build: bool,
     /// Never build images
@@ -26,10 +26,10 @@ pub(crate) struct Images {
     /// When to pull images [default: each service's own policy]
     #[arg(long, value_enum, value_name = "WHEN")]
     pub(crate) pull: Option<PullPolicy>,
-    /// Say nothing about pulls
+    /// Do not print the progress of pulls
     #[arg(long)]
     pub(crate) quiet_pull: bool,
-    /// Say nothing about builds
+    /// Do not print the progress of builds
     #[arg(long)]
     pub(crate) quiet_build: bool,
 }
@@ -87,10 +87,10 @@ pub(crate) struct Shape {
     /// Remove containers of services that are not in the files
     #[arg(long, env = "COMPOSE_REMOVE_ORPHANS", hide_env = true)]
     pub(crate) remove_orphans: bool,
-    /// Number of containers of a service, in place of the file's (several are possible)
+    /// Number of containers of a service; overrides the compose file (repeatable)
     #[arg(long = "scale", value_name = "SERVICE=NUMBER", value_parser = parse_scale)]
     pub(crate) scale: Vec<(String, u32)>,
-    /// Node to run it on, by name or id [default: the one it is on, else this one]
+    /// Node to run the stack on, by name or id [default: its current node, else this one]
     #[arg(long, value_name = "NODE")]
     pub(crate) on: Option<String>,
 
@@ -141,10 +141,10 @@ pub(crate) struct UpShape {
     /// What the plan is to look like.
     #[command(flatten)]
     pub(crate) shape: Shape,
-    /// Leave out the services that the named ones depend on
+    /// Do not start the services' dependencies
     #[arg(long)]
     pub(crate) no_deps: bool,
-    /// Recreate also what the named services depend on
+    /// Also recreate the services' dependencies
     #[arg(long, conflicts_with = "no_recreate")]
     pub(crate) always_recreate_deps: bool,
     /// Give recreated containers new anonymous volumes
@@ -153,7 +153,7 @@ pub(crate) struct UpShape {
     /// Create containers, but do not start them
     #[arg(long)]
     pub(crate) no_start: bool,
-    /// Seconds that containers may take to stop [default: each service's own time]
+    /// Stop timeout in seconds [default: that of each service]
     #[arg(short, long, value_name = "SECONDS")]
     pub(crate) timeout: Option<u32>,
 }

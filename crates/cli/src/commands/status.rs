@@ -8,7 +8,7 @@ use wharfie_api::status::counted;
 use crate::context::Context;
 use crate::output::{self, Listing, when};
 
-/// Shows an overview of the cluster, and its problems.
+/// Shows whether the cluster is healthy, and lists its problems.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie status\n  wharfie status --format json\n  wharfie status --quiet || echo degraded"

@@ -12,8 +12,8 @@ use crate::output::{self, Listing};
 
 /// Shows the processes of running containers, or the load of the cluster.
 ///
-/// With --cluster, and where there is no project, it shows all nodes, and their containers by
-/// usage. On a terminal that is updated in place until Ctrl-C.
+/// With --cluster, or outside a project, it shows all nodes and their containers, sorted by usage. On a terminal the
+/// table is updated in place until Ctrl-C.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie top web               the processes of a service\n  wharfie top -A                the cluster, live\n  wharfie top -A --format json  the cluster, once"

@@ -26,7 +26,7 @@ pub(crate) struct Audit {
     #[arg(long, value_name = "TIME", value_parser = when::parse_now)]
     until: Option<Timestamp>,
 
-    /// Number of entries: the latest ones
+    /// Number of entries to show, from the end
     #[arg(short = 'n', long, default_value_t = 100, value_name = "NUMBER")]
     tail: usize,
 

@@ -26,7 +26,7 @@ enum What {
     Set(Set),
 }
 
-/// Hands a stack over, or sets who sees it. The stack need not exist yet.
+/// Changes the owner or the visibility of a stack. The stack need not exist yet.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie owner set shop --to team:web --private\n  wharfie owner set shop --to ''       admins only"
@@ -41,11 +41,11 @@ struct Set {
     #[arg(long, group = "change", value_name = "OWNER")]
     to: Option<String>,
 
-    /// All users see the stack
+    /// Let all users see the stack
     #[arg(long, group = "change", conflicts_with = "private")]
     public: bool,
 
-    /// Only its owner and admins see the stack
+    /// Let only its owner and admins see the stack
     #[arg(long, group = "change")]
     private: bool,
 }

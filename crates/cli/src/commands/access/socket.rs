@@ -49,7 +49,7 @@ struct Create {
     #[arg(long, default_value = "viewer")]
     role: Role,
 
-    /// A stack that the role applies to (repeatable) [default: it sees what all users see]
+    /// A stack that the role applies to (repeatable) [default: the stacks that all users see]
     #[arg(long = "stack", value_name = "STACK", value_parser = plain_name)]
     stacks: Vec<String>,
 

@@ -14,8 +14,8 @@ use crate::terminal;
 
 /// Manages the users who log in over the network.
 ///
-/// A viewer reads lists, logs and metrics. An operator also changes own stacks, as far as that gives no access to a host.
-/// An admin is root on every node.
+/// Viewers read lists, logs and metrics. Operators also change their own stacks, unless the change gives access to a
+/// host. Admins are root on every node.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie user add ada --role operator\n  wharfie token create ada --out ada/"
@@ -66,7 +66,7 @@ enum OfUser {
     /// Lists the users.
     #[command(alias = "list", after_help = "Example:\n  wharfie user ls")]
     Ls(Ls),
-    /// Removes a user with all tokens. Only admins change the user's stacks afterwards.
+    /// Removes a user and the user's tokens. Only admins can change the user's stacks afterwards.
     #[command(after_help = "Example:\n  wharfie user rm ada")]
     Rm {
         /// Name of the user
@@ -171,7 +171,7 @@ enum OfTeam {
     Rm {
         /// Name of the team
         team: String,
-        /// The members who leave [default: all]
+        /// Members to remove [default: all]
         users: Vec<String>,
     },
 }

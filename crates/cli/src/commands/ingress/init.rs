@@ -16,7 +16,7 @@ use crate::output;
 /// Directory of Let's Encrypt.
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 
-/// Switches the proxy on, or changes its settings. Options that are not given stay as they are.
+/// Enables the proxy, or changes its settings. Omitted options keep their values.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie ingress init\n  wharfie ingress init --http 8080 --https 8443\n  wharfie ingress init --labels traefik,nginx-proxy,caddy\n  wharfie ingress init --access-log json"
@@ -28,10 +28,10 @@ pub(super) struct Init {
     /// Port for HTTPS on each node; 0 for none [default: 443]
     #[arg(long, value_name = "PORT")]
     https: Option<u16>,
-    /// Tools whose labels and variables define routes: traefik, nginx-proxy, caddy; or none
+    /// Tools whose labels and variables define routes, separated by commas
     #[arg(long, value_name = "TOOL", value_delimiter = ',')]
     labels: Vec<Tool>,
-    /// Proxy whose X-Forwarded headers are believed, as an address or a range (repeatable)
+    /// Proxy whose X-Forwarded headers are trusted, as an address or a range (repeatable)
     #[arg(long, value_name = "RANGE", value_parser = range)]
     trust: Vec<IpNet>,
     /// Load balancer that begins each connection with a PROXY header (repeatable)
@@ -40,22 +40,23 @@ pub(super) struct Init {
     /// Access log on each node, in access.log of the state directory
     #[arg(long, value_enum, value_name = "FORMAT")]
     access_log: Option<Log>,
-    /// Order certificates for public names with this mail address, and accept the authority's terms; or none
+    /// E-mail address for ordering public certificates by ACME, which accepts the CA's terms; "none" disables it
     #[arg(long, value_name = "MAIL")]
     acme: Option<String>,
-    /// Directory URL of the authority [default: that of Let's Encrypt]
+    /// URL of the CA's ACME directory [default: that of Let's Encrypt]
     #[arg(long, value_name = "URL")]
     acme_server: Option<String>,
-    /// File with the root certificate that the authority's own server is verified with [default: those of the system]
+    /// File with the root certificate for verifying the ACME server [default: those of the system]
     #[arg(long, value_name = "FILE")]
     acme_roots: Option<PathBuf>,
-    /// PEM files of this node with a certificate and its key, which all nodes serve and follow; or none (repeatable)
+    /// Certificate and key, as PEM files on this node; all nodes serve them and pick up changes (repeatable; "none"
+    /// removes all)
     #[arg(long, value_name = "CHAIN,KEY")]
     certificate: Vec<String>,
-    /// Whether Traefik's labels count without traefik.enable=true [default: false]
+    /// Whether Traefik's labels apply without traefik.enable=true [default: false]
     #[arg(long, value_name = "BOOL")]
     exposed_by_default: Option<bool>,
-    /// Largest head of a request [default: 64k]
+    /// Maximum size of a request's headers [default: 64k]
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     max_header: Option<u32>,
     /// How long a connection may wait for its next request [default: 75s]
@@ -64,7 +65,7 @@ pub(super) struct Init {
     /// How long the body of a request may pause [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = seconds)]
     body_timeout: Option<u32>,
-    /// Connections of one client to a node; 0 for half of all that the node accepts [default: 0]
+    /// Maximum connections of one client to a node; 0 for half of all that the node accepts [default: 0]
     #[arg(long, value_name = "NUMBER")]
     client_connections: Option<u32>,
 }

@@ -25,10 +25,10 @@ pub(crate) struct History {
     format: Listing,
 }
 
-/// Restores an earlier content of a secret or config, in running containers too.
+/// Restores an earlier version of a secret or config, in running containers too.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie secret rollback db_password             the content before this one\n  wharfie secret rollback db_password --to 3"
+    after_help = "Examples:\n  wharfie secret rollback db_password             the previous version\n  wharfie secret rollback db_password --to 3"
 )]
 pub(crate) struct Rollback {
     /// Name

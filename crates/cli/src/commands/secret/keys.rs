@@ -10,16 +10,16 @@ use crate::output;
 
 /// Creates the recovery key and prints it. It is not stored anywhere.
 ///
-/// It opens backups, and secrets whose nodes are all lost. Keep it where you keep other keys.
+/// It decrypts backups, and secrets whose nodes are all lost. Keep it in a safe place outside the cluster.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie secret recovery-key > recovery.key")]
 pub(super) struct CreateRecoveryKey {
-    /// Replace the current key, which then opens only earlier backups
+    /// Replace the current key, which then decrypts only earlier backups
     #[arg(long)]
     replace: bool,
 }
 
-/// Opens secrets with the recovery key, because the nodes that could decrypt them are lost.
+/// Recovers secrets with the recovery key, when the nodes that could decrypt them are lost.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie secret recover recovery.key")]
 pub(super) struct Recover {
@@ -30,8 +30,8 @@ pub(super) struct Recover {
 
 /// Encrypts all secrets and configs with new keys.
 ///
-/// Do this after a node was removed because somebody else may have its disk. What that node could
-/// read before stays known to it: change these contents too.
+/// Run this after removing a node whose disk may be in the wrong hands. That disk still reveals the secrets that the
+/// node could decrypt, so change their values too.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node rm h3 && wharfie secret rotate-keys")]
 pub(super) struct RotateKeys {}

@@ -38,7 +38,7 @@ pub(crate) struct Create {
 /// Changes a secret or config, in running containers too.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie secret set db_password password.txt\n  wharfie secret set db_password --random 32\n  wharfie secret rollback db_password          take it back"
+    after_help = "Examples:\n  wharfie secret set db_password password.txt\n  wharfie secret set db_password --random 32\n  wharfie secret rollback db_password          undo the change"
 )]
 pub(crate) struct Set {
     /// Name
@@ -55,7 +55,7 @@ struct Source {
     /// File with the content ("-" is standard input)
     #[arg(value_name = "FILE")]
     file: Option<String>,
-    /// Generate a content from this many random bytes, written with letters, digits, "-" and "_"
+    /// Generate the content from this many random bytes, encoded as letters, digits, "-" and "_"
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(i64).range(1..=MAX_RANDOM_BYTES))]
     random: Option<i64>,
 }

@@ -143,8 +143,8 @@ pub fn check_name(what: &str, name: &str) -> Result<(), String> {
         )),
         _ if is_valid => Ok(()),
         _ => Err(format!(
-            "{name:?} is not the name of a {what}: it has up to {MAX_NAME_LENGTH} lower-case letters, digits, \"-\", \"_\" \
-             and \".\", and begins with a letter or a digit"
+            "{name:?} is not a valid {what} name: use up to {MAX_NAME_LENGTH} lower-case letters, digits, \"-\", \
+             \"_\" and \".\", and begin with a letter or a digit"
         )),
     }
 }

@@ -195,9 +195,11 @@ impl Owners {
         let why = match (action, object) {
             _ if !owns && !public => return Err(Denied::Hidden),
             (Action::See, _) => return Ok(()),
-            _ if who.role == Role::Viewer => format!("{name} is a viewer, and may only look"),
+            _ if who.role == Role::Viewer => {
+                format!("{name} is a viewer, and has read-only access")
+            }
             _ if owns => return Ok(()),
-            (_, Object::Cluster) => format!("only admins may do this, and {name} is none"),
+            (_, Object::Cluster) => format!("only admins may do this, and {name} is not an admin"),
             (_, Object::Stack(stack)) => format!("stack {stack} does not belong to {name}"),
             (_, Object::Loose(_)) => format!("it does not belong to {name}"),
         };

@@ -58,7 +58,7 @@ pub fn check_password(password: &str) -> Result<(), String> {
     match password.chars().count() >= MIN_PASSWORD_CHARS && password.len() <= MAX_PASSWORD_BYTES {
         true => Ok(()),
         false => Err(format!(
-            "a password has at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes"
+            "a password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes"
         )),
     }
 }

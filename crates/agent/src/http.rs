@@ -146,7 +146,7 @@ fn with_timeout(
         match tokio::time::timeout(timeout, chunks.next()).await {
             Ok(chunk) => Some((chunk?, Some(chunks))),
             Err(_) => {
-                let late = axum::Error::new("the rest of the request does not arrive");
+                let late = axum::Error::new("timed out waiting for the rest of the request");
                 Some((Err(late), None))
             }
         }
@@ -249,7 +249,7 @@ mod tests {
             MAX_BODY_BYTES,
         );
         let error = read.await.unwrap_err().to_string();
-        assert!(error.contains("does not arrive"), "{error}");
+        assert!(error.contains("timed out waiting for the rest"), "{error}");
     }
 
     #[test]

@@ -121,7 +121,7 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
 fn node(agent: &Agent, name: &str) -> Result<NodeId, HttpFailure> {
     let found = agent.context.nodes.find(name);
     let node = found.map_err(|f| (StatusCode::NOT_FOUND, f))?;
-    let none = |_| Failure::failed("this node is in no cluster");
+    let none = |_| Failure::failed("this node is not in a cluster");
     node.id.parse().map_err(|e| (StatusCode::CONFLICT, none(e)))
 }
 

@@ -114,7 +114,7 @@ impl Failure {
             Self::Refused(faults) | Self::Invalid(faults) => faults.to_string(),
             Self::NoAgent => no_agent().what,
             Self::Exit(code) => format!("exit code {code}"),
-            Self::BrokenPipe => "the reader of the output has closed it".to_owned(),
+            Self::BrokenPipe => "the output pipe was closed".to_owned(),
         }
     }
 

@@ -245,7 +245,7 @@ impl std::fmt::Display for Explained {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.node {
             Some(node) => write!(f, "task {} on {node}: {}", self.task, self.why),
-            None => write!(f, "task {} nowhere: {}", self.task, self.why),
+            None => write!(f, "task {} is not placed: {}", self.task, self.why),
         }
     }
 }
@@ -500,7 +500,7 @@ pub struct NodePlan {
     /// Its part of the plan.
     #[schemars(with = "schema::Object")]
     pub plan: Plan,
-    /// That the node is away, if it is: it does its part when it is back.
+    /// That the node is away, if it is: it applies the change when it is back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away: Option<String>,
 }

@@ -19,7 +19,8 @@ pub(crate) fn include(project: &mut Project) {
         let Some(Ok(content)) = is_small.then(|| std::fs::read_to_string(&object.file)) else {
             let word = kind.word();
             warn(&format!(
-                "{word} {key}: {} is no readable text of up to 512 KiB, so it counts as a path on the nodes; `wharfie {word} create` stores binary contents",
+                "{word} {key}: {} is not a readable text file of at most 512 KiB, so it is treated as a path on the \
+                 nodes; `wharfie {word} create` stores binary contents",
                 object.file
             ));
             continue;

@@ -573,7 +573,8 @@ impl Cluster {
         }
         if token.issuer == self.me() {
             return Err(ClusterError::Refused(
-                Reason::new("this token was made here").help("use it on the node that should join"),
+                Reason::new("this token was created on this node")
+                    .help("use it on the node that should join"),
             ));
         }
         let now = now_millis() / 1000;

@@ -39,10 +39,12 @@ impl fmt::Debug for Token {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadToken {
     /// The text is not a join token at all.
-    #[error("this is no join token: one begins with {PREFIX:?}, and `wharfie token` makes it")]
+    #[error(
+        "this is not a join token: tokens begin with {PREFIX:?}; create one with `wharfie token`"
+    )]
     NoToken,
     /// The token has the format of another version.
-    #[error("this join token is of another version of wharfie: install the same version here")]
+    #[error("this join token is from another version of wharfie: install the same version here")]
     OtherVersion,
     /// Part of the token is missing or wrong.
     #[error(

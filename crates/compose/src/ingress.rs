@@ -118,7 +118,7 @@ fn check_pages(
     for (i, status) in status.into_iter().flatten().enumerate() {
         let status = status.as_str().unwrap_or_default();
         if !is_error(status) {
-            let message = format!("{status:?} is not a status of errors, such as 404 or 500-599");
+            let message = format!("{status:?} is not an HTTP error status, such as 404 or 500-599");
             fault(format!("{path}.status[{i}]"), message);
         }
     }
@@ -135,7 +135,8 @@ pub(crate) fn check_stack(project: &Project, fault: &mut dyn FnMut(String, Strin
     for (name, service) in &project.services {
         let settings = service.extensions.get("x-wharfie");
         if settings.is_some_and(|x| x.get("ambassadors").is_some()) {
-            let message = "`ambassadors` belong to the whole file: set them at its top".to_owned();
+            let message =
+                "`ambassadors` belong to the whole file: set them at its top level".to_owned();
             fault(format!("services.{name}.x-wharfie.ambassadors"), message);
         }
         for (i, route) in entries(service).enumerate() {

@@ -851,7 +851,7 @@ static NOTIFY: Object = closed(
         f("command", Command),
         f(
             "url",
-            Matching(crate::job::is_url, "a URL with http or https"),
+            Matching(crate::job::is_url, "an http:// or https:// URL"),
         ),
     ],
 );
@@ -1023,7 +1023,7 @@ static FIREWALL_RULE: Object = closed(
             "interface",
             OneOrMany(&Matching(
                 firewall::is_interface,
-                "the name of an interface, or the beginning of one and `*`",
+                "an interface name, or a prefix followed by `*`",
             )),
         ),
         f("network", OneOrMany(&Text)),

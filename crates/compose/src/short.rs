@@ -57,7 +57,7 @@ pub(crate) fn schedule(text: &str) -> Result<Vec<Node>, String> {
 pub(crate) fn notify(text: &str) -> Result<Vec<Node>, String> {
     match crate::job::is_url(text) {
         true => Ok(vec![map_node([("url", text.into())])]),
-        false => Err("it takes a URL with http or https, or `{command: …}`".to_owned()),
+        false => Err("it takes an http:// or https:// URL, or `{command: …}`".to_owned()),
     }
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn on_secret_change(text: &str) -> Result<Vec<Node>, String> {
         signal if is_signal(signal) => map_node([("signal", signal.into())]),
         other => {
             return Err(format!(
-                "{other:?} is none of nothing, restart, and a signal such as SIGHUP; a command is \
+                "{other:?} is not `nothing`, `restart` or a signal such as SIGHUP; a command is \
                  written as {{command: …}}"
             ));
         }
@@ -84,7 +84,7 @@ pub(crate) fn ingress(text: &str) -> Result<Vec<Node>, String> {
     let is_path = path.is_empty() || crate::ingress::is_path(path);
     if text.is_empty() || !is_host || !is_path {
         return Err(format!(
-            "{text:?} is no host with a path, such as shop.example.org/cart or /cart"
+            "{text:?} is not a host with a path, such as shop.example.org/cart or /cart"
         ));
     }
     let list = |text: &str| Value::Seq(vec![text.into()]).into();

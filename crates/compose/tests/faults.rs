@@ -568,7 +568,7 @@ fn pages_for_errors_need_a_service_and_statuses() {
 ",
     );
     let starts = [
-        "compose.yaml:7:44: \"200\" is not a status of errors",
+        "compose.yaml:7:44: \"200\" is not an HTTP error status",
         "compose.yaml:7:49: `error-pages` names service `gone`",
     ];
     assert_eq!(found.len(), starts.len(), "{found:#?}");
@@ -731,7 +731,11 @@ fn mistakes_in_jobs_have_their_place() {
             ":6:",
             "from 10s to 24h",
         ),
-        ("x-wharfie:\n      notify: ops@example.org", ":6:", "a URL"),
+        (
+            "x-wharfie:\n      notify: ops@example.org",
+            ":6:",
+            "an http:// or https:// URL",
+        ),
         (
             "x-wharfie:\n      ingress: {path: /a, rate-limit: {per: 1s}}",
             ":6:",

@@ -314,7 +314,9 @@ impl Presence {
             None => unsure("has not reported its containers yet"),
             Some(r) if r.engine.is_empty() => unsure("has not reported its containers yet"),
             // The node could not store its assignments.
-            Some(r) if r.unwritable => unsure("cannot write its state: its disk is full, or fails"),
+            Some(r) if r.unwritable => {
+                unsure("cannot write its state: its disk is full or failing")
+            }
             Some(_) => (Readiness::Ready, None),
         }
     }

@@ -131,8 +131,8 @@ pub fn check_name(name: &str) -> Result<(), String> {
         )),
         () if !is_name(key) || stack.is_some_and(|s| s.is_empty() || !s.chars().all(plain)) => {
             Err(format!(
-                "{name:?} is not a name: letters, digits, \"-\", \"_\" and \".\" are allowed, and the first and last \
-                 character are a letter or a digit"
+                "{name:?} is not a valid name: use letters, digits, \"-\", \"_\" and \".\", and begin and end with a \
+                 letter or a digit"
             ))
         }
         () => Ok(()),

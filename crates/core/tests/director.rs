@@ -644,7 +644,7 @@ fn reserved_addresses_are_only_for_their_name() {
     let changes = says(&both[..1], &Addresses::new(), &lan);
     assert_eq!(at(&changes.put, "web"), ["10.0.0.12"]);
     assert!(
-        changes.faults[0].ends_with("another machine of the network uses it"),
+        changes.faults[0].ends_with("another machine on the network uses it"),
         "{changes:?}"
     );
 }

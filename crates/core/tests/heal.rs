@@ -174,7 +174,7 @@ fn recovery_attempts_back_off_until_the_task_is_stable() {
         (troubles[0].task.as_str(), troubles[0].attempts),
         ("web/1", 7)
     );
-    assert_eq!(troubles[0].reason, "it ended with code 137");
+    assert_eq!(troubles[0].reason, "it exited with code 137");
     // After a stable period the task counts as recovered.
     node.skip_backoff();
     node.heal(&stack);
@@ -508,7 +508,7 @@ fn a_requested_change_is_no_trouble() {
     node.now += 8_000;
     assert_eq!(
         trouble_messages(&node, &stack),
-        ["web/1 was restarted 8 s ago: it ended with code 255"]
+        ["web/1 was restarted 8 s ago: it exited with code 255"]
     );
 }
 
@@ -523,7 +523,7 @@ fn a_failed_task_that_is_not_restarted_is_reported() {
     assert_eq!(node.heal(&stack), []);
     assert_eq!(
         trouble_messages(&node, &stack),
-        ["job/1: ended with code 1, restart: no"]
+        ["job/1: exited with code 1, restart: no"]
     );
     // The stop was requested.
     stack.halted.insert("job/1".to_owned());

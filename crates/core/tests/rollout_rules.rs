@@ -97,7 +97,7 @@ fn a_slow_start_is_no_failure() {
 #[test]
 fn a_failure_pauses() {
     for (behaviour, why) in [
-        (Behaviour::Exits(SECOND), "web/1: it ended with code 1"),
+        (Behaviour::Exits(SECOND), "web/1: it exited with code 1"),
         (Behaviour::Unhealthy, "web/1: it is unhealthy"),
         (
             Behaviour::CannotCreate,
@@ -160,15 +160,16 @@ fn a_rollback_has_its_own_pace_and_starts_with_failed_tasks() {
     assert_eq!(
         told(&world, &old, &new)[1..],
         [
-            "rollout of web rolls back to revision OLD: web/2: it ended with code 1",
+            "rollout of web rolls back to revision OLD: web/2: it exited with code 1",
             "rollout of web rolls back web/2 to revision OLD, 3 of 4",
-            "rollout of web is paused: web/2: it ended with code 1; `wharfie rollout resume` continues with the next tasks, `wharfie rollout undo` rolls back",
+            "rollout of web is paused: web/2: it exited with code 1; `wharfie rollout resume` continues with the next \
+             tasks, `wharfie rollout undo` rolls back",
         ]
     );
     let step = resume("web", world.assignment()).unwrap();
     world.write(step);
     world.run();
-    let end = Phase::RolledBack("web/2: it ended with code 1".to_owned());
+    let end = Phase::RolledBack("web/2: it exited with code 1".to_owned());
     assert_eq!(world.rollout().phase, end);
 }
 
@@ -196,7 +197,7 @@ fn failures_are_tolerated_up_to_a_ratio() {
     assert_eq!(world.rollout().phase, Phase::Completed);
     assert_eq!(world.rollout().failed.len(), 4);
     assert!(self::told(&world, &old, &new)[1].starts_with(
-        "rollout of web continues after a failure (web/1: it ended with code 1): failure_action is `continue`"
+        "rollout of web continues after a failure (web/1: it exited with code 1): failure_action is `continue`"
     ));
 }
 

@@ -255,7 +255,7 @@ impl Call<'_> {
             Ok(Err(_)) => Err(Error::invalid("the body of the request ends too early")),
             Err(_) => Err(Error::new(
                 StatusCode::REQUEST_TIMEOUT,
-                "the rest of the request does not arrive",
+                "timed out waiting for the rest of the request",
             )),
         }
     }

@@ -169,9 +169,10 @@ fn admit<'a>(
     }
     if !route.need.admits(who) {
         return Err(match route.path {
-            _ if who.role == Role::Viewer => {
-                Error::forbidden(format!("{} is a viewer, and may only look", who.name))
-            }
+            _ if who.role == Role::Viewer => Error::forbidden(format!(
+                "{} is a viewer, and has read-only access",
+                who.name
+            )),
             "/session" | "/grpc" => Error::admins_only(crate::check::BUILDKIT),
             path => Error::admins_only(&format!("{path} can change what other users run")),
         });

@@ -125,7 +125,7 @@ impl Stream {
         }
         let Ok(_place) = stalled.try_acquire() else {
             return Err(Error::unavailable(format!(
-                "the client does not read, and {MAX_STALLED_STREAMS} other streams from node {} wait for theirs already",
+                "the client does not read, and {MAX_STALLED_STREAMS} other streams from node {} are already stalled",
                 self.node
             )));
         };

@@ -41,7 +41,7 @@ pub(crate) async fn explain_address(engine: &Engine, id: &str, error: Error) -> 
     replace_message(error, || {
         let (address, owner) = found?;
         Some(format!(
-            "address {address} is taken by container {owner}; stop that, or give another address"
+            "address {address} is taken by container {owner}; stop it, or choose another address"
         ))
     })
 }

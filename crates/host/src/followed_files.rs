@@ -62,7 +62,7 @@ pub(crate) fn token_file(grant: &Grant, issuer: Option<&TokenIssuer>) -> Injecte
         Some(Ok(token)) => Content::Stored(token),
         Some(Err(why)) => Content::Missing(why),
         None => Content::Missing(format!(
-            "service {} has an identity, which only an agent can give: run the command without --host and DOCKER_HOST",
+            "service {} has an identity, which only an agent can issue: run the command without --host and DOCKER_HOST",
             grant.service
         )),
     };

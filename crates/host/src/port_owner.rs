@@ -30,7 +30,7 @@ pub(crate) async fn explain_port_conflict(engine: &Engine, error: Error) -> Erro
     let owner = owner(port, Some(engine)).await;
     Error::Refused {
         context,
-        message: format!("port {port} is taken by {owner}; stop that, or publish another port"),
+        message: format!("port {port} is taken by {owner}; stop it, or publish another port"),
         status,
     }
 }

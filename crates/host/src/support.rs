@@ -334,7 +334,8 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
                 if object.external && object.stored.is_none() {
                     findings.refused.push(Finding {
                         path: format!("{at}.external"),
-                        reason: "an agent keeps it, and this Engine has none".to_owned(),
+                        reason: "only an agent can provide it, and this Engine has no agent"
+                            .to_owned(),
                     });
                 }
                 let unset = !variable.is_empty() && !project.environment.contains_key(variable);

@@ -187,7 +187,7 @@ pub async fn run(socket: PathBuf, version: String) -> io::Result<()> {
             Ok(accepted) => accepted,
             Err(error) => {
                 // The usual cause is a lack of file descriptors, which can pass.
-                tracing::warn!(%error, "the agent cannot be heard");
+                tracing::warn!(%error, "cannot accept a connection from the agent");
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             }

@@ -167,13 +167,13 @@ fn the_doctor_reports_a_missing_engine() {
     assert_eq!(output.status.code(), Some(1), "{report}{}", stderr(&output));
     for text in [
         "broken   Engine",
-        "mend: start it with `systemctl start docker`",
+        "fix: start it with `systemctl start docker`",
         "state does not exist yet; the agent creates it",
         "ok       memory",
     ] {
         assert!(report.contains(text), "{text:?} is not in\n{report}");
     }
-    assert!(stderr(&output).contains("error: something is broken"));
+    assert!(stderr(&output).contains("error: 1 check failed"));
     assert!(
         !folder.0.join("state").exists(),
         "the doctor changes nothing"

@@ -28,7 +28,9 @@ pub(super) async fn of_cluster(
         .limit
         .is_some_and(|limit| !(1..=MAX_AUDIT_ENTRIES).contains(&limit))
     {
-        let failure = Failure::usage(format!("an answer has 1 to {MAX_AUDIT_ENTRIES} entries"));
+        let failure = Failure::usage(format!(
+            "the number of entries must be from 1 to {MAX_AUDIT_ENTRIES}"
+        ));
         return reply::<()>(Err(failure.help("ask for earlier ones with `until`")));
     }
     let nodes = manager.context.nodes.remaining();

@@ -52,8 +52,9 @@ impl AccessManager {
         }
         names.push(address.to_string());
         let config = server_config(&authority, names);
-        let config =
-            config.map_err(|e| Failure::failed(format!("this node cannot certify itself: {e}")))?;
+        let config = config.map_err(|e| {
+            Failure::failed(format!("cannot issue this node's TLS certificate: {e}"))
+        })?;
         Ok(Arc::clone(
             cached.1.entry(address).or_insert(Arc::new(config)),
         ))

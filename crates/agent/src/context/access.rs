@@ -111,7 +111,7 @@ impl Context {
         let stored = self.cache.stack(stack).filter(|_| !who.is_admin());
         match stored.and_then(|entry| confine::host_access(&entry.stack.project)) {
             Some(finding) => Err(Denied::Forbidden(format!(
-                "only admins change stack {stack}: {finding}"
+                "only admins may change stack {stack}: {finding}"
             ))),
             None => Ok(()),
         }

@@ -85,7 +85,9 @@ impl IdentityManager {
         let generated = SigningKey::generate()?;
         let value = Zeroizing::new([prefix.as_bytes(), &generated].concat());
         if let Err(e) = store.set_local(STORED_KEY, Some(&value)) {
-            warn!("the key for tokens of tasks lasts only until the agent stops: {e}");
+            warn!(
+                "cannot store the signing key for identity tokens, so it lasts only until the agent stops: {e}"
+            );
         }
         SigningKey::read(&generated)
     }
@@ -123,7 +125,9 @@ impl IdentityManager {
         let token = self.key().and_then(|key| key.sign(&claims));
         let token = token.ok_or_else(|| {
             let container = &grant.container;
-            format!("cannot sign the token of {container}: the kernel gives no random numbers")
+            format!(
+                "cannot sign the token of {container}: the kernel's random number generator failed"
+            )
         })?;
         self.renew_at(claims.renewal());
         Ok(Zeroizing::new(token.into_bytes()))

@@ -62,12 +62,13 @@ impl IngressManager {
         let (stack, service) = target
             .service
             .split_once('/')
-            .ok_or_else(|| Failure::usage(format!("{to:?} is no service with a port")))?;
+            .ok_or_else(|| Failure::usage(format!("{to:?} is not a service with a port")))?;
         let known = self.context.cache.stack(stack);
         if known.is_none_or(|entry| !entry.stack.active.contains(service)) {
             return Err(
-                Failure::failed(format!("stack {stack} has no service {service}"))
-                    .help("`wharfie status` lists the services"),
+                Failure::failed(format!("stack {stack} has no service {service}")).help(format!(
+                    "`wharfie -p {stack} ps` shows its running services"
+                )),
             );
         }
         let (stack, service) = (stack.to_owned(), service.to_owned());

@@ -80,7 +80,9 @@ impl IngressManager {
                     }
                     Err(error) if tokio::time::Instant::now() > deadline => return Err(error),
                     Ok(_) if tokio::time::Instant::now() > deadline => {
-                        return Err(io::Error::other("the former version does not give way"));
+                        return Err(io::Error::other(
+                            "the previous proxy process did not hand over in time",
+                        ));
                     }
                     _ => tokio::time::sleep(START_POLL_INTERVAL).await,
                 }

@@ -314,8 +314,9 @@ impl IngressManager {
 
     async fn explain(&self, url: &str) -> Result<Explained, Failure> {
         let settings = self.context.ingress_settings().ok_or_else(|| {
-            Failure::failed("no node has a proxy")
-                .help("`wharfie ingress init` switches it on, and so does `x-wharfie.ingress` of a service")
+            Failure::failed("the HTTP proxy is not enabled").help(
+                "enable it with `wharfie ingress init`, or give a service `x-wharfie.ingress`",
+            )
         })?;
         let table = self.table(&settings);
         let explained = explain(&table, url).map_err(Failure::usage)?;

@@ -166,7 +166,7 @@ impl JobManager {
                         state.overwritten.insert(key);
                     }
                     Some(Ok(_)) => {}
-                    Some(Err(e)) => warn!(job = key, "its ledger cannot be read: {e}"),
+                    Some(Err(e)) => warn!(job = key, "the job's history cannot be read: {e}"),
                     None => drop(state.ledgers.remove(&key)),
                 }
             }

@@ -146,7 +146,7 @@ impl JobManager {
                 if arguments.iter().map(|a| a.len() + 1).sum::<usize>() > MAX_ARGUMENT_BYTES =>
             {
                 return Err(Failure::usage(format!(
-                    "the arguments of a run have at most {MAX_ARGUMENT_BYTES} bytes"
+                    "the arguments of a run may have at most {MAX_ARGUMENT_BYTES} bytes"
                 )));
             }
             JobRequest::Run { .. }
@@ -155,12 +155,12 @@ impl JobManager {
                 return Err(Failure::failed(format!(
                     "job {key} is not started: no majority of the nodes answers"
                 ))
-                .help("`wharfie run` starts a container of its service without a vote"));
+                .help("`wharfie run` starts a container of its service, and needs no majority"));
             }
             JobRequest::Run { arguments } => {
                 let refuse = |why| {
                     Failure::failed(format!("job {key} is not started: {why}"))
-                        .help(format!("wait, or `wharfie job cancel {key}`"))
+                        .help(format!("wait, or run `wharfie job cancel {key}`"))
                 };
                 vec![
                     ledger

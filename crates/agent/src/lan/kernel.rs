@@ -272,7 +272,7 @@ impl KernelState {
             }
             Verdict::GiveUp => {
                 outcome.faults.push(format!(
-                    "{ip} is used by another machine of the network ({mac}): its service gets another address"
+                    "{ip} is used by another machine on the network ({mac}): its service gets another address"
                 ));
                 outcome.used_elsewhere.insert(ip, mac);
             }

@@ -77,7 +77,8 @@ impl Cache {
         let errors: Vec<String> = added.filter_map(Result::err).collect();
         if let Some(why) = errors.first().filter(|_| !self.has_warned) {
             warn!(
-                "containers are missing in the metrics: {why}; an agent in a container needs --pid host and --cgroupns host"
+                "containers are missing from the metrics: {why}; an agent in a container needs --pid host and \
+                 --cgroupns host"
             );
         }
         self.has_warned = !errors.is_empty();

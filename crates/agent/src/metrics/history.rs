@@ -182,7 +182,7 @@ pub(super) async fn history(
         .is_some_and(|minutes| !(1..=MAX_HISTORY_MINUTES).contains(&minutes))
     {
         let failure = Failure::usage(format!(
-            "minutes: a node keeps from 1 to {MAX_HISTORY_MINUTES}"
+            "minutes: the value must be from 1 to {MAX_HISTORY_MINUTES}"
         ));
         return error_response(StatusCode::BAD_REQUEST, failure);
     }

@@ -42,10 +42,10 @@ impl NetworkManager {
             return;
         }
         let why = match has_lost(snapshot, &stack.home) {
-            false => "has none of its networks before the next `wharfie up`".to_owned(),
+            false => "does not have the stack's networks until the next `wharfie up`".to_owned(),
             true => match self.allocate_networks(stack) {
-                Ok(_) => "is about to get its networks".to_owned(),
-                Err(failure) => format!("cannot have its networks: {}", failure.text()),
+                Ok(_) => "is about to get the stack's networks".to_owned(),
+                Err(failure) => format!("cannot get the stack's networks: {}", failure.text()),
             },
         };
         let others = snapshot.places.iter_mut().filter(|p| p.id != stack.home);

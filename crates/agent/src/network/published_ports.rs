@@ -209,7 +209,7 @@ impl PublishedPorts {
                 io::ErrorKind::AddrInUse if self.zone_port == Some(port.number) => {
                     "this node serves the DNS zone there; `wharfie director init --dns-port PORT` chooses another port".to_owned()
                 }
-                io::ErrorKind::AddrInUse => "another program of this host has it".to_owned(),
+                io::ErrorKind::AddrInUse => "another program on this host uses it".to_owned(),
                 _ => error.to_string(),
             };
             messages.push(not_published(key, owner, &why));

@@ -77,10 +77,10 @@ pub(super) fn check_role(call: &Call) -> Result<(), Refusal> {
     let (name, action) = (&who.name, call.route.action);
     match call.route.need.role().parse() {
         Ok(Role::Admin) if !who.is_admin() => Err(forbidden(format!(
-            "{action}: only admins may do this, and {name} is none"
+            "{action}: only admins may do this, and {name} is not an admin"
         ))),
         Ok(Role::Operator) if who.role == Role::Viewer => Err(forbidden(format!(
-            "{action}: {name} is a viewer, and may only look"
+            "{action}: {name} is a viewer, and has read-only access"
         ))),
         _ => Ok(()),
     }
@@ -124,7 +124,7 @@ impl Rest {
             }
             Need::NodeService if call.params.get("service").is_some_and(|s| s == ENGINE) => Ok(()),
             Need::NodeService | Need::Admin | Need::Node => Err(forbidden(format!(
-                "only admins may do this, and {} is none",
+                "only admins may do this, and {} is not an admin",
                 who.name
             ))),
         }
@@ -205,7 +205,7 @@ impl Rest {
         }
         let lines: Vec<String> = findings.iter().map(ToString::to_string).collect();
         let Refusal(status, failure) = forbidden(format!(
-            "only admins may use these attributes, and {} is none: {}",
+            "only admins may use these attributes, and {} is not an admin: {}",
             who.name,
             lines.join("; ")
         ));
@@ -289,7 +289,7 @@ impl Rest {
         for name in &names {
             let Some((stack, _)) = name.split_once('/') else {
                 return Err(forbidden(format!(
-                    "all stacks share {name}, so it is for admins: name it STACK/{name}"
+                    "all stacks share {name}, so only admins may change it: name it STACK/{name}"
                 )));
             };
             match call.route.changes {

@@ -112,7 +112,7 @@ impl Rest {
         };
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
             return reply::<()>(Err(Failure::usage(format!(
-                "an Idempotency-Key has 1 to {MAX_KEY_BYTES} bytes"
+                "an Idempotency-Key must have 1 to {MAX_KEY_BYTES} bytes"
             ))));
         }
         let name = digest(&[call.caller.principal.name.as_bytes(), key].join(&b'\n'));
@@ -180,7 +180,7 @@ impl Rest {
         let count = kept.notes.entry(user.to_owned()).or_default();
         if *count >= MAX_KEYS {
             let failure = Failure::failed(format!(
-                "the cluster remembers {MAX_KEYS} keys of {user} from the last day, which is the limit"
+                "{user} has reached the limit of {MAX_KEYS} idempotency keys in 24 hours"
             ));
             return Ok(Some(error_response(
                 StatusCode::TOO_MANY_REQUESTS,

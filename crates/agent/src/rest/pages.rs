@@ -31,7 +31,9 @@ impl Page {
     /// The page that a request asks for. `None` for the whole list.
     pub(super) fn of(uri: &Uri) -> Result<Option<Self>, Failure> {
         let Query(PageQuery { limit, offset }) = Query::try_from_uri(uri).map_err(|_| {
-            Failure::usage("`limit` is one whole number from 1 on, and `offset` one from 0 on")
+            Failure::usage(
+                "`limit` must be a single integer of at least 1, and `offset` one of at least 0",
+            )
         })?;
         Ok((limit.is_some() || offset.is_some()).then(|| Self {
             path: uri.path().to_owned(),

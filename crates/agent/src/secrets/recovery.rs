@@ -70,8 +70,9 @@ fn parse_recovery_key(text: &str) -> Result<PrivateKey, Failure> {
     // Both kinds of keys are written in the same way.
     let key = key.and_then(|key| PrivateKey::from_bytes(&key.to_bytes()));
     key.ok_or_else(|| {
-        Failure::usage("this is not a recovery key")
-            .help(format!("it begins with {KEY_PREFIX}, and 64 digits follow"))
+        Failure::usage("this is not a recovery key").help(format!(
+            "a recovery key is {KEY_PREFIX} followed by 64 digits"
+        ))
     })
 }
 
@@ -98,7 +99,8 @@ impl SecretManager {
     ) -> Result<RecoveryKey, Failure> {
         if self.recovery_key().is_some() && !replace {
             return Err(Failure::failed("there is a recovery key already").help(
-                "if it is lost, `wharfie secret recovery-key --replace` makes a new one; it does not open earlier backups",
+                "if it is lost, `wharfie secret recovery-key --replace` creates a new one, which cannot decrypt \
+                 earlier backups",
             ));
         }
         let key = PrivateKey::generate();
@@ -123,7 +125,7 @@ impl SecretManager {
             self.write_recovery_key(former.and_then(|record| record.value))
                 .await?;
             return Err(Failure::failed(format!(
-                "there is no new recovery key, since {} contents cannot be encrypted for it now: {first}",
+                "no recovery key was created, because {} secrets or configs cannot be encrypted for it now: {first}",
                 waiting.len()
             ))
             .help("run the command again when these nodes are back"));
@@ -182,10 +184,10 @@ impl SecretManager {
             puts.push((Key::new(KEY, &content.key), value.ok()));
         }
         match all > 0 && opened == 0 {
-            true => Err(
-                Failure::failed("the recovery key opens none of the contents")
-                    .help("it may have been replaced since: use the latest one"),
-            ),
+            true => Err(Failure::failed(
+                "the recovery key decrypts none of the secrets and configs",
+            )
+            .help("it may have been replaced since: use the latest one")),
             false => Ok(puts),
         }
     }
@@ -333,7 +335,7 @@ impl SecretManager {
         }
         if !taken.is_empty() && !request.replace {
             return Err(Failure::failed(format!(
-                "nothing is restored, since these exist already: {}",
+                "nothing was restored, because these already exist: {}",
                 taken.join(", ")
             ))
             .help("`--replace` overwrites them"));
@@ -405,7 +407,7 @@ fn read_backup(text: &str, key: &PrivateKey) -> Result<Backup, Failure> {
             Some(version) => format!(
                 "the backup has format {version}, and this wharfie reads format 1: a newer version wrote it"
             ),
-            None => "the file is not a backup of wharfie".to_owned(),
+            None => "the file is not a Wharfie backup".to_owned(),
         };
         return Err(Failure::usage(message));
     }
@@ -457,7 +459,7 @@ mod tests {
             Err(failure) => failure.text(),
         };
         assert!(refusal(&backup, &PrivateKey::generate()).contains("another recovery key"));
-        assert!(refusal("hello", &key).contains("not a backup"));
+        assert!(refusal("hello", &key).contains("not a Wharfie backup"));
         assert!(refusal(&backup.replace("backup 1", "backup 2"), &key).contains("newer version"));
         // Whatever was cut off or changed, the backup is refused.
         for i in 0..backup.len() - 1 {

@@ -128,7 +128,7 @@ impl StackManager {
         let state = tokio::time::timeout(LOCK_TIMEOUT, worker.lock()).await;
         let mut state = state.map_err(|_| {
             failed(Failure::failed(
-                "another change of the stack is at work there: try again",
+                "another change of the stack is in progress there: try again",
             ))
         })?;
         if self.context.is_closing() {

@@ -81,7 +81,7 @@ impl StackManager {
         match version {
             Some((_, Some(stack))) => Ok(stack),
             Some((version, None)) => Err(usage(format!(
-                "in revision {} stack {name} was taken down: `wharfie down` does that",
+                "in revision {} stack {name} was taken down: run `wharfie down` to return to that state",
                 version.id()
             ))),
             None => Err(usage(match revision {

@@ -60,8 +60,9 @@ impl StackManager {
                 .iter()
                 .find(|(service, _)| selected.contains_key(service.as_str()))
             {
-                let failure = Failure::failed(format!("{service} {why}"))
-                    .help("without --wait, the agent starts it once that is there");
+                let failure = Failure::failed(format!("{service} {why}")).help(
+                    "without --wait, the agent starts the service as soon as that is available",
+                );
                 return Err(Unprepared::Blocked(failure.into()));
             }
         }

@@ -64,7 +64,8 @@ impl StackManager {
             None => "history".to_owned(),
         };
         let text = format!(
-            "an edit of {} {} (revision {}) made {} was overwritten by one of node {} at the same time; `wharfie {history} {}` has both",
+            "an edit of {} {} (revision {}) made {} was overwritten by a concurrent edit on node {}; `wharfie \
+             {history} {}` lists both",
             lost.key.kind,
             lost.key.name,
             lost.revision,

@@ -85,7 +85,11 @@ pub(super) async fn act(
         match forward_counted(&manager.context, &node, request).await {
             Ok(answer) => return answer,
             // The coordinator went down a moment ago, so this node takes over.
-            Err(failure) => tracing::warn!(stack = name, "{}; it is done here", failure.text()),
+            Err(failure) => tracing::warn!(
+                stack = name,
+                "{}; this node handles the request instead",
+                failure.text()
+            ),
         }
     }
     let stacks = Arc::clone(&manager);

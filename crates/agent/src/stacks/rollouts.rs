@@ -93,16 +93,21 @@ impl StackManager {
                 }
                 match &of.phase {
                     Phase::Updating | Phase::RollingBack(_) if self.is_in_minority() => {
-                        let why = "less than half of the nodes answer: it goes on with the others";
+                        let why = "less than half of the nodes answer; it continues on the side with the majority";
                         faults.push(halted(name, &rollout.status.service, "waits", why));
                     }
                     Phase::Updating | Phase::RollingBack(_) => left = true,
                     Phase::Completed => {}
                     Phase::Paused(why) => {
-                        faults.push(halted(name, &rollout.status.service, "came to a halt", why));
+                        faults.push(halted(name, &rollout.status.service, "is paused", why));
                     }
                     Phase::RolledBack(why) => {
-                        faults.push(halted(name, &rollout.status.service, "was taken back", why));
+                        faults.push(halted(
+                            name,
+                            &rollout.status.service,
+                            "was rolled back",
+                            why,
+                        ));
                     }
                 }
             }
@@ -179,9 +184,9 @@ fn requested_step(
 
 fn replaced(stack: &str, service: &str) -> Fault {
     Failure::failed(format!(
-        "{service} is rolled out as somebody else wants it: this change was replaced by a later one"
+        "the rollout of {service} was superseded: a later change replaced this one"
     ))
-    .help(format!("`wharfie history {stack}` has both"))
+    .help(format!("`wharfie history {stack}` lists both changes"))
     .into()
 }
 
@@ -189,7 +194,8 @@ fn halted(stack: &str, service: &str, what: &str, why: &str) -> Fault {
     Failure::Failed(Words {
         what: format!("the rollout of {service} {what}: {why}"),
         help: Some(format!(
-            "`wharfie -p {stack} rollout status` tells more; `rollout resume` or `rollout undo` goes on"
+            "`wharfie -p {stack} rollout status` shows details; continue with `rollout resume`, or roll back with \
+             `rollout undo`"
         )),
     })
     .into()

@@ -72,7 +72,7 @@ impl StackManager {
         let nodes = self.context.nodes.count();
         match wanted {
             Some(wanted) if wanted > nodes => Err(Failure::usage(format!(
-                "--replicated: {wanted} nodes are asked for, and the cluster has {nodes}"
+                "--replicated asks for {wanted} nodes, but the cluster has {nodes}"
             ))),
             _ => Ok(()),
         }

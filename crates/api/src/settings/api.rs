@@ -55,7 +55,7 @@ fn address(
         Some("none") => Ok(None),
         Some(text) => listen::parse_address(text).map(Some).ok_or_else(|| {
             Failure::usage(format!("{key}: {text:?} is not an address")).help(
-                "write address and port, as in 0.0.0.0:7701, a port for this host only, or none",
+                "write ADDRESS:PORT, as in 0.0.0.0:7701; a port alone, for this host only; or none",
             )
         }),
     }

@@ -457,10 +457,10 @@ fn base_url(key: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
     let url = text.parse::<hyper::Uri>().ok();
     let is_http = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
     if !is_http || text.contains(['?', '#', '@']) {
-        return Err(
-            Failure::usage(format!("{key}: it is not a URL without user and query"))
-                .help("write it as in https://host.example.org:4318"),
-        );
+        return Err(Failure::usage(format!(
+            "{key}: the value must be a URL without credentials or a query"
+        ))
+        .help("write it as in https://host.example.org:4318"));
     }
     Ok(Some(text.trim_end_matches('/').to_owned()))
 }

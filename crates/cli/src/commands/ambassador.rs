@@ -105,7 +105,7 @@ fn path(name: &str) -> Result<String, Failure> {
     match !name.is_empty() && name.chars().all(plain) {
         true => Ok(format!("/v1/ambassadors/{name}")),
         false => Err(Failure::usage(format!(
-            "{name:?} is not a name for an ambassador"
+            "{name:?} is not a valid ambassador name"
         ))),
     }
 }
@@ -129,7 +129,7 @@ impl Ambassador {
                 let path = path(&add.name)?;
                 if dry {
                     return output::line(&format!(
-                        "lead port {} to {}",
+                        "forward port {} to {}",
                         add.port,
                         add.to.join(", ")
                     ));
@@ -150,9 +150,11 @@ impl Ambassador {
                     ..known.clone()
                 };
                 match dry {
-                    true => {
-                        output::line(&format!("lead {} to {}", change.name, change.to.join(", ")))
-                    }
+                    true => output::line(&format!(
+                        "retarget {} to {}",
+                        change.name,
+                        change.to.join(", ")
+                    )),
                     false => agent.put::<()>(&path(&change.name)?, &new).await,
                 }
             }
@@ -195,7 +197,7 @@ async fn forward_links() -> Result<(), Failure> {
         variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)));
     let links = from_links(variables).map_err(Failure::usage)?;
     if links.is_empty() {
-        return Err(Failure::usage("no variable describes a link")
+        return Err(Failure::usage("no Docker link variable is set")
             .help("set one, as in REDIS_PORT_6379_TCP=tcp://192.168.1.52:6379"));
     }
     let mut interrupts = Interrupts::listen()?;
@@ -228,14 +230,14 @@ async fn forward_links() -> Result<(), Failure> {
         }
         if let Some((port, error)) = forwards.set(&desired).into_iter().next() {
             return Err(Failure::failed(format!(
-                "port {} cannot be opened: {error}",
+                "cannot listen on port {}: {error}",
                 port.number
             )));
         }
         if !std::mem::replace(&mut said, true) {
             for link in &links {
                 output::line(&format!(
-                    "port {} leads to {}",
+                    "forwarding port {} to {}",
                     link.port,
                     link.to.join(", ")
                 ))?;

@@ -55,10 +55,10 @@ impl Doctor {
         {
             0 => Ok(()),
             1 => Err(Failure::failed(
-                "something is broken: Wharfie cannot work like this",
+                "1 check failed: Wharfie cannot work until it is fixed",
             )),
             n => Err(Failure::failed(format!(
-                "{n} things are broken: Wharfie cannot work like this"
+                "{n} checks failed: Wharfie cannot work until they are fixed"
             ))),
         }
     }
@@ -86,7 +86,7 @@ fn table(findings: &[Finding]) -> String {
         ));
         if let Some(mend) = &finding.mend {
             let (on, off) = (style::HELP.render(), style::HELP.render_reset());
-            text.push_str(&format!("{:9}{:<width$}  {on}mend:{off} {mend}\n", "", ""));
+            text.push_str(&format!("{:9}{:<width$}  {on}fix:{off} {mend}\n", "", ""));
         }
     }
     text
@@ -113,7 +113,7 @@ mod tests {
             plain,
             "ok       Engine       seen\n\
              warning  port 53/udp  seen\n\
-             \x20                     mend: stop it\n"
+             \x20                     fix: stop it\n"
         );
     }
 }

@@ -47,10 +47,12 @@ impl Forward {
         context.agent().get::<()>(&path).await?;
         let at = SocketAddr::new(self.address, local);
         let listener = TcpListener::bind(at).await.map_err(|e| {
-            Failure::failed(format!("{at} cannot be opened: {e}"))
+            Failure::failed(format!("cannot listen on {at}: {e}"))
                 .help("choose another local port, as in 15432:5432")
         })?;
-        output::line(&format!("{at} leads to {service}:{port}; Ctrl-C ends it"))?;
+        output::line(&format!(
+            "forwarding {at} to {service}:{port}; press Ctrl-C to stop"
+        ))?;
         let mut interrupts = Interrupts::listen()?;
         loop {
             let (mut client, _) = tokio::select! {

@@ -172,8 +172,8 @@ impl Ls {
             }))?);
         }
         if status.settings.is_none() {
-            return Err(Failure::failed("no node has a proxy").help(
-                "`wharfie ingress init` switches it on, and so does `x-wharfie.ingress` of a service",
+            return Err(Failure::failed("the HTTP proxy is not enabled").help(
+                "enable it with `wharfie ingress init`, or give a service `x-wharfie.ingress`",
             ));
         }
         let mut table = Table::new(10, ["REQUESTS", "SCHEMES", "TO", "TASKS", "ROUTE"]);
@@ -219,7 +219,7 @@ fn describe(filter: &Filter) -> String {
         Filter::MaxBody(bytes) => format!("refuses requests with more than {bytes} bytes"),
         Filter::Text { status, .. } => format!("answers with status {status} and a text"),
         Filter::Compress(_) => "compresses responses".to_owned(),
-        Filter::ErrorPages(pages) => format!("takes pages for errors from {}", pages.target),
+        Filter::ErrorPages(pages) => format!("takes error pages from {}", pages.target),
     }
 }
 
@@ -254,9 +254,9 @@ fn explain_route(route: &IngressLine, tasks: &[String]) -> Vec<String> {
     match (route.targets.is_empty(), tasks) {
         (true, _) => {}
         (_, []) => lines.push(format!(
-            "it leads to {to}, which has no ready task: the answer is 503"
+            "it forwards to {to}, which has no ready task: the answer is 503"
         )),
-        (_, tasks) => lines.push(format!("it leads to {to}, at {}", tasks.join(", "))),
+        (_, tasks) => lines.push(format!("it forwards to {to}, at {}", tasks.join(", "))),
     }
     lines
 }
@@ -286,7 +286,7 @@ impl Add {
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
         if self.name.is_empty() || !self.name.chars().all(plain) {
             return Err(Failure::usage(format!(
-                "{:?} is not a name for a route",
+                "{:?} is not a valid route name",
                 self.name
             )));
         }
@@ -348,7 +348,7 @@ impl Import {
 fn read_acme_json(text: &str) -> Result<Vec<ImportedCertificate>, String> {
     let text = text.trim_start_matches('\u{feff}');
     let all: serde_json::Value =
-        serde_json::from_str(text).map_err(|e| format!("it is no JSON: {e}"))?;
+        serde_json::from_str(text).map_err(|e| format!("it is not valid JSON: {e}"))?;
     let resolvers = all
         .as_object()
         .into_iter()
@@ -436,7 +436,7 @@ mod tests {
         assert_eq!(read_acme_json(old).unwrap().len(), 1);
         for (text, why) in [
             ("{}", "it has no certificates"),
-            ("[1", "it is no JSON"),
+            ("[1", "it is not valid JSON"),
             (r#"{"Certificates": [{"domain": {}}]}"#, "cannot be read"),
         ] {
             let refused = read_acme_json(text).unwrap_err();

@@ -324,7 +324,7 @@ fn show_history(runs: &[RunInfo], format: &Listing) -> Result<(), Failure> {
 pub(super) fn describe_plan(project: &Project) {
     for tool in job::unread_labels(project) {
         warn(&format!(
-            "the file has labels for {tool}: `x-wharfie: {{job-labels: {tool}}}` at its top makes jobs of them"
+            "the file has labels for {tool}: `x-wharfie: {{job-labels: {tool}}}` at its top level turns them into jobs"
         ));
     }
     for (name, service) in &project.services {

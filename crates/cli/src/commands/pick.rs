@@ -217,7 +217,7 @@ fn unknown_name(target: Result<Target, Failure>, name: &str) -> Failure {
         // Without a project, the name can only refer to a container.
         Err(failure) if lacks_files(&failure) => {
             Failure::usage(format!("no such container: {name}")).help(format!(
-                "to name services, a project is needed, but {}; `wharfie ps -A` lists all containers",
+                "service names need a project, but {}; `wharfie ps -A` lists all containers",
                 failure.text().trim_end_matches('.')
             ))
         }

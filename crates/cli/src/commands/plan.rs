@@ -35,7 +35,7 @@ impl Plan {
         let mut loaded = shape::load(context, &self.services, &self.up.shape)?;
         if providers::any(&loaded.project) {
             warn(
-                "providers are not run: what they tell the services that depend on them is not in this plan",
+                "providers are not run, so this plan lacks the variables that they set for dependent services",
             );
         }
         let control =

@@ -180,7 +180,7 @@ pub(crate) fn parse_scale(text: &str) -> Result<(String, u32), String> {
     match number.parse() {
         Ok(number) if !service.is_empty() => Ok((service.to_owned(), number)),
         _ => Err(format!(
-            "{number:?} is no number of containers: write SERVICE=NUMBER, as in web=3"
+            "{number:?} is not a number of containers: write SERVICE=NUMBER, as in web=3"
         )),
     }
 }

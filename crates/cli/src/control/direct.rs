@@ -25,7 +25,7 @@ impl Control {
         let mut firewalled = services.filter(|(project, service)| has_firewall(project, service));
         if let (true, Some((_, service))) = (intent.brings_up(), firewalled.next()) {
             return Err(Failure::usage(format!(
-                "service {} has a firewall, which only an agent can set up, and the Engine at {} has none",
+                "service {} has a firewall, which only an agent can set up, and the Engine at {} has no agent",
                 service.name,
                 self.engine.address()
             ))
@@ -37,7 +37,10 @@ impl Control {
             .and_then(wharfie_core::jobs::first_service)
         {
             let address = self.engine.address();
-            return Err(Failure::usage(format!("service {service} has a job, which only an agent can run, and the Engine at {address} has none")).help("run wharfie on that host"));
+            return Err(Failure::usage(format!(
+                "service {service} has a job, which only an agent can run, and the Engine at {address} has no agent"
+            ))
+            .help("run wharfie on that host"));
         }
         let scope = project.as_ref().map_or(Scope::Name(stack), Scope::Up);
         let seen = self.engine.observe(scope).await?;

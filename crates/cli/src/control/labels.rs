@@ -64,7 +64,7 @@ impl Control {
                 .collect();
             let all: Vec<&str> = all.into_iter().collect();
             warn(&format!(
-                "{} has settings for {}: `wharfie ingress init --labels {}` makes routes of them",
+                "{} has settings for {}: `wharfie ingress init --labels {}` turns them into routes",
                 services.join(", "),
                 kind.word(),
                 all.join(",")

@@ -60,7 +60,7 @@ fn check_request(
         let member = roster.members.get(&by);
         let by = member.map_or_else(|| by.short(), |m| m.name.clone());
         return Err(Reason::new(format!(
-            "the token was used by node {by}, and lets in one node only"
+            "the token was used by node {by}, and admits only one node"
         ))
         .help("make a new one with `wharfie token`"));
     }

@@ -424,7 +424,8 @@ impl Mesh {
             |r: &Replica| r.archive_state_if_stale(&[MEMBER, REMOVED], now_millis());
         match self.with_replica(archive_state).await {
             Some(Ok(Some(archived))) => warn!(
-                "this node had no contact with the cluster for a week: it takes over the cluster's state, and {} objects of its own remain in the history only",
+                "this node had no contact with the cluster for a week: it adopts the cluster's state, and {} objects \
+                 of its own remain in the history only",
                 archived.len()
             ),
             Some(Err(e)) => warn!("cannot archive this node's stale state: {e}"),

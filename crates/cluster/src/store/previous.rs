@@ -131,7 +131,7 @@ fn read_up_to(from: &mut impl Read, bytes: u64) -> io::Result<Vec<u8>> {
 }
 
 fn decrypt(file: &Path, key: &PrivateKey, to: &mut File) -> io::Result<()> {
-    let damaged = || io::Error::other("the encrypted copy is damaged, or of another node");
+    let damaged = || io::Error::other("the encrypted copy is damaged, or belongs to another node");
     let mut from = BufReader::new(File::open(file)?);
     for number in 0.. {
         let length = read_up_to(&mut from, 8)?.try_into();

@@ -90,8 +90,8 @@ impl CloseReason {
 impl fmt::Display for CloseReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Leaving => "its agent ends",
-            Self::NotMember => "this node is no member of its cluster",
+            Self::Leaving => "its agent is stopping",
+            Self::NotMember => "this node is not a member of its cluster",
             Self::Removed => "this node was removed from its cluster",
             Self::Redundant => "another connection is in use",
             Self::Protocol => "it speaks another version of the protocol",

@@ -46,7 +46,8 @@ pub(crate) fn check_stack(project: &mut Project, fault: &mut dyn FnMut(String, S
             .get("x-wharfie")
             .is_some_and(|x| x.get("job-labels").is_some())
         {
-            let message = "`job-labels` belongs to the whole file: set it at its top".to_owned();
+            let message =
+                "`job-labels` belongs to the whole file: set it at its top level".to_owned();
             fault(format!("services.{name}.x-wharfie.job-labels"), message);
         }
         for (i, mut job) in jobs_of(service).into_iter().enumerate() {
@@ -97,7 +98,7 @@ fn check_job(service: &Service, job: &JobSettings) -> Result<(), (&'static str, 
     if !is_name(&job.name) {
         return Err((
             "name",
-            format!("a name has at most {MAX_NAME_BYTES} letters, digits, `.`, `_` and `-`"),
+            format!("a name may have at most {MAX_NAME_BYTES} letters, digits, `.`, `_` and `-`"),
         ));
     }
     schedule::time_zone(&job.time_zone).map_err(|why| ("time-zone", why))?;
@@ -124,7 +125,7 @@ fn check_job(service: &Service, job: &JobSettings) -> Result<(), (&'static str, 
         ),
         None if !job.user.is_empty() => (
             "user",
-            "`user` goes with `exec`: set the `user` of the service instead",
+            "`user` applies only to `exec`: set the `user` of the service instead",
         ),
         _ => return Ok(()),
     };

@@ -41,7 +41,7 @@ impl Schedule {
     /// The text or the zone is invalid, or the schedule is never due.
     pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
         if text.len() > MAX_BYTES {
-            return Err(format!("a schedule has at most {MAX_BYTES} bytes"));
+            return Err(format!("a schedule may have at most {MAX_BYTES} bytes"));
         }
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
@@ -132,7 +132,7 @@ fn describe_mistake(fields: &[&str]) -> String {
             );
         }
     }
-    format!("the fields of {:?} do not go together", fields.join(" "))
+    format!("the fields of {:?} contradict each other", fields.join(" "))
 }
 
 /// A time for `croner`, whose own adapter is for another major version of `jiff`.

@@ -64,7 +64,8 @@ pub fn status<'a>(reports: impl IntoIterator<Item = (&'a str, &'a BootReport)>) 
         let versions = group_nodes(files.iter().map(|(node, f)| (&*f.version, *node)));
         if versions.len() > 1 {
             status.problems.push(format!(
-                "stack {stack}: nodes have different versions of its file ({}); the latest change counts: copy that file to the other nodes",
+                "stack {stack}: nodes have different versions of its file ({}); the latest change wins: copy that \
+                 file to the other nodes",
                 versions.join("; ")
             ));
         }

@@ -436,7 +436,7 @@ fn check_requested(
     }
     if lan.taken.contains(&asked) {
         return Err(AllocationError::Unavailable(format!(
-            "{what} is used by another machine of the network"
+            "{what} is used by another machine on the network"
         )));
     }
     match taken.in_use.get(&asked) {
@@ -466,7 +466,7 @@ fn reservation_fault(
         return None;
     }
     let why = match taken.in_use.get(&reserved) {
-        _ if lan.taken.contains(&reserved) => "another machine of the network uses it".to_owned(),
+        _ if lan.taken.contains(&reserved) => "another machine on the network uses it".to_owned(),
         Some((_, other)) if *other != claim.owner => format!("{} has it", other.called()),
         _ if director.is_excluded(reserved) => "it is excluded".to_owned(),
         _ if lan.may_hold(director, &address.node, reserved) => {

@@ -23,7 +23,7 @@ use crate::reconcile::{Refusal, UpOptions, lifecycle, up};
 use crate::share::LocalTasks;
 
 /// Reason for a task that was not on this node before.
-const NEW: &str = "it is new here";
+const NEW: &str = "it is new on this node";
 /// Reason for a container that shares the network namespace of another one, which has a new namespace since.
 const STRANDED: &str = "the container whose network it shares was started again";
 
@@ -313,7 +313,7 @@ fn stays_ended(stack: &Stack, task: &str, record: &Record) -> Option<String> {
         End::Cut(code) if matches!(policy, Policy::Never | Policy::HandsOff) => code,
         _ => return None,
     };
-    (code != 0).then(|| format!("ended with code {code}, {policy}"))
+    (code != 0).then(|| format!("exited with code {code}, {policy}"))
 }
 
 /// Adds missing images that cannot be pulled, as if they existed. Creating their containers then fails with a reason,
@@ -347,9 +347,9 @@ fn to_replace(stack: &Stack, seen: &Observed, events: &EngineEvents) -> BTreeMap
         let name = names::container(&stack.project.name, service, container.number);
         let sick = container.health == Health::Unhealthy && container.is_running();
         let reason = if events.changed.contains(&container.id) {
-            "somebody else changed it"
+            "it was changed outside Wharfie"
         } else if container.name != name {
-            "somebody else renamed it"
+            "it was renamed outside Wharfie"
         } else if sick && policy != Policy::Never {
             "it is unhealthy"
         } else {
@@ -468,7 +468,7 @@ fn why(operation: &Operation, seen: &Observed) -> Reason {
 fn ended(container: &Container) -> String {
     match container.exit_code {
         Some(code) if container.state != crate::State::Created => {
-            format!("it ended with code {code}")
+            format!("it exited with code {code}")
         }
         _ => "it had not been started".to_owned(),
     }

@@ -141,7 +141,8 @@ pub fn check<'a>(
         }
         if has_proxy && !other.udp && proxy_ports.contains(&port) {
             return Err(format!(
-                "ambassador {name} has port {port}, which the HTTP proxy needs: choose another port, also with `wharfie ingress init`"
+                "ambassador {name} has port {port}, which the HTTP proxy needs: choose another port for it, or for \
+                 the proxy with `wharfie ingress init`"
             ));
         }
     }
@@ -173,9 +174,9 @@ pub fn far_end<'a>(
             let protocol = if far.udp { "UDP" } else { "TCP" };
             Err(format!("ambassador {name} forwards {protocol}"))
         }
-        Some(far) if far.to.iter().any(|to| read_remote(to).is_some()) => {
-            Err(format!("ambassador {name} leads to an ambassador itself"))
-        }
+        Some(far) if far.to.iter().any(|to| read_remote(to).is_some()) => Err(format!(
+            "ambassador {name} itself forwards to an ambassador"
+        )),
         Some(far) => Ok(far),
     }
 }
@@ -189,7 +190,7 @@ pub fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result
         let targets = near.to.iter().filter_map(|to| read_remote(to));
         for (far, node) in targets.filter(|(far, _)| name == changed || *far == changed) {
             far_end(all, far, near.udp).map_err(|why| {
-                format!("ambassador {name} could not lead to {far}@{node}: {why}")
+                format!("ambassador {name} cannot forward to {far}@{node}: {why}")
             })?;
         }
     }
@@ -217,7 +218,7 @@ pub fn check_target(text: &str) -> Result<(), String> {
     match read_remote(text).is_some() && weight.is_ok_and(|w: u32| w <= MAX_WEIGHT) {
         true => Ok(()),
         false => Err(format!(
-            "{text:?} is no target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
+            "{text:?} is not a valid target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
         )),
     }
 }
@@ -227,8 +228,11 @@ pub fn check_target(text: &str) -> Result<(), String> {
 /// # Errors
 /// The text is neither.
 pub fn read_target(text: &str) -> Result<Target, String> {
-    let wrong =
-        || format!("{text:?} is no target: write it as in shop/redis:6379 or 192.168.1.52:6379");
+    let wrong = || {
+        format!(
+            "{text:?} is not a valid target: write it as in shop/redis:6379 or 192.168.1.52:6379"
+        )
+    };
     let (text, weight) = match text.rsplit_once('=') {
         Some((text, weight)) => {
             let weight: u32 = weight.parse().map_err(|_| wrong())?;
@@ -279,11 +283,11 @@ pub fn from_links(
             .strip_prefix(scheme)
             .filter(|t| read_target(t).is_ok());
         let target = target.ok_or_else(|| {
-            format!("{name}={value} is no link: it should be {scheme} with an address and a port")
+            format!("{name}={value} is not a valid link: it should be {scheme} with an address and a port")
         })?;
         if let Some((other, to)) = found.get(&(udp, port)).filter(|(_, to)| to != target) {
             return Err(format!(
-                "{other} leads port {port} to {to}, and {name} to {target}"
+                "{other} forwards port {port} to {to}, and {name} to {target}"
             ));
         }
         found.insert((udp, port), (name, target.to_owned()));
@@ -331,7 +335,7 @@ mod tests {
         let twice = read(&[("A_PORT_1_TCP", "tcp://a:1"), ("B_PORT_1_TCP", "tcp://b:1")]);
         assert_eq!(
             twice.unwrap_err(),
-            "A_PORT_1_TCP leads port 1 to a:1, and B_PORT_1_TCP to b:1"
+            "A_PORT_1_TCP forwards port 1 to a:1, and B_PORT_1_TCP to b:1"
         );
     }
 

@@ -57,7 +57,10 @@ pub fn nginx_proxy(
     }
     let protocol = variable("VIRTUAL_PROTO").unwrap_or("http");
     if !matches!(protocol, "http" | "grpc") {
-        ignore("VIRTUAL_PROTO", "the proxy speaks http and grpc with tasks");
+        ignore(
+            "VIRTUAL_PROTO",
+            "the proxy supports only http and grpc to tasks",
+        );
         return (Vec::new(), ignored);
     }
     for name in UNSUPPORTED.into_iter().filter(|n| variable(n).is_some()) {
@@ -74,7 +77,7 @@ pub fn nginx_proxy(
     );
     let (certified, invalid): (Vec<String>, _) = certified.into_iter().partition(|h| is_name(h));
     for name in invalid {
-        ignore("LETSENCRYPT_HOST", &format!("{name:?} is no host name"));
+        ignore("LETSENCRYPT_HOST", &format!("{name:?} is not a host name"));
     }
     let has_authority = cluster.acme.is_some();
     if !certified.is_empty() && !has_authority {

@@ -141,7 +141,7 @@ pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, 
     let (host, path) = requests.split_at(requests.find('/').unwrap_or(requests.len()));
     if requests.is_empty() || host.contains([':', ' ']) || path.contains(['?', ' ']) {
         return Err(format!(
-            "{requests:?} is no host with a path: write it as in nas.example.org/files"
+            "{requests:?} is not a host with a path: write it as in nas.example.org/files"
         ));
     }
     let is_server = server.rsplit_once(':').is_some_and(|(host, port)| {
@@ -149,7 +149,7 @@ pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, 
     });
     if !is_server {
         return Err(format!(
-            "{server:?} is no host with a port: write it as in 192.168.1.20:5000"
+            "{server:?} is not a host with a port: write it as in 192.168.1.20:5000"
         ));
     }
     let some = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
@@ -160,7 +160,7 @@ pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, 
         ..Definition::default()
     };
     let route = definition.routes(server).into_iter().next();
-    route.ok_or_else(|| format!("{requests:?} is for no requests"))
+    route.ok_or_else(|| format!("{requests:?} matches no requests"))
 }
 
 impl Definition {

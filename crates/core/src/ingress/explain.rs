@@ -36,7 +36,7 @@ pub fn explain<'t>(table: &'t Table, url: &str) -> Result<Explanation<'t>, Strin
     let (tls, rest) = match url.split_once("://") {
         Some(("https", rest)) => (true, rest),
         Some(("http", rest)) => (false, rest),
-        Some(_) => return Err(format!("{url:?} is no URL with http or https")),
+        Some(_) => return Err(format!("{url:?} is not an http:// or https:// URL")),
         None => (false, url),
     };
     let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));

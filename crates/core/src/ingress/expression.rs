@@ -108,7 +108,7 @@ impl<'t> Parser<'t> {
 
     fn text(&mut self) -> Result<&'t str, String> {
         let quote = self.rest.chars().next().filter(|c| "`\"'".contains(*c));
-        let quote = quote.ok_or_else(|| format!("a text is missing before {:?}", self.rest))?;
+        let quote = quote.ok_or_else(|| format!("a string is missing before {:?}", self.rest))?;
         let text = &self.rest[1..];
         let end = text
             .find(quote)
@@ -257,7 +257,7 @@ mod tests {
             ("Host(`a.org`", "\")\" is missing at the end"),
             ("Host(`a.org`) &&", "is missing"),
             ("Host(`a.org`) Path(`/`)", "is not expected there"),
-            ("Host(a.org)", "a text is missing before"),
+            ("Host(a.org)", "a string is missing before"),
             ("HostSNI(`*`)", "HostSNI is not supported"),
             ("Path(`x`)", "a path begins with /"),
             ("Path(`/{id}`)", "use PathRegexp"),

@@ -361,7 +361,7 @@ pub struct Ignored {
 impl Ignored {
     /// The reason for a label that asks for a certificate, if the cluster has no public authority.
     const NO_AUTHORITY: &str =
-        "no public authority is set: `wharfie ingress init --acme MAIL` orders certificates";
+        "no public CA is set: `wharfie ingress init --acme MAIL` orders certificates";
 }
 
 impl fmt::Display for Ignored {

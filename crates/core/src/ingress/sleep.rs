@@ -180,10 +180,7 @@ pub fn obstacle(stack: &Stack, name: &str, vips: &Vips) -> Option<String> {
     }
     let is_fixed = |published: &str| published.parse::<u16>().is_ok_and(|p| p > 0);
     if let Some(port) = service.ports.iter().find(|p| !is_fixed(&p.published)) {
-        return Some(format!(
-            "port {} is published at no fixed number",
-            port.target
-        ));
+        return Some(format!("port {} has no fixed published port", port.target));
     }
     let others = stack
         .active

@@ -22,7 +22,8 @@ pub struct Table {
 /// Two services that ask for the same requests.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{route} asks for the same requests as {holder} ({rule}): change one of them, or give both a `weight` and the same settings"
+    "{route} matches the same requests as {holder} ({rule}): change one of them, or give both a `weight` and the same \
+     settings"
 )]
 pub struct Clash {
     /// The route that has no effect.

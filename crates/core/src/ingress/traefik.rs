@@ -279,9 +279,11 @@ impl<'a> Labels<'a> {
                     {
                         match is_name(name) {
                             true => names.push(name.to_ascii_lowercase()),
-                            false => {
-                                self.ignore(owner, set.label, &format!("{name:?} is no host name"))
-                            }
+                            false => self.ignore(
+                                owner,
+                                set.label,
+                                &format!("{name:?} is not a host name"),
+                            ),
                         }
                     }
                 }
@@ -336,7 +338,7 @@ impl<'a> Labels<'a> {
                 let failed = |why: String| (set.label.to_owned(), why);
                 let name = local_name(set.value).ok_or_else(|| {
                     failed(format!(
-                        "service {} is one of Traefik itself or of a file",
+                        "service {} is internal to Traefik, or defined in a file",
                         set.value
                     ))
                 })?;

@@ -142,7 +142,7 @@ pub fn overdue(job: &Job, ledger: &Ledger, now: Millis) -> Option<Notice> {
     let (at, why) = match (oldest, next) {
         _ if ledger.cursor.max(job.since) > now + MAX_CLOCK_SKEW_MS => (
             ledger.cursor.max(job.since),
-            "lies in the future, and no earlier one starts: a clock is or was wrong".to_owned(),
+            "lies in the future and blocks all earlier runs: a clock is or was wrong".to_owned(),
         ),
         (_, Some(at)) if now > job.deadline(at) => (
             at,

@@ -75,7 +75,10 @@ impl Journal {
             let outcome = match self.find(task) {
                 Some(attempt) => attempt.outcome.clone()?,
                 None if known.is_none() && task.node == me && self.has_forgotten(task) => {
-                    Outcome::new(RunState::Missed, "its node has no record of so old a run")
+                    Outcome::new(
+                        RunState::Missed,
+                        "its node no longer has a record of this run",
+                    )
                 }
                 None => return None,
             };

@@ -89,7 +89,7 @@ impl Outcome {
                 RunState::Missed,
                 "its host or Engine stopped during the run",
             ),
-            _ => Self::new(RunState::Failed, format!("it ended with code {code}")),
+            _ => Self::new(RunState::Failed, format!("it exited with code {code}")),
         };
         Self {
             exit_code: Some(code),

@@ -79,10 +79,10 @@ impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::OtherCannot => {
-                "this node demands encryption (`network-encrypt`), and that one has no key for it"
+                "this node requires encryption (`network-encrypt`), and the other node has no encryption key"
             }
             Self::OwnCannot => {
-                "that node demands encryption (`network-encrypt`), and this one has no key for it"
+                "the other node requires encryption (`network-encrypt`), and this node has no encryption key"
             }
         })
     }

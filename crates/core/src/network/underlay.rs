@@ -95,7 +95,8 @@ pub fn fault(
             false => open.join(", "),
         };
         return Some(format!(
-            "containers on this node and on other nodes cannot reach each other: `network-address` is {own}, which is no address of this host; it has {open}"
+            "containers on this node and on other nodes cannot reach each other: `network-address` is {own}, which is \
+             not an address of this host; it has {open}"
         ));
     }
     let same = others.iter().filter(|(_, address)| *address == own);
@@ -210,7 +211,7 @@ mod tests {
         );
         let foreign = explain(one("192.168.56.11")).unwrap();
         assert!(
-            foreign.contains("is 192.168.56.11, which is no address of this host"),
+            foreign.contains("is 192.168.56.11, which is not an address of this host"),
             "{foreign}"
         );
         assert!(foreign.contains("10.0.2.15, 192.168.56.10"), "{foreign}");

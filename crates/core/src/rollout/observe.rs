@@ -83,7 +83,7 @@ impl ObservedTask {
         }
         match (self.running, self.health, self.exit_code) {
             (true, Health::Unhealthy, _) => Some("it is unhealthy".to_owned()),
-            (false, _, Some(code)) => Some(format!("it ended with code {code}")),
+            (false, _, Some(code)) => Some(format!("it exited with code {code}")),
             _ => None,
         }
     }

@@ -19,7 +19,7 @@ pub const USER_REQUEST: &str = "it was asked for";
 pub enum Refused {
     /// The service has no rollout.
     #[error(
-        "service {0} has no rollout: it has one when `up` changes it and its file has `deploy.update_config`"
+        "service {0} has no rollout: `up` starts one when it changes a service that has `deploy.update_config`"
     )]
     None(String),
     /// The rollout is over.

@@ -147,7 +147,7 @@ pub(super) fn compare_ranks(best: Rank, next: Rank, service: &str) -> String {
     } else if best.tasks != next.tasks {
         "has the fewest tasks".to_owned()
     } else {
-        "is as good as others".to_owned()
+        "is as suitable as any other node".to_owned()
     }
 }
 

@@ -104,7 +104,7 @@ fn the_path_is_explained_hop_by_hop() {
         &good,
         &[
             "names: db is 10.1.63.2, the service's own address",
-            "address of shop/db: 10.1.63.2 leads to task 1 on h2",
+            "address of shop/db: 10.1.63.2 forwards to task 1 on h2",
             "both are on shop_net: 10.1.0.2 to 10.1.0.66",
             "node h1 to h2: VXLAN 42 over 192.168.0.1 to 192.168.0.2, encrypted, to 02:00:00:01:00:42",
             "firewall of shop/db/1, ingress: it is not filtered",
@@ -117,7 +117,7 @@ fn the_path_is_explained_hop_by_hop() {
     );
     assert_eq!(
         last(&trace_port(&s, "web", "gone", 1)),
-        "`gone` is no container, service, node or address"
+        "`gone` is not a container, service, node or address"
     );
     s.node("h2").containers[0]
         .networks
@@ -183,7 +183,7 @@ fn a_service_resolves_to_its_ready_tasks() {
     };
     let partly = trace_with_faults(&s, "web", "db", 80, &[("h3", fault)]);
     assert!(partly.arrives());
-    says(&partly, &["leads to 2 tasks in turn: 1 on h2, 3 on h3"]);
+    says(&partly, &["forwards to 2 tasks in turn: 1 on h2, 3 on h3"]);
     assert_eq!(partly.notes.len(), 2);
     assert_eq!(
         partly.notes[1],
@@ -221,11 +221,11 @@ fn explains_why_nodes_exchange_no_packets() {
     for (reason, why) in [
         (
             Reason::OtherCannot,
-            "h1 demands encryption (`network-encrypt`), and h2 has no key",
+            "h1 requires encryption (`network-encrypt`), and h2 has no encryption key",
         ),
         (
             Reason::OwnCannot,
-            "h2 demands encryption (`network-encrypt`), and h1 has no key",
+            "h2 requires encryption (`network-encrypt`), and h1 has no encryption key",
         ),
     ] {
         let path = on("h1", "h2", Plan::Blocked(reason));
@@ -254,7 +254,7 @@ fn finds_the_owner_of_an_address() {
     assert!(trace_port(&s, "10.1.0.2", "10.1.0.66", 80).arrives());
     says(
         &trace_port(&s, "web", "10.1.63.2", 80),
-        &["address of shop/db: 10.1.63.2 leads to task 1"],
+        &["address of shop/db: 10.1.63.2 forwards to task 1"],
     );
     let out = trace_port(&s, "web", "example.org", 443);
     assert!(out.arrives());
@@ -353,11 +353,11 @@ fn ingress_ports_lead_from_any_node_to_a_task() {
         port: 15432,
     };
     let fault = NetworkFault {
-        what: not_published(taken, "shop/db", "another program of this host has it"),
+        what: not_published(taken, "shop/db", "another program on this host uses it"),
         ..NetworkFault::default()
     };
     let other = trace_with_faults(&s, "198.51.100.7", "h3", 15432, &[("h3", fault)]);
-    assert!(last(&other).contains("another program of this host has it"));
+    assert!(last(&other).contains("another program on this host uses it"));
     assert!(
         last(&trace_port(&s, "198.51.100.7", "h2", 15432))
             .contains("does not exist on this node yet")

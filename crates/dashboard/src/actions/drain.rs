@@ -35,7 +35,7 @@ pub(super) async fn drain(view: View) -> Result<Response, Failure> {
                 .await?;
             let late = || {
                 Failure::failed("some tasks have not moved within ten minutes")
-                    .help("the drain goes on; the overview says what they wait for")
+                    .help("the drain continues; the overview shows what they wait for")
             };
             tokio::time::timeout(MOVE_TIMEOUT, follow(&view, &tasks, &progress))
                 .await

@@ -88,7 +88,7 @@ async fn change_rollout(view: &View) -> Result<Update, Failure> {
         if change == "pause" {
             "the rollout is paused."
         } else {
-            "the rollout goes on."
+            "the rollout is resumed."
         },
     ))
 }
@@ -111,7 +111,7 @@ async fn change_job(view: &View) -> Result<Update, Failure> {
     let message = match operation {
         "run" => "a run was added.",
         "pause" => "the schedule is paused.",
-        "resume" => "the schedule goes on.",
+        "resume" => "the schedule is resumed.",
         _ => "the runs that had not ended were cancelled.",
     };
     Ok(done(

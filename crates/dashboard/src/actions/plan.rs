@@ -46,7 +46,7 @@ impl Description {
             );
             let away = away
                 .iter()
-                .map(|why| format!("{why}: it does its part when it is back"));
+                .map(|why| format!("{why}: it applies the change when it is back"));
             for notice in plan.notices.iter().cloned().chain(away) {
                 if !self.notices.contains(&notice) {
                     self.notices.push(notice);

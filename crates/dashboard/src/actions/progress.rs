@@ -86,7 +86,9 @@ impl Progress {
                 if over { Tone::Good } else { Tone::Warning },
                 &status,
             ),
-            Message::Noted { why } => self.set(why, Tone::Neutral, "Does its part when it is back"),
+            Message::Noted { why } => {
+                self.set(why, Tone::Neutral, "Applies the change when it is back")
+            }
             Message::Done { .. } | Message::Failed { .. } => {}
         };
         let stack = crate::params::segment(view.params.get("stack"));

@@ -85,7 +85,7 @@ async fn current(view: &View, status: &Status, revision: u64) -> Result<Option<S
     match (view.stack(status), revision) {
         (Err(_), 0) if name.is_empty() => Err(Failure::usage("the stack needs a name")),
         (Err(_), 0) => Ok(None),
-        (Ok(_), 0) => Err(Failure::usage(format!("there is a stack {name} already"))
+        (Ok(_), 0) => Err(Failure::usage(format!("stack {name} already exists"))
             .help("choose another name, or edit that stack")),
         (Ok(stack), _) if stack.revision == revision => view
             .api
@@ -121,7 +121,7 @@ fn load(
     invalid(unbuilt.map(|service| {
         let fault = loaded.fault_at(
             &format!("services.{}.build", service.name),
-            "the dashboard builds no images",
+            "the dashboard cannot build images",
         );
         fault.help("run `wharfie build` where the sources are, or name an `image`")
     }))?;
@@ -139,7 +139,7 @@ impl Draft {
     pub(super) async fn read(view: &View) -> Result<Self, Failure> {
         if !view.may_deploy() {
             return Err(Failure::usage(format!(
-                "{} is a viewer, and may only look",
+                "{} is a viewer, and has read-only access",
                 view.who.name
             )));
         }
@@ -161,7 +161,7 @@ impl Draft {
             .nodes
             .iter()
             .find(|node| node.me)
-            .ok_or_else(|| Failure::failed("this node is in no cluster"))?;
+            .ok_or_else(|| Failure::failed("this node is not in a cluster"))?;
         let engine = view.engine(me).await?;
         let findings = support::check(&loaded.project, &plan, engine.api(), engine.builder());
         invalid(findings.refused.iter().map(|finding| {

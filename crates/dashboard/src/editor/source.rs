@@ -123,7 +123,7 @@ pub(super) fn load(
     if let Some((_, name)) = replicas.max().filter(|_| total > MAX_REPLICAS.into()) {
         faults.push(loaded.fault_at(
             &format!("services.{name}"),
-            format!("the stack has {total} tasks, and the editor takes {MAX_REPLICAS}"),
+            format!("the stack has {total} tasks, and the editor's limit is {MAX_REPLICAS}"),
         ));
     }
     for path in needs_programs(&loaded.project) {
@@ -301,7 +301,7 @@ configs: {page: {content: 'costs $$5'}}
         .unwrap_err();
         assert_eq!(
             faults.to_string(),
-            "compose.yaml:3:3: the stack has 1000000001 tasks, and the editor takes 10000"
+            "compose.yaml:3:3: the stack has 1000000001 tasks, and the editor's limit is 10000"
         );
     }
 

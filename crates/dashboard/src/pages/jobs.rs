@@ -52,7 +52,7 @@ pub(super) async fn list(view: &View, _: &Status) -> Rendered {
     let jobs = table(
         ["Job", "Schedule", "Next run", "Last run"],
         rows,
-        "no jobs. `x-wharfie.schedule` makes a service one.",
+        "no jobs. `x-wharfie.schedule` turns a service into a job.",
     );
     Ok(Page::new("Jobs", html! { (jobs) (pages) }))
 }

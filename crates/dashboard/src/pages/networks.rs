@@ -100,7 +100,7 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
         (search(&view.params, "Name of a service or network"))
         div.card.guide {
             @match from {
-                None => p { "Services on the same line reach each other, unless a firewall stops them. Choose a service to see whom it reaches." }
+                None => p { "Services on the same line reach each other, unless a firewall stops them. Choose a service to see which services it reaches." }
                 Some((name, _)) => {
                     p { "From " b { (text(name)) } "." @if view.who.is_admin() { " Choose a second service to trace a connection to it." } " " (link(&view.params.with("from", ""), "Choose another")) }
                     @if view.who.is_admin() { form #trace method="post" action=(href("trace", [])) { (hidden([("from", name.as_str())])) (trace) } }

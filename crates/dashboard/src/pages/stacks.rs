@@ -25,7 +25,7 @@ type Task<'a> = (&'a Node, &'a ReportedContainer);
 struct Tally {
     desired: usize,
     running: usize,
-    /// Tasks that have ended with code 0, or that a user has stopped.
+    /// Tasks that have exited with code 0, or that a user has stopped.
     at_rest: usize,
     has_trouble: bool,
 }

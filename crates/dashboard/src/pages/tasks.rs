@@ -107,7 +107,7 @@ pub(super) async fn task(view: &View, status: &Status) -> Rendered {
     let body = html! {
         div {
             @if node.may_answer() { (chart::usage(view, scope).await) }
-            @else { (notice(Tone::Warning, &sentence(&format!("{}. This is the last that it has reported.", node.unreachable_reason())))) }
+            @else { (notice(Tone::Warning, &sentence(&format!("{}. This is its last report.", node.unreachable_reason())))) }
         }
         (section("Details", &html! { div.card { (details) } }))
     };

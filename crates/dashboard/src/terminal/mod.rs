@@ -100,7 +100,7 @@ pub(crate) async fn open(view: View) -> Result<Response, Failure> {
             sink.send(&Update::Patch(picture)).await;
         }
         let message = match shell.await {
-            Ok(Ok(code)) => format!("the shell has ended with code {code}."),
+            Ok(Ok(code)) => format!("the shell has exited with code {code}."),
             Ok(Err(failure)) => failure.text(),
             Err(_) => "the terminal has failed.".to_owned(),
         };

@@ -67,7 +67,7 @@ pub(crate) async fn on_container(call: &Call<'_>, on: OnContainer) -> Result<Res
             if !call.is_admin() && !PS_ARGUMENTS.contains(&call.query.get("ps_args")) =>
         {
             return Err(Error::admins_only(
-                "other arguments than -ef and aux change what ps reads on the host",
+                "arguments other than -ef and aux change what ps reads on the host",
             ));
         }
         OnContainer::Start if call.bytes().await?.trim_ascii().len() > MAX_START_BODY_BYTES => {

@@ -189,7 +189,7 @@ pub(crate) async fn require_unreserved(call: &Call<'_>, kind: Kind, name: &str) 
     }
     match is_reserved {
         true => Err(Error::forbidden(format!(
-            "the name {name} is reserved for a {} of somebody else: choose another one",
+            "the name {name} is reserved for a {} of another user: choose another one",
             kind.word()
         ))),
         false => Ok(()),

@@ -57,7 +57,7 @@ pub(crate) fn host_access_of(container: &Value) -> Option<String> {
         }
     }
     if !matches!(text(&config["Runtime"]), "" | "runc" | "crun" | "oci") {
-        return Some("HostConfig.Runtime is not the usual one".to_owned());
+        return Some("HostConfig.Runtime is not the default runtime".to_owned());
     }
     if container["NetworkSettings"]["Networks"]
         .get("host")

@@ -291,8 +291,8 @@ impl Plan {
                 add(
                     Level::Fault,
                     format!(
-                        "{parent} does not delegate {origin}: {why}; IT has to add the records \
-                         below"
+                        "{parent} does not delegate {origin}: {why}; the parent zone's administrator has to add the \
+                         records below"
                     ),
                 );
                 continue;
@@ -319,8 +319,8 @@ impl Plan {
                 add(
                     level,
                     format!(
-                        "{parent} does not list the name server {}: IT has to add its NS and \
-                         address records",
+                        "{parent} does not list the name server {}: the parent zone's administrator has to add its NS \
+                         and address records",
                         shown(missing)
                     ),
                 );
@@ -352,8 +352,8 @@ impl Plan {
                     add(
                         Level::Fault,
                         format!(
-                            "{parent} has no address for {name}: IT has to add it there, because \
-                             the name is inside the delegated zone (glue record)"
+                            "{parent} has no address for {name}: the parent zone's administrator has to add it there, \
+                             because the name is inside the delegated zone (glue record)"
                         ),
                     );
                 } else if !lost.is_empty() {

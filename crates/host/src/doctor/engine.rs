@@ -100,7 +100,7 @@ pub(super) fn judge(facts: &Result<Facts, Error>) -> Vec<Finding> {
     findings.push(judge_storage_driver(&facts.driver));
     findings.push(match facts.cgroups.as_str() {
         "2" => Finding::ok("cgroups", "version 2"),
-        "" => Finding::unknown("cgroups", "the Engine does not say which version"),
+        "" => Finding::unknown("cgroups", "the Engine does not report the version"),
         version => Finding::warning(
             "cgroups",
             format!("version {version}: it works, but the kernel and Docker are phasing it out"),
@@ -143,7 +143,7 @@ fn judge_storage_driver(driver: &str) -> Finding {
             "vfs: every container stores a full copy of its image",
         )
         .with_fix("put \"storage-driver\": \"overlay2\" into /etc/docker/daemon.json (images must be pulled again)"),
-        "" => Finding::unknown("storage driver", "the Engine does not say which"),
+        "" => Finding::unknown("storage driver", "the Engine does not report it"),
         other => Finding::warning(
             "storage driver",
             format!("{other}: newer Engines no longer support it"),

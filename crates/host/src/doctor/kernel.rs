@@ -106,12 +106,13 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         (Support::Yes, _) => Finding::ok("wireguard", "in the kernel"),
         (Support::No, Support::Yes) => Finding::warning(
             "wireguard",
-            "not in the kernel: container traffic between hosts is encrypted by a program, which is slower",
+            "not in the kernel: container traffic between hosts is encrypted in user space, which is slower",
         )
         .with_fix("`modprobe wireguard`, or use a kernel built with CONFIG_WIREGUARD; a single host does not need it"),
         (Support::No, Support::No) => Finding::warning(
             "wireguard",
-            "not in the kernel, and no TUN device for a program that could replace it: traffic between hosts cannot be encrypted",
+            "not in the kernel, and no TUN device for the user-space implementation: traffic between hosts cannot be \
+             encrypted",
         )
         .with_fix("`modprobe wireguard` or `modprobe tun`, or use a kernel built with one of them"),
         _ => unknown("wireguard"),
@@ -137,7 +138,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
 }
 
 fn unknown(what: &str) -> Finding {
-    Finding::unknown(what, "only root may ask the kernel").with_fix("run `wharfie doctor` as root")
+    Finding::unknown(what, "only root can check this").with_fix("run `wharfie doctor` as root")
 }
 
 #[cfg(test)]
@@ -194,7 +195,7 @@ mod tests {
         let said = judge(&facts);
         assert!(
             said.iter()
-                .any(|f| f.check == "wireguard" && f.seen.contains("by a program"))
+                .any(|f| f.check == "wireguard" && f.seen.contains("in user space"))
         );
     }
 

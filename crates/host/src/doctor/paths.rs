@@ -118,7 +118,7 @@ fn judge_directory(
         ),
         DirectoryState::Nothing { creatable: false } => Finding::broken(
             check,
-            format!("{path} does not exist, and we may not create it"),
+            format!("{path} does not exist, and the current user may not create it"),
         )
         .with_fix("run `wharfie` as root, or set another directory"),
         DirectoryState::Directory {

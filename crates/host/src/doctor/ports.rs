@@ -112,7 +112,7 @@ fn judge_port(port: Port, owner: &Owner) -> Finding {
             return Finding::ok(
                 check,
                 format!(
-                    "an interface of the kernel uses it: for {}, or for another program",
+                    "a kernel network device uses it: for {}, or for another program",
                     port.purpose
                 ),
             );

@@ -41,7 +41,7 @@ impl Executor<'_> {
             let (code, output) = self.step_slots.release_while(ended).await?;
             if code != 0 {
                 return Err(Error::Local(format!(
-                    "{kind} of {}: `{}` ended with code {code}: {}",
+                    "{kind} of {}: `{}` exited with code {code}: {}",
                     service.name,
                     options.command.join(" "),
                     output.trim()
@@ -97,7 +97,7 @@ impl Executor<'_> {
                 Condition::CompletedSuccessfully if ended && code == 0 => return Ok(()),
                 Condition::CompletedSuccessfully if ended => {
                     return Err(Error::Wait(format!(
-                        "container {name} ended with code {code}, but it must end with 0"
+                        "container {name} exited with code {code}, but it must end with 0"
                     )));
                 }
                 Condition::CompletedSuccessfully => {}
@@ -108,14 +108,14 @@ impl Executor<'_> {
                 }
                 _ if ended => {
                     return Err(Error::Wait(format!(
-                        "container {name} ended with code {code}; see its log with `logs`"
+                        "container {name} exited with code {code}; see its log with `wharfie logs`"
                     )));
                 }
                 Condition::Started | Condition::Healthy => match health {
                     Some(HealthStatusEnum::HEALTHY) => return Ok(()),
                     Some(HealthStatusEnum::UNHEALTHY) => {
                         return Err(Error::Wait(format!(
-                            "container {name} is unhealthy; see its log with `logs`"
+                            "container {name} is unhealthy; see its log with `wharfie logs`"
                         )));
                     }
                     Some(HealthStatusEnum::STARTING) => {}

@@ -160,7 +160,7 @@ fn only_admins_reach_the_host(ada: &User, node: &Node) {
     node.ok("owner set agent --to ada");
     ada.run("-p agent restart")
         .has_code(4)
-        .says(["only admins change stack agent"]);
+        .says(["only admins may change stack agent"]);
     for command in [
         "-p agent pause",
         "-p agent commit a copy",

@@ -96,7 +96,10 @@ fn another_node_finishes_the_order_of_one_that_died() {
     let h1 = cluster.node(1);
     h1.ok("up -d");
     // The cluster certifies private names itself. The node that does so also orders the other certificates.
-    let orders = |node: &&Node| node.log().contains("an authority of its own");
+    let orders = |node: &&Node| {
+        node.log()
+            .contains("created the cluster's certificate authority")
+    };
     let first = || cluster.nodes().iter().find(orders);
     wait_until(|| {
         ensure!(first().is_some(), "no node has created an authority");
@@ -154,7 +157,7 @@ fn another_node_finishes_the_order_of_one_that_died() {
     first.start_agent();
     cluster.wait_until_all_up();
     h1.fails(1, "ingress renew shop.lan")
-        .says(["no public authority certifies shop.lan"]);
+        .says(["shop.lan does not use a public CA"]);
     h1.ok("ingress init --http 0");
     h1.ok("ingress renew shop.example.org");
     let issued = |count: usize| {

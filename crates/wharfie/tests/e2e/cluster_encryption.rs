@@ -176,7 +176,7 @@ fn traffic_between_hosts_is_encrypted() {
     let settings = "network-encrypt = \"always\"\nnetwork-address = \"192.0.2.99\"\n";
     h2.write("wharfie.toml", settings);
     h2.ok("reload");
-    let why = "`network-address` is 192.0.2.99, which is no address of this host";
+    let why = "`network-address` is 192.0.2.99, which is not an address of this host";
     wait_until(|| {
         let output = h1.run("status");
         ensure!(output.stdout.contains(why), "{output}");
@@ -227,13 +227,16 @@ fn traffic_between_hosts_is_encrypted() {
     wait_until(|| {
         ensure!(fetch_secret(h2).is_err(), "h1 still answers");
         let log = h2.log();
-        ensure!(log.contains("that one has no key for it"), "{log}");
+        ensure!(
+            log.contains("the other node has no encryption key"),
+            "{log}"
+        );
         Ok(())
     });
     // Every node gives this reason, for both directions.
     for node in cluster.nodes() {
         for (from, to) in [("client", "web"), ("web", "client")] {
-            let why = "h2 demands encryption (`network-encrypt`), and h1 has no key for it";
+            let why = "h2 requires encryption (`network-encrypt`), and h1 has no encryption key";
             node.fails(1, ["network", "trace", from, to]).says([why]);
         }
     }

@@ -75,8 +75,7 @@ fn a_stack_extends_from_one_host_to_two() {
     cluster.wait_until_all_up();
     wait_until(|| {
         let output = h2.ok("status").stdout;
-        let waits =
-            "stack late: web waits: h2 has none of its networks before the next `wharfie up`";
+        let waits = "stack late: web waits: h2 does not have the stack's networks until the next `wharfie up`";
         ensure!(
             output.contains(waits) && stays.iter().all(|s| output.contains(s)),
             "{output}"

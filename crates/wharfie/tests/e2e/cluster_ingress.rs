@@ -309,7 +309,7 @@ fn check_ambassadors(cluster: &Cluster) {
     h2.fails(1, "forward front/sells 18503:80")
         .says(["stack front has no service sells"]);
     let mut forward = h2.start("forward front/sales 18503:80");
-    forward.says("leads to front/sales:80");
+    forward.says("to front/sales:80; press Ctrl-C to stop");
     wait_until(|| {
         let url = "http://127.0.0.1:18503/cgi-bin/who";
         let (status, reply) = h2.host.machine().http_get(url)?;

@@ -212,7 +212,7 @@ fn a_port_that_the_host_uses_is_left_alone() {
         ensure!(
             output
                 .stdout
-                .contains("another program of this host has it"),
+                .contains("another program on this host uses it"),
             "{output}"
         );
         Ok(())

@@ -86,7 +86,7 @@ fn an_update_runs_in_steps_and_rolls_back_by_itself() {
         .replace("sleep 1000", "sh -c 'exit 7'");
     h1.write("compose.yaml", &bad);
     let up = h1.fails(1, "up -d");
-    up.says(["the rollout of app was taken back", "ended with code 7"]);
+    up.says(["the rollout of app was rolled back", "exited with code 7"]);
     wait_until(|| {
         ensure!(running_versions(&cluster, "rolled") == ["VERSION=2".to_owned()].into());
         run(6)
@@ -124,7 +124,7 @@ fn a_rollout_pauses_resumes_and_survives_its_coordinator() {
         h2.ok("rollout pause");
         let up = up.join().unwrap();
         up.has_code(1);
-        up.says(["came to a halt", "it was asked to pause"]);
+        up.says(["is paused: it was asked to pause", "rollout resume"]);
     });
     // Another node may have learned of the pause before this one.
     wait_until(|| {

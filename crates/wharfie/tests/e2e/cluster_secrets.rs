@@ -133,7 +133,7 @@ fn secrets_change_while_containers_run() {
     h1.fails(2, "secret create password large")
         .says(["512 KiB"]);
     h1.fails(2, ["secret", "create", "pass word", "first"])
-        .says(["is not a name"]);
+        .says(["is not a valid name"]);
     h1.fails(1, "secret set password first")
         .says(["wharfie secret create password"]);
     h1.ok("secret create password first");
@@ -323,7 +323,7 @@ fn files_and_variables_travel_with_the_stack() {
     h2.wait_to_see(h1, "down");
     // Only h1 can encrypt this secret for another key, so there is none, and the key still opens new backups.
     h2.fails(1, "secret recovery-key --replace")
-        .says(["there is no new recovery key", "secret shared"]);
+        .says(["no recovery key was created", "secret shared"]);
     h2.ok("backup all");
     h1.host.engine().api("GET", "/version", None).unwrap();
     h2.ok("node rm h1");

@@ -56,7 +56,7 @@ fn a_refused_node_is_told_why_and_learns_nothing() {
         let refused = node.fails(code, ["join", token]);
         refused.says(says.iter().copied());
     };
-    joins(h3, 2, "open-sesame", &["this is no join token"]);
+    joins(h3, 2, "open-sesame", &["this is not a join token"]);
     joins(h3, 2, &token[..token.len() - 5], &["cut off or mistyped"]);
     joins(h3, 2, &token.replace("-1-", "-9-"), &["another version"]);
     h1.fails(2, "token --ttl 0s").says(["--ttl"]);
@@ -90,7 +90,7 @@ fn a_refused_node_is_told_why_and_learns_nothing() {
     );
     assert_knows_nothing(h3);
     let own = h3.token();
-    joins(h3, 1, &own, &["was made here"]);
+    joins(h3, 1, &own, &["was created on this node"]);
 
     // A node that is removed while it is away learns that when it returns. It must join again.
     h4.kill_agent();

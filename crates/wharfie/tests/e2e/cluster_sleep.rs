@@ -167,7 +167,7 @@ fn ambassadors_encrypt(cluster: &Cluster) {
     h1.ok("ambassador add far-udp --udp --port 18611 --to 127.0.0.1:18610");
     h1.ok("ambassador add near-udp --udp --port 18612 --to far-udp@h3");
     h1.fails(1, "ambassador retarget far near@h2")
-        .says(["leads to an ambassador itself"]);
+        .says(["itself forwards to an ambassador"]);
     let capture = cluster.lab().capture().unwrap();
 
     let client = h1

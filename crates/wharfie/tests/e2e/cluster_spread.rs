@@ -386,8 +386,8 @@ services:
     };
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));
     let plan = h1.ok("plan");
-    plan.says(["task big/1 nowhere: waits: no node has 900 GiB of memory free"]);
-    plan.says(["task picky/1 nowhere: waits: no node satisfies node.labels.ssd == true"]);
+    plan.says(["task big/1 is not placed: waits: no node has 900 GiB of memory free"]);
+    plan.says(["task picky/1 is not placed: waits: no node satisfies node.labels.ssd == true"]);
     h1.ok("up -d");
     h2.ok("status")
         .says(["stack fits", "no node has 900 GiB of memory free"]);

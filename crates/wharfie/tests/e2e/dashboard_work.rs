@@ -245,7 +245,7 @@ fn uses_a_terminal_and_copies_files(browser: &Browser, home: &str, node: &Node) 
     browser.type_in("#keys", &format!("{CONTROL}c{RELEASE}"));
     browser.sees("#screen", "^C");
     browser.type_in("#keys", &format!("stty size; exit 3{ENTER}"));
-    browser.sees("#terminal-state", "ended with code 3");
+    browser.sees("#terminal-state", "exited with code 3");
     browser.holds("new RegExp(`^${document.querySelector('#screen').childElementCount} 1\\\\d\\\\d$`, 'm').test(document.querySelector('#screen').innerText)");
     browser.click("New shell");
     browser.sees("#terminal-state", "Connected");

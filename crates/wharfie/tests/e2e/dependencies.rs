@@ -79,7 +79,7 @@ services:
     };
     stack
         .fails(1, "up -d")
-        .says(["error: container failing-setup-1 ended with code 3"])
+        .says(["error: container failing-setup-1 exited with code 3"])
         .never_says("failing-web-1  Started");
     assert_eq!(stack.inspect("web-1")["State"]["Status"], "created");
 
@@ -129,7 +129,7 @@ services:
     let began = Instant::now();
     stack
         .fails(1, "up -d")
-        .says(["unhealthy-db-1 ended with code 0"]);
+        .says(["unhealthy-db-1 exited with code 0"]);
     assert!(began.elapsed() < Duration::from_secs(20));
 }
 
@@ -178,7 +178,7 @@ services:
     );
     stack
         .fails(1, "up -d --wait")
-        .says(["waiting-db-1 ended with code 4"]);
+        .says(["waiting-db-1 exited with code 4"]);
 }
 
 #[test]

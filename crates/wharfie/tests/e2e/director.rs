@@ -396,7 +396,7 @@ fn addresses_are_requested_probed_and_kept() {
         ensure!(
             output
                 .stdout
-                .contains("is used by another machine of the network"),
+                .contains("is used by another machine on the network"),
             "{}",
             output.stdout
         );
@@ -442,7 +442,7 @@ fn addresses_are_requested_probed_and_kept() {
         Ok(new)
     });
     wait_until(|| user.http_get(&format!("http://{new}:8080/")));
-    says("which is reserved for its name: another machine of the network uses it");
+    says("which is reserved for its name: another machine on the network uses it");
     // All addresses are in use.
     let last = at(160);
     h1.ok(format!("director init --range {last} --reserve web={last}").as_str());

@@ -25,7 +25,7 @@ services:
     stack.ok(doctor).says([
         "warning  port 53/tcp",
         "container sick-web-1 has it; Wharfie uses it for the director's zone",
-        "mend: publish another port for sick-web-1",
+        "fix: publish another port for sick-web-1",
         "warning  port 4790/udp",
     ]);
 

@@ -230,7 +230,7 @@ volumes: {data: }
     stack.write("compose.yaml", &failing);
     stack
         .fails(1, "up -d -t 0")
-        .says(["steps-web-pre_start-2-1 ended with code 3"]);
+        .says(["steps-web-pre_start-2-1 exited with code 3"]);
     assert_eq!(stack.inspect("web-1")["State"]["Running"], false);
     stack.write("compose.yaml", &failing.replace("exit 3", "exit 0"));
     stack.ok("up -d -t 0");

@@ -113,7 +113,7 @@ fn jobs_run_and_keep_their_results() {
     )
     .says(["try 2"]);
     h1.ok("status")
-        .says(["job cron/script", "failed: it ended with code 3"]);
+        .says(["job cron/script", "failed: it exited with code 3"]);
     assert_eq!(receive(&webhook)["event"], "job-failed");
     assert_eq!(history(h1, "next").len(), 0);
 

@@ -163,7 +163,7 @@ fn network_trace_matches_what_happens() {
     output.says([
         "vault is 10.",
         "the service's own address",
-        "leads to task 1 on h2",
+        "forwards to task 1 on h2",
         "both are on ways_front",
         "node h1 to h2",
         "x-wharfie.firewall.ingress[0]",
@@ -198,7 +198,7 @@ fn network_trace_matches_what_happens() {
     h1.ok("network trace h1 ways/web/1 --port 80")
         .says(["node h1", "it has 10."]);
     h1.fails(1, "network trace web nobody")
-        .says(["`nobody` is no container, service, node or address"]);
+        .says(["`nobody` is not a container, service, node or address"]);
     let odd = h1.fails(2, "network trace web vault --protocol carp");
     odd.says(["\"carp\" is not a protocol"]);
     let json = h2

@@ -31,8 +31,9 @@ impl HttpsClient {
     /// Verifies servers with these certificates, in PEM format, or else with those of the system.
     pub(super) fn new(roots: &str) -> Result<Self, String> {
         let own: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(roots.as_bytes()).collect();
-        let own =
-            own.map_err(|e| format!("the authority's root certificates cannot be read: {e}"))?;
+        let own = own.map_err(|e| {
+            format!("the certificate authority's root certificates cannot be read: {e}")
+        })?;
         http_client::connector(own).map(Self)
     }
 }
@@ -42,7 +43,7 @@ async fn send(
     request: Request<BodyWrapper<Bytes>>,
 ) -> Result<BytesResponse, AnyError> {
     if request.uri().scheme_str() != Some("https") {
-        return Err(format!("{} is no URL with https", request.uri()).into());
+        return Err(format!("{} is not an https:// URL", request.uri()).into());
     }
     let response = http_client::send(Some(tls), request).await?;
     Ok(BytesResponse::from(

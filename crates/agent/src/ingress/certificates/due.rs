@@ -193,7 +193,7 @@ impl CertificateManager {
                 order.issued.push(now());
             }
             Err(why) => {
-                warn!("{name} gets no new certificate: {why}");
+                warn!("cannot get a new certificate for {name}: {why}");
                 order.failures += 1;
                 (order.failed_at, order.error) = (now(), why.to_string());
             }
@@ -250,11 +250,13 @@ impl CertificateManager {
             let why = self.why_not(name, stored)?;
             let left = match stored.find(name) {
                 Some(c) if c.until > now() => {
-                    format!("the present one is valid until {}", date(c.until))
+                    format!("the current one is valid until {}", date(c.until))
                 }
                 _ => "HTTPS does not work for it".to_owned(),
             };
-            Some(format!("{name} gets no new certificate: {why}; {left}"))
+            Some(format!(
+                "cannot get a new certificate for {name}: {why}; {left}"
+            ))
         });
         failed.chain(stored.invalid.iter().cloned()).collect()
     }

@@ -29,7 +29,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 async fn read_file(path: &str, pem: &mut String) -> std::io::Result<()> {
     let metadata = tokio::fs::metadata(path).await?;
     if !metadata.is_file() || metadata.len() > MAX_FILE_BYTES {
-        return Err(std::io::Error::other("it is no file of at most 128 KiB"));
+        return Err(std::io::Error::other(
+            "it is not a regular file of at most 128 KiB",
+        ));
     }
     let file = tokio::fs::File::open(path).await?;
     file.take(MAX_FILE_BYTES).read_to_string(pem).await?;

@@ -173,15 +173,18 @@ impl CertificateManager {
         if let Some(authority) = &stored.authority {
             return Ok(authority.clone());
         }
-        let failed =
-            |e: String| Failure::failed(format!("the cluster's authority cannot be created: {e}"));
+        let failed = |e: String| {
+            Failure::failed(format!(
+                "the cluster's certificate authority cannot be created: {e}"
+            ))
+        };
         let authority = Authority::generate().map_err(|e| failed(e.to_string()))?;
         let bytes = serde_json::to_vec(&authority).map_err(|e| failed(e.to_string()))?;
         let written = self
             .secrets
             .store(AUTHORITY, Some(&bytes), "certificate authority");
         written.await?;
-        info!("the cluster has an authority of its own for private names");
+        info!("created the cluster's certificate authority for private names");
         Ok(authority)
     }
 
@@ -204,9 +207,9 @@ impl CertificateManager {
         let authority = stored.authority.as_ref();
         let none = || {
             match stored.is_complete {
-            true => Failure::failed("the cluster has no authority of its own yet")
-                .help("it gets one with the first token of a user, or the first route for a private name such as nas.lan"),
-            false => Failure::failed("this node cannot decrypt the authority now")
+            true => Failure::failed("the cluster has no certificate authority yet")
+                .help("it is created with the first user token, or the first route for a private name such as nas.lan"),
+            false => Failure::failed("this node cannot decrypt the key of the cluster's certificate authority now")
                 .help("try again when the other nodes are up"),
         }
         };
@@ -230,7 +233,7 @@ impl CertificateManager {
             }
             if issuer(name, wanted.acme.as_ref()) != Some(Issuer::Acme) {
                 return Err(
-                    Failure::failed(format!("no public authority certifies {name}")).help(
+                    Failure::failed(format!("{name} does not use a public CA")).help(
                         "`wharfie ingress init --acme MAIL` orders certificates for public names",
                     ),
                 );

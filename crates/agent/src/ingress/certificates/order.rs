@@ -31,7 +31,7 @@ pub(super) enum OrderError {
     #[error("{0}")]
     Delayed(String),
     /// The authority does not know the account any more. The next attempt creates one.
-    #[error("the authority has forgotten the cluster's account")]
+    #[error("the certificate authority no longer knows the cluster's ACME account")]
     NoAccount,
     /// The authority refuses. It counts refusals, so the next order waits longer.
     #[error("{0}")]
@@ -53,7 +53,9 @@ impl From<Error> for OrderError {
                 let all: Vec<String> = detail.into_iter().chain(more).collect();
                 Self::Refused(all.join("; "))
             }
-            Error::Timeout(_) => Self::Delayed("the authority takes too long".to_owned()),
+            Error::Timeout(_) => {
+                Self::Delayed("the certificate authority did not finish in time".to_owned())
+            }
             Error::Other(why) => Self::Delayed(why.to_string()),
             other => Self::Refused(other.to_string()),
         }
@@ -171,7 +173,8 @@ impl CertificateManager {
             }
             let challenge = authorization.challenge(wanted.clone());
             let challenge = challenge.ok_or_else(|| {
-                let why = "the authority offers no way to prove that the name is ours";
+                let why =
+                    "the certificate authority offers no supported ACME challenge for this name";
                 OrderError::Refused(why.to_owned())
             })?;
             let answer = challenge.key_authorization();
@@ -206,7 +209,7 @@ impl CertificateManager {
                 return Err(Error::Api(why).into());
             }
         }
-        let refused = OrderError::Refused("the authority refused the order".to_owned());
+        let refused = OrderError::Refused("the certificate authority refused the order".to_owned());
         Err(ready.map_or_else(OrderError::from, |_| refused))
     }
 

@@ -74,7 +74,7 @@ impl Stored {
                     Ok(certificate) => stored.add(certificate),
                     Err(why) => stored
                         .invalid
-                        .push(format!("secret {name} is no certificate: {why}")),
+                        .push(format!("secret {name} is not a certificate: {why}")),
                 }
             }
         }

@@ -80,7 +80,7 @@ fn describe(link: &IssuedLink, context: Option<&str>) -> (String, Vec<String>) {
                     "From another machine, forward the port first: ssh -L {}:{local} {node}",
                     local.port()
                 ),
-                "`wharfie user add` and `wharfie user password` open the dashboard to the network."
+                "To open the dashboard to the network, run `wharfie user add` and `wharfie user password`."
                     .to_owned(),
             ];
             (format!("http://{local}{path}"), advice.into())

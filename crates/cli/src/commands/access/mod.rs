@@ -54,7 +54,7 @@ fn only_says(context: &Context, what: &str) -> Result<bool, Failure> {
 /// Parses a name that becomes a part of a path, for clap.
 fn plain_name(text: &str) -> Result<String, &'static str> {
     let name = wharfie_access::confine::is_plain_name(text).then(|| text.to_owned());
-    name.ok_or("a name has letters, digits, \"-\", \"_\" and \".\"")
+    name.ok_or("a name may contain only letters, digits, \"-\", \"_\" and \".\"")
 }
 
 fn show_time(millis: i64) -> String {

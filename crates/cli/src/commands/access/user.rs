@@ -129,7 +129,7 @@ fn read_password() -> Result<String, Failure> {
     let read = |prompt| {
         terminal::read_hidden_line(prompt).map_err(|e| match e.kind() {
             std::io::ErrorKind::Interrupted => {
-                Failure::Interrupted(Message::new("the password stays as it was"))
+                Failure::Interrupted(Message::new("the password was not changed"))
             }
             _ => Failure::usage(format!("cannot read the password: {e}"))
                 .help("it must be text in UTF-8"),

@@ -67,7 +67,7 @@ fn print_changes(edited: &Edited, dry_run: bool) -> Result<(), Failure> {
     let new = edited.added.iter().map(|r| format!("{add} {r}"));
     output::lines(gone.chain(new))?;
     if edited.added.is_empty() && edited.removed.is_empty() {
-        output::say("nothing to change: the zone is already like this");
+        output::say("nothing to change: the zone is up to date");
     }
     edited.notes.iter().for_each(|note| output::warn(note));
     Ok(())

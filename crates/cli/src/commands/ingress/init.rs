@@ -150,7 +150,7 @@ impl Init {
             Some(mail) if !mail.contains('@') => {
                 return Err(
                     Failure::usage(format!("--acme: {mail:?} is not a mail address"))
-                        .help("authorities write to it if something is wrong with a certificate"),
+                        .help("the certificate authority sends notices about certificates to this address"),
                 );
             }
             Some(mail) => {
@@ -171,7 +171,7 @@ impl Init {
         if let Some(url) = &self.acme_server {
             if !url.starts_with("https://") {
                 return Err(Failure::usage(format!(
-                    "--acme-server: {url:?} is no URL with https"
+                    "--acme-server: {url:?} is not an https:// URL"
                 )));
             }
             if acme.directory != *url {

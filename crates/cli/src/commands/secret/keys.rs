@@ -54,8 +54,8 @@ impl Recover {
         let count: usize = agent.post_json("/v1/secrets/recover", &key).await?;
         output::say(&match count {
             0 => "nothing to recover: this node can decrypt everything".to_owned(),
-            1 => "recovered 1 content".to_owned(),
-            _ => format!("recovered {count} contents"),
+            1 => "recovered 1 secret or config".to_owned(),
+            _ => format!("recovered {count} secrets and configs"),
         });
         Ok(())
     }

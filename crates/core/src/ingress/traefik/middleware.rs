@@ -38,7 +38,8 @@ impl<'a> Options<'a> {
     pub(super) fn error_pages(&mut self, target: Target) -> Result<Filter, String> {
         let status = self.need("errors.status")?;
         let read = |text: &str| {
-            StatusRange::parse(text).ok_or_else(|| format!("errors.status: {text:?} is no status"))
+            StatusRange::parse(text)
+                .ok_or_else(|| format!("errors.status: {text:?} is not an HTTP status"))
         };
         let status: Result<_, String> = status.split(',').map(read).collect();
         let path = self.take("errors.query").unwrap_or("/{status}.html");

@@ -148,7 +148,7 @@ pub(super) fn read<'a: 's, 's>(
                 ("server.scheme", "h2c") => target.protocol = Protocol::H2c,
                 ("server.scheme", other) => {
                     return Err(failed(format!(
-                        "the proxy speaks http and h2c with tasks, not {other}"
+                        "the proxy supports only http and h2c to tasks, not {other}"
                     )));
                 }
                 ("sticky" | "sticky.cookie", _) if flag(value) == Some(false) => {}

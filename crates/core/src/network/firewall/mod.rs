@@ -90,7 +90,7 @@ impl std::str::FromStr for Ports {
     /// Parses `80` or `8000-8010`.
     fn from_str(text: &str) -> Result<Self, String> {
         let (first, last) = text.split_once('-').unwrap_or((text, text));
-        let wrong = || format!("{text:?} is no port or range of ports such as 8000-8010");
+        let wrong = || format!("{text:?} is not a port or a range of ports such as 8000-8010");
         let first = first.parse().map_err(|_| wrong())?;
         let last = last.parse().map_err(|_| wrong())?;
         match first <= last {

@@ -206,7 +206,7 @@ impl<'a> Tracer<'a> {
                     Reason::OwnCannot => (to, from),
                 };
                 let why = format!(
-                    "{} demands encryption (`network-encrypt`), and {} has no key for it",
+                    "{} requires encryption (`network-encrypt`), and {} has no encryption key",
                     strict.name, other.name
                 );
                 return self.stop(place, why);

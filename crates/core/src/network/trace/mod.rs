@@ -156,7 +156,7 @@ impl<'a> Tracer<'a> {
 
     fn run(&mut self) -> Step {
         let (snapshot, question) = (self.snapshot, self.question);
-        let unknown = |word: &str| format!("`{word}` is no container, service, node or address");
+        let unknown = |word: &str| format!("`{word}` is not a container, service, node or address");
         let Some(from) = find_endpoint(snapshot, question.from, None, &[]) else {
             return self.stop("from", unknown(question.from));
         };
@@ -191,7 +191,8 @@ impl<'a> Tracer<'a> {
                     true => Ok(()),
                     false => {
                         let why = format!(
-                            "{address} is outside: Wharfie does not manage the path to {}, and this is no port that every node publishes",
+                            "{address} is outside: Wharfie does not manage the path to {}, and this port is not \
+                             published on every node",
                             node.name
                         );
                         self.stop("from", why)
@@ -367,9 +368,9 @@ impl<'a> Tracer<'a> {
             return Err(Stopped);
         };
         let why = match each.len() {
-            1 => format!("{addresses} leads to task {}", each[0]),
+            1 => format!("{addresses} forwards to task {}", each[0]),
             n => format!(
-                "{addresses} leads to {n} tasks in turn: {}",
+                "{addresses} forwards to {n} tasks in turn: {}",
                 each.join(", ")
             ),
         };

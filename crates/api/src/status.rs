@@ -131,7 +131,9 @@ impl Status {
         for (stack, task, text) in self.unwell_tasks() {
             add(
                 Subject::Task(stack.to_owned(), task.clone()),
-                vec![format!("stack {stack}: {task} {text}")],
+                vec![format!(
+                    "stack {stack}: {task} {text}; see `wharfie -p {stack} logs`"
+                )],
             );
         }
         add(Subject::Cluster, self.boot().problems);
@@ -146,7 +148,7 @@ impl Status {
             .flat_map(|(_, report)| &report.containers);
         containers.filter(|c| !c.oneoff).filter_map(|c| {
             let text = match c.condition() {
-                "restarting" => "has ended, and its Engine is about to restart it",
+                "restarting" => "has exited, and its Engine is about to restart it",
                 "unhealthy" => "is unhealthy",
                 _ => return None,
             };
@@ -198,7 +200,7 @@ fn problems_of(node: &Node) -> Vec<String> {
     }
     if node.report.as_ref().is_some_and(|r| r.unwritable) {
         problems.push(format!(
-            "node {}: it cannot save the desired state: check whether its disk is full",
+            "node {}: it cannot save the desired state: its disk is full or failing; run `wharfie doctor` there",
             node.name
         ));
     }
@@ -208,7 +210,7 @@ fn problems_of(node: &Node) -> Vec<String> {
     problems.extend(faults.map(|f| format!("node {}: {}", node.name, f.what)));
     if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
         problems.push(format!(
-            "node {}: its clock is {} s {} this node's clock",
+            "node {}: its clock is {} s {} this node's clock; run `timedatectl set-ntp true` on both",
             node.name,
             skew.abs() / 1000,
             if skew > 0 { "ahead of" } else { "behind" }
@@ -240,7 +242,7 @@ mod tests {
         };
         let problem = Problem {
             subject: Subject::Task("shop".to_owned(), "web/2".to_owned()),
-            text: "stack shop: web/2 has ended, and its Engine is about to restart it".to_owned(),
+            text: "stack shop: web/2 has exited, and its Engine is about to restart it; see `wharfie -p shop logs`".to_owned(),
         };
         assert_eq!(status.problems(0), [problem]);
     }

@@ -1,8 +1,7 @@
 //! Logins of browsers: one-time links, passwords and tokens become sessions.
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, PoisonError};
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -17,6 +16,7 @@ use wharfie_api::access::{IssuedLink, NewLink, SetPassword};
 use wharfie_api::failure::Failure;
 use wharfie_dashboard::Credentials;
 
+use super::attempts::Attempts;
 use super::listeners::Place;
 use super::users::existing;
 use super::{AccessManager, Manager};
@@ -33,8 +33,8 @@ const MAX_ADDRESSES: usize = 10_000;
 
 /// Limits the guessing of passwords.
 pub(super) struct PasswordAttempts {
-    /// The current minute, and its attempts that have not succeeded, by address.
-    counts: Mutex<(i64, BTreeMap<Arc<str>, u32>)>,
+    /// Attempts that have not succeeded.
+    counts: Attempts<MAX_ATTEMPTS, MAX_ADDRESSES>,
     /// One hash is computed at a time.
     hashing: Arc<Semaphore>,
 }
@@ -42,36 +42,13 @@ pub(super) struct PasswordAttempts {
 impl Default for PasswordAttempts {
     fn default() -> Self {
         Self {
-            counts: Mutex::default(),
+            counts: Attempts::default(),
             hashing: Arc::new(Semaphore::new(1)),
         }
     }
 }
 
 impl PasswordAttempts {
-    /// Counts an attempt. Returns whether it is within the limits.
-    fn begin(&self, source: &Arc<str>, now: i64) -> bool {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if counts.0 != now / 60_000 {
-            *counts = (now / 60_000, BTreeMap::new());
-        }
-        if counts.1.len() >= MAX_ADDRESSES && !counts.1.contains_key(source) {
-            return false;
-        }
-        let count = counts.1.entry(Arc::clone(source)).or_default();
-        let is_allowed = *count < MAX_ATTEMPTS;
-        *count += u32::from(is_allowed);
-        is_allowed
-    }
-
-    /// Takes back an attempt that has succeeded.
-    fn forgive(&self, source: &str) {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = counts.1.get_mut(source) {
-            *count = count.saturating_sub(1);
-        }
-    }
-
     async fn compute<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> bcrypt::BcryptResult<T> + Send + 'static,
@@ -305,7 +282,7 @@ impl AccessManager {
             |_| Arc::clone(source),
             |ip| wharfie_edge::client_of(ip).to_string().into(),
         );
-        if !self.attempts.begin(source, now()) {
+        if !self.attempts.counts.begin(source, now()) {
             return Err(
                 Failure::failed("too many wrong passwords came from this address")
                     .help("try again in a minute"),
@@ -323,7 +300,7 @@ impl AccessManager {
         };
         let matches = self.attempts.compute(check).await == Some(true);
         if matches {
-            self.attempts.forgive(source);
+            self.attempts.counts.forgive(source);
         }
         Ok(stored.filter(|_| matches))
     }
@@ -335,7 +312,11 @@ mod tests {
 
     #[test]
     fn only_failed_attempts_count_and_only_for_a_minute() {
-        let (attempts, one, other) = (PasswordAttempts::default(), "one".into(), "other".into());
+        let (attempts, one, other) = (
+            PasswordAttempts::default().counts,
+            "one".into(),
+            "other".into(),
+        );
         assert!(attempts.begin(&one, 0));
         attempts.forgive(&one);
         assert_eq!((0..20).filter(|_| attempts.begin(&one, 1)).count(), 10);

@@ -1,6 +1,7 @@
 //! Users and their credentials, and the listeners at which they log in: HTTPS, Docker's API over TLS, and restricted
 //! sockets. What a user may do is decided in `wharfie-access`.
 
+mod attempts;
 mod audit;
 mod credentials;
 mod listeners;

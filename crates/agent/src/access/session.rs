@@ -1,9 +1,8 @@
 //! The connection of a user: logs each request in, and ends when the user loses a right.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
@@ -26,6 +25,7 @@ use wharfie_dashboard::Peer;
 use wharfie_host::BoxedStream;
 
 use super::AccessManager;
+use super::attempts::Attempts;
 use crate::context::{Context, now};
 use crate::handler::Origin;
 
@@ -49,23 +49,12 @@ pub(crate) fn bearer(headers: &HeaderMap) -> Option<&[u8]> {
 /// Failed logins of the current minute, by address. Tokens have 256 bits, so guessers need not be locked out, which would
 /// also hit others behind their address. The count protects the audit trail.
 #[derive(Default)]
-pub(crate) struct Guesses(Mutex<(i64, BTreeMap<Arc<str>, u32>)>);
+pub(crate) struct Guesses(Attempts<MAX_GUESSES, MAX_GUESSERS>);
 
 impl Guesses {
     /// Adds a failed login to the audit trail, within the limits.
     pub(crate) fn audit(&self, context: &Context, source: &Arc<str>) {
-        let mut counted = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let minute = now() / 60_000;
-        if counted.0 != minute {
-            *counted = (minute, BTreeMap::new());
-        }
-        let guesses = &mut counted.1;
-        if guesses.len() >= MAX_GUESSERS && !guesses.contains_key(source) {
-            return;
-        }
-        let count = guesses.entry(Arc::clone(source)).or_default();
-        if *count < MAX_GUESSES {
-            *count += 1;
+        if self.0.begin(source, now()) {
             context
                 .access
                 .log
@@ -74,10 +63,10 @@ impl Guesses {
     }
 }
 
-/// Who else can read a connection.
+/// The protection of a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Transport {
-    /// Nobody: it has TLS, or is of a Unix socket.
+    /// TLS, or a Unix socket.
     Private,
     /// HTTP from this host. It gets the dashboard, and no API.
     Loopback,

@@ -185,13 +185,22 @@ async fn show(State(context): State<PageContext>) -> Response {
     let table = manager.director_table();
     let title = table.settings.map(|s| s.title).unwrap_or_default();
     let lines: Vec<DirectorLine> = table.lines.into_iter().filter(|l| !l.reserved).collect();
-    let reported = manager.reported_containers();
+    let nodes = &manager.context.nodes;
+    let reports = nodes.members().into_iter();
+    let reports: Vec<_> = reports
+        .filter_map(|node| Some((nodes.report_of(&node)?, node.name)))
+        .collect();
+    let mut reported = BTreeMap::new();
+    for (report, node) in &reports {
+        let containers = report.containers.iter();
+        reported.extend(containers.map(|c| ((node.as_str(), c.name.as_str()), c)));
+    }
     let containers_of = |line: &DirectorLine| -> Vec<&ReportedContainer> {
         let keys = line
             .containers
             .iter()
-            .map(|c| (c.node.clone(), c.name.clone()));
-        keys.filter_map(|key| reported.get(&key)).collect()
+            .map(|c| (c.node.as_str(), c.name.as_str()));
+        keys.filter_map(|key| reported.get(&key).copied()).collect()
     };
     let ports = |line: &DirectorLine| -> BTreeSet<(u16, String)> {
         // Without an address of its own, a service is only reachable at its published ports.
@@ -270,21 +279,6 @@ async fn show(State(context): State<PageContext>) -> Response {
 }
 
 impl LanManager {
-    /// All containers, by the names of node and container.
-    fn reported_containers(&self) -> BTreeMap<(String, String), ReportedContainer> {
-        let nodes = self.context.nodes.with_reports().into_iter();
-        let each = nodes.flat_map(|node| {
-            let containers = node
-                .report
-                .map(|report| report.containers)
-                .unwrap_or_default();
-            containers
-                .into_iter()
-                .map(move |c| ((node.name.clone(), c.name.clone()), c))
-        });
-        each.collect()
-    }
-
     /// The listing in the labels of a service. Users of Swarm write them below `deploy`.
     fn listing_of_service(&self, line: &DirectorLine) -> Option<Listing> {
         let entry = self.context.cache.stack(&line.stack)?;

@@ -404,7 +404,7 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
             () = agent.idle() => break "idle for longer than idle-exit",
             _ = hangup.recv() => {
                 if let Err(failure) = agent.reload().await {
-                    warn!("the settings stay as they were: {}", failure.text());
+                    warn!("keeping the previous settings: {}", failure.text());
                 }
             }
         }

@@ -25,9 +25,11 @@ volumes: {data: }
 ";
 
 fn expected_names(stack: &Stack) -> Vec<String> {
-    ["db-1", "os-1", "os-2", "web-1"]
-        .map(|n| format!("{}-{n}", stack.name))
-        .to_vec()
+    let has_replicas = std::fs::read_to_string(stack.path("compose.yaml"))
+        .is_ok_and(|file| file.contains(" os: "));
+    let names = ["db-1", "os-1", "os-2", "web-1"].into_iter();
+    let names = names.filter(|name| has_replicas || !name.starts_with("os"));
+    names.map(|name| format!("{}-{name}", stack.name)).collect()
 }
 
 /// Checks that everything exists once and that all containers run.
@@ -175,14 +177,26 @@ fn copy(mut from: UnixStream, to: &mut UnixStream, mut pass: impl FnMut(&[u8]) -
     let _ = to.shutdown(std::net::Shutdown::Write);
 }
 
-/// Kills the agent at each request that changes something on the Engine, before and after the Engine receives
-/// it. Each time the next agent completes the operation.
 #[test]
 fn an_agent_killed_at_any_engine_request_loses_and_duplicates_nothing() {
+    // The time grows with the square of the number of containers.
+    let without_replicas = STACK.lines().filter(|line| !line.contains(" os: "));
+    kill_at_each_request(&without_replicas.collect::<Vec<_>>().join("\n"));
+}
+
+#[test]
+#[ignore = "make soak"]
+fn soak_an_agent_killed_among_parallel_requests() {
+    kill_at_each_request(STACK);
+}
+
+/// Kills the agent at each request that changes something on the Engine, before and after the Engine receives
+/// it. Each time the next agent completes the operation.
+fn kill_at_each_request(compose: &str) {
     let Some(host) = own_host(EngineKind::Debian) else {
         return;
     };
-    let mut stack = Stack::on(host, "killed9", STACK);
+    let mut stack = Stack::on(host, "killed9", compose);
     let proxy = KillerProxy::new(&stack);
     let engine = proxy.socket.clone();
     // The command line uses the proxy too, because it must refer to the same Engine as the agent.
@@ -445,7 +459,7 @@ fn settings_are_reloaded_without_a_restart() {
     stack.write("wharfie.toml", "resync = \"often\"\n");
     stack.program("kill", ["-HUP", &pid]).has_code(0);
     agent
-        .wait_for_output("the settings stay as they were", Duration::from_secs(20))
+        .wait_for_output("keeping the previous settings", Duration::from_secs(20))
         .unwrap();
     stack.write("wharfie.toml", "idle-exit = \"1s\"\n");
     stack.program("kill", ["-HUP", &pid]).has_code(0);

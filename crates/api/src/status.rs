@@ -1,5 +1,7 @@
 //! The state of a cluster in a few lines, for `wharfie status` and the dashboard.
 
+use wharfie_core::desired::service_of;
+
 use crate::failure::Failure;
 use crate::{Client, Node, NodeState, StackInfo};
 
@@ -22,6 +24,8 @@ pub struct Problem {
     pub subject: Subject,
     /// Description in one line.
     pub text: String,
+    /// The next step, with its command.
+    pub fix: String,
 }
 
 /// The object of a [`Problem`].
@@ -96,47 +100,60 @@ impl Status {
     #[must_use]
     pub fn problems(&self, now: i64) -> Vec<Problem> {
         let mut all = Vec::new();
-        let mut add = |subject: Subject, texts: Vec<String>| {
-            all.extend(texts.into_iter().map(|text| Problem {
-                subject: subject.clone(),
-                text,
-            }));
-        };
+        let mut add =
+            |subject: Subject, text: String, fix: String| all.push(Problem { subject, text, fix });
         for node in &self.nodes {
-            add(Subject::Node(node.name.clone()), problems_of(node));
-        }
-        add(Subject::Cluster, self.overwritten.clone());
-        add(Subject::Job, self.job_alarms.clone());
-        for StackInfo {
-            name,
-            trouble,
-            troubles,
-            ..
-        } in &self.stacks
-        {
-            add(
-                Subject::Stack(name.clone()),
-                trouble
-                    .iter()
-                    .map(|text| format!("stack {name}: {text}"))
-                    .collect(),
-            );
-            for trouble in troubles {
-                add(
-                    Subject::Task(name.clone(), trouble.task.clone()),
-                    vec![format!("stack {name}: {}", trouble.told(now))],
-                );
+            for (text, fix) in problems_of(node) {
+                add(Subject::Node(node.name.clone()), text, fix);
             }
         }
-        for (stack, task, text) in self.unwell_tasks() {
+        for text in &self.overwritten {
+            let fix = "check which change is the right one, and repeat it if it is the lost one";
+            add(Subject::Cluster, text.clone(), fix.to_owned());
+        }
+        for text in &self.job_alarms {
+            let fix = "`wharfie job ls` lists the jobs, and `wharfie job logs JOB` has the output of the last run";
+            add(Subject::Job, text.clone(), fix.to_owned());
+        }
+        let mut tasks = Vec::new();
+        for stack in &self.stacks {
+            let name = &stack.name;
+            if let Some(trouble) = &stack.trouble {
+                let fix = format!(
+                    "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"
+                );
+                add(
+                    Subject::Stack(name.clone()),
+                    format!("stack {name}: {trouble}"),
+                    fix,
+                );
+            }
+            let troubles = stack.troubles.iter();
+            tasks.extend(troubles.map(|t| (name.as_str(), t.task.clone(), t.told(now), t.waits)));
+        }
+        let unwell = self.unwell_tasks();
+        tasks.extend(
+            unwell
+                .map(|(stack, task, text)| (stack, task.clone(), format!("{task} {text}"), false)),
+        );
+        for (stack, task, text, waits) in tasks {
+            let fix = match waits {
+                true => "provide what it waits for: the agent starts it then".to_owned(),
+                false => format!(
+                    "`wharfie -p {stack} logs {}` shows its output",
+                    service_of(&task)
+                ),
+            };
             add(
-                Subject::Task(stack.to_owned(), task.clone()),
-                vec![format!(
-                    "stack {stack}: {task} {text}; see `wharfie -p {stack} logs`"
-                )],
+                Subject::Task(stack.to_owned(), task),
+                format!("stack {stack}: {text}"),
+                fix,
             );
         }
-        add(Subject::Cluster, self.boot().problems);
+        for text in self.boot().problems {
+            let fix = "correct the file or the host: the agent tries again by itself";
+            add(Subject::Cluster, text, fix.to_owned());
+        }
         all
     }
 
@@ -189,31 +206,53 @@ pub fn counted(number: usize, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Describes the problems of a node.
-fn problems_of(node: &Node) -> Vec<String> {
+/// The answer to "is all well": `All is well`, or the number of problems.
+#[must_use]
+pub fn verdict(problems: &[Problem]) -> String {
+    match problems.len() {
+        0 => "All is well".to_owned(),
+        count => counted(count, "problem"),
+    }
+}
+
+/// The problems of a node, each with its fix.
+fn problems_of(node: &Node) -> Vec<(String, String)> {
+    let name = &node.name;
+    let doctor = || format!("run `wharfie doctor` on {name}");
     let mut problems = Vec::new();
     if node.state != NodeState::Up {
-        problems.push(node.unreachable_reason());
+        let fix = match node.state {
+            NodeState::Removed => format!("`wharfie join` on {name} makes it a member again"),
+            _ => format!(
+                "check the host, and start its agent with `systemctl start wharfie`. If it is gone for good: `wharfie node rm {name}`"
+            ),
+        };
+        problems.push((node.unreachable_reason(), fix));
     }
     if let Some(why) = node.report.as_ref().and_then(|r| r.engine_away.as_ref()) {
-        problems.push(format!("node {}: {why}", node.name));
+        problems.push((
+            format!("node {name}: {why}"),
+            format!("run `systemctl start docker` on {name}"),
+        ));
     }
     if node.report.as_ref().is_some_and(|r| r.unwritable) {
-        problems.push(format!(
-            "node {}: it cannot save the desired state: its disk is full or failing; run `wharfie doctor` there",
-            node.name
-        ));
+        let text =
+            format!("node {name}: it cannot save the desired state: its disk is full or failing");
+        problems.push((text, doctor()));
     }
     // The last report of an unreachable node is outdated.
     let report = node.report.as_ref().filter(|_| node.may_answer());
     let faults = report.into_iter().flat_map(|r| &r.network_faults);
-    problems.extend(faults.map(|f| format!("node {}: {}", node.name, f.what)));
+    problems.extend(faults.map(|f| (format!("node {name}: {}", f.what), doctor())));
     if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
-        problems.push(format!(
-            "node {}: its clock is {} s {} this node's clock; run `timedatectl set-ntp true` on both",
-            node.name,
+        let text = format!(
+            "node {name}: its clock is {} s {} this node's clock",
             skew.abs() / 1000,
             if skew > 0 { "ahead of" } else { "behind" }
+        );
+        problems.push((
+            text,
+            "run `timedatectl set-ntp true` on both nodes".to_owned(),
         ));
     }
     problems
@@ -242,7 +281,8 @@ mod tests {
         };
         let problem = Problem {
             subject: Subject::Task("shop".to_owned(), "web/2".to_owned()),
-            text: "stack shop: web/2 has exited, and its Engine is about to restart it; see `wharfie -p shop logs`".to_owned(),
+            text: "stack shop: web/2 has exited, and its Engine is about to restart it".to_owned(),
+            fix: "`wharfie -p shop logs web` shows its output".to_owned(),
         };
         assert_eq!(status.problems(0), [problem]);
     }

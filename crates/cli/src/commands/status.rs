@@ -3,12 +3,12 @@
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_api::status::counted;
+use wharfie_api::status::{counted, verdict};
 
 use crate::context::Context;
 use crate::output::{self, Listing, when};
 
-/// Shows whether the cluster is healthy, and lists its problems.
+/// Shows whether all is well, what is wrong, and what to do about it.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie status\n  wharfie status --format json\n  wharfie status --quiet || echo degraded"
@@ -32,12 +32,11 @@ impl Status {
             status.nodes_up(),
             status.running(),
         );
-        let problems = status.problems(when::now_nanos() / 1_000_000).into_iter();
-        let problems: Vec<String> = problems.map(|problem| problem.text).collect();
+        let problems = status.problems(when::now_nanos() / 1_000_000);
         let notes = status.notes();
         if self.quiet {
             return match problems.first() {
-                Some(first) => Err(Failure::failed(first.clone())),
+                Some(first) => Err(Failure::failed(&first.text)),
                 None => Ok(()),
             };
         }
@@ -47,22 +46,25 @@ impl Status {
                 "NodesUp": up,
                 "Stacks": stacks.len(),
                 "Running": running,
-                "Troubles": problems,
+                "Troubles": problems.iter().map(|p| &p.text).collect::<Vec<_>>(),
+                "Fixes": problems.iter().map(|p| &p.fix).collect::<Vec<_>>(),
                 "Notes": notes,
             });
             return output::line(&status.to_string());
         }
-        output::line(&format!(
+        let mut lines = vec![verdict(&problems)];
+        // Replicas of a service fail together, and have the same fix.
+        for group in problems.chunk_by(|one, other| one.fix == other.fix) {
+            lines.extend(group.iter().map(|problem| format!("! {}", problem.text)));
+            lines.push(format!("  fix: {}", group[0].fix));
+        }
+        lines.push(format!(
             "{} up of {}; {}; {} running",
             up,
             counted(nodes.len(), "node"),
             counted(stacks.len(), "stack"),
             counted(running, "container"),
-        ))?;
-        if problems.is_empty() {
-            output::line("All is well")?;
-        }
-        let problems = problems.into_iter().map(|t| format!("! {t}"));
-        Ok(output::lines(problems.chain(notes))?)
+        ));
+        Ok(output::lines(lines.into_iter().chain(notes))?)
     }
 }

@@ -111,7 +111,7 @@ pub(super) async fn node(view: &View, status: &Status) -> Rendered {
         ("Id", code(node.id.get(..12).unwrap_or_default())),
     ]);
     let body = html! {
-        div { @if !problems.is_empty() { (overview::list_problems(view, status, &problems)) } }
+        div { @if !problems.is_empty() { (overview::list_problems(view, &problems)) } }
         div { @if node.may_answer() { (chart::usage(view, scope).await) } }
         (section(if node.may_answer() { "Containers" } else { "Containers, as last known" }, &tasks::table_of(view, &scope.select(&status.nodes))))
         (section("Details", &html! { div.card { (details) } }))

@@ -1,9 +1,8 @@
 //! The first page: is all well, what is wrong, and what helps.
 
 use maud::{Markup, html};
-use wharfie_api::NodeState;
 use wharfie_api::access::Event;
-use wharfie_api::status::{Problem, Status, Subject, counted};
+use wharfie_api::status::{Problem, Status, Subject, counted, verdict};
 use wharfie_core::desired::service_of;
 
 use super::{Rendered, nodes, tasks};
@@ -28,15 +27,16 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
         counted(status.stacks.len(), "stack"),
         counted(status.running(), "container")
     );
-    let (tone, verdict) = match problems.len() {
-        0 => (Tone::Good, "All is well".to_owned()),
-        count => (Tone::Bad, counted(count, "problem")),
+    let tone = if problems.is_empty() {
+        Tone::Good
+    } else {
+        Tone::Bad
     };
     let events = view.app.agent.recent_events(&view.who, MAX_EVENTS);
     let body = html! {
-        p #health .health.(tone) role="status" { strong { (verdict) ":" } " " (facts) }
+        p #health .health.(tone) role="status" { strong { (verdict(&problems)) ":" } " " (facts) }
         div {
-            @if !problems.is_empty() { (section("Problems", &list_problems(view, status, &problems))) }
+            @if !problems.is_empty() { (section("Problems", &list_problems(view, &problems))) }
         }
         section {
             h2 { "Nodes" }
@@ -55,11 +55,11 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     Ok(Page::new("Overview", body))
 }
 
-pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) -> Markup {
+pub(super) fn list_problems(view: &View, problems: &[Problem]) -> Markup {
     html! {
         ul.card.problems {
             @for problem in problems.iter().take(MAX_PROBLEMS) {
-                @let (advice, actions) = remedy(view, status, &problem.subject);
+                @let (advice, actions) = remedy(view, problem);
                 li { div { p { (sentence(&problem.text)) } (advice) } div.actions { (actions) } }
             }
             @if problems.len() > MAX_PROBLEMS { li { p { (code("wharfie status")) " lists all " (problems.len()) "." } } }
@@ -67,29 +67,15 @@ pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) 
     }
 }
 
-/// Advice with commands, and buttons.
-fn remedy(view: &View, status: &Status, subject: &Subject) -> (Markup, Markup) {
+/// Buttons that help, and the advice of `wharfie status` where they cannot.
+fn remedy(view: &View, problem: &Problem) -> (Markup, Markup) {
     let open = |href: String, label: &str| html! { a.button href=(href) { (label) } };
-    let advice = |text: &str| html! { p.muted { (sentence(text)) } };
-    match subject {
-        Subject::Node(name) => {
-            let state = status
-                .nodes
-                .iter()
-                .find(|node| node.name == *name)
-                .map(|node| node.state);
-            let text = match state {
-                Some(NodeState::Up) => format!("run `wharfie doctor` on {name}."),
-                Some(NodeState::Removed) => "`wharfie join` makes it a member again.".to_owned(),
-                _ => format!(
-                    "check the host, and start its agent with `systemctl start wharfie`. If it is gone for good: `wharfie node rm {name}`"
-                ),
-            };
-            (
-                advice(&text),
-                html! { @if view.params.get("node") != name { (open(Scope::of_node(name).href("node"), "Open node")) } },
-            )
-        }
+    let advice = html! { p.muted { (sentence(&problem.fix)) } };
+    match &problem.subject {
+        Subject::Node(name) => (
+            advice,
+            html! { @if view.params.get("node") != name { (open(Scope::of_node(name).href("node"), "Open node")) } },
+        ),
         Subject::Stack(stack) => {
             let scope = Scope::of_stack(stack);
             let buttons = html! {
@@ -107,7 +93,7 @@ fn remedy(view: &View, status: &Status, subject: &Subject) -> (Markup, Markup) {
             (html! {}, buttons)
         }
         Subject::Job => (html! {}, open(href("jobs", []), "Open jobs")),
-        Subject::Cluster => (html! {}, html! {}),
+        Subject::Cluster => (advice, html! {}),
     }
 }
 

@@ -268,7 +268,7 @@ async fn alerts(view: &View, status: &Status) -> Result<Markup, Failure> {
     };
     Ok(html! {
         div.alerts {
-            @if !problems.is_empty() { (overview::list_problems(view, status, &problems)) }
+            @if !problems.is_empty() { (overview::list_problems(view, &problems)) }
             @for rollout in rollouts.iter().filter(|rollout| !rollout.over && is_meant(&rollout.status.service)) { (notice(Tone::Warning, &describe(rollout))) }
         }
     })

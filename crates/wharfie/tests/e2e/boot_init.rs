@@ -50,7 +50,10 @@ fn a_bare_init_runs_the_agent_on_a_read_only_root_until_it_is_uninstalled() {
     system.ok("sh /etc/rc.wharfie start");
     system.wait_for("wharfie status", "follows /etc/wharfie/stacks/shop.yaml");
     system.crash_agent("/data/run");
-    system.wait_for("wharfie status", "2 containers running\nAll is well");
+    system.wait_for(
+        "wharfie status",
+        "All is well\n1 up of 1 node; 1 stack; 2 containers running",
+    );
     system.wait_for("ss -Hltn", ":80 ");
     system.ok("sh /etc/rc.wharfie status; sh /etc/rc.wharfie reload; test ! -e /run/wharfie");
     let refused = system.run("wharfie uninstall").unwrap_err().to_string();

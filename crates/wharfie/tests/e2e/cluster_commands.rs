@@ -25,7 +25,7 @@ fn every_node_of_a_joined_cluster_answers_for_all() {
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
     wait_until(|| {
         let status = h1.ok("status").stdout;
-        let alone = status.starts_with("1 up of 1 node") && status.ends_with("All is well\n");
+        let alone = status == "All is well\n1 up of 1 node; 0 stacks; 0 containers running\n";
         ensure!(alone, "{status}");
         Ok(())
     });
@@ -46,7 +46,7 @@ fn every_node_of_a_joined_cluster_answers_for_all() {
         listed.says(["h1 ", "h2 ", "h3 ", "10.99.0.1:7700", "10.99.0.3:7700"]);
         wait_until(|| {
             let status = node.ok("status");
-            let expected = "3 up of 3 nodes; 1 stack; 1 container running\nAll is well\n\
+            let expected = "All is well\n3 up of 3 nodes; 1 stack; 1 container running\n\
                           stack before stays on h3, because it was started while that node was alone:";
             ensure!(status.stdout.starts_with(expected), "{status}");
             Ok(())

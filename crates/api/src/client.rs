@@ -13,13 +13,23 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use wharfie_core::desired::Definition;
-use wharfie_host::{BoxedStream, Dialer};
+use wharfie_host::{BoxedStream, Dialer, Engine};
 
 use crate::failure::{Failure, Message as Words};
-use crate::nodes::PROTOCOL;
+use crate::nodes::{ENGINE, PROTOCOL};
 use crate::secrets::ProtectedProject;
 use crate::settings::listen::Token;
-use crate::{Fault, FaultKind, Info, Message, Planned, Request};
+use crate::{Fault, FaultKind, Info, Message, Node, Planned, Request};
+
+/// Encodes a text as one segment of a path, or as a value in a query (RFC 3986 section 2.1).
+#[must_use]
+pub fn percent_encode(text: &str) -> String {
+    let encode = |b: u8| match b.is_ascii_alphanumeric() || b"-_.~".contains(&b) {
+        true => char::from(b).to_string(),
+        false => format!("%{b:02X}"),
+    };
+    text.bytes().map(encode).collect()
+}
 
 /// A client for an agent. Each request opens a new connection.
 #[derive(Debug, Clone)]
@@ -92,6 +102,27 @@ impl Client {
             _ => Ok(true),
         };
         self.is_admin.get_or_try_init(ask).await.copied()
+    }
+
+    /// Connects to the Engine of a node through the agent.
+    pub async fn connect_engine(&self, node: &Node) -> Result<Engine, Failure> {
+        let wanted = if node.id.is_empty() {
+            &node.name
+        } else {
+            &node.id
+        };
+        let (client, path) = (
+            self.clone(),
+            format!("/v1/nodes/{}/{ENGINE}", percent_encode(wanted)),
+        );
+        let dialer = Dialer::new(move || {
+            let (client, path) = (client.clone(), path.clone());
+            Box::pin(async move {
+                let stream = client.open_stream(path).await;
+                stream.map_err(|failure| std::io::Error::other(Fault::from(failure).what))
+            })
+        });
+        Ok(Engine::connect_through(dialer, &format!("node {}", node.name)).await?)
     }
 
     /// Opens a stream through the agent, by an upgrade of the HTTP connection.

@@ -21,7 +21,7 @@ pub mod template;
 pub mod usage;
 mod volumes;
 
-pub use client::{Client, Remote};
+pub use client::{Client, Remote, percent_encode};
 pub use images::*;
 pub use messages::*;
 pub use nodes::{JoinRequest, Joined, Labels, Node, NodeState, TokenReply, TokenRequest, host_of};

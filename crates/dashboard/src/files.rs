@@ -10,11 +10,11 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use maud::html;
 use wharfie_api::failure::Failure;
+use wharfie_api::percent_encode;
 use wharfie_api::status::Status;
 
 use crate::html::{Tone, form, notice, section, text};
 use crate::pages::{Rendered, stacks};
-use crate::params::segment;
 use crate::sse::Update;
 use crate::view::View;
 
@@ -60,7 +60,7 @@ pub(crate) async fn download(view: &View) -> Result<Response, Failure> {
             (CONTENT_TYPE, "application/octet-stream".to_owned()),
             (
                 CONTENT_DISPOSITION,
-                format!("attachment; filename*=UTF-8''{}", segment(name)),
+                format!("attachment; filename*=UTF-8''{}", percent_encode(name)),
             ),
         ]
     };

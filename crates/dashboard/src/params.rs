@@ -66,15 +66,6 @@ pub(crate) fn href<'a>(page: &str, fields: impl IntoIterator<Item = (&'a str, &'
     }
 }
 
-/// A text as one segment of a path of the API.
-pub(crate) fn segment(text: &str) -> String {
-    let encode = |b: u8| match b.is_ascii_alphanumeric() || b"-_.".contains(&b) {
-        true => char::from(b).to_string(),
-        false => format!("%{b:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
-
 /// The containers that a page is about. An empty field selects all.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Scope<'a> {

@@ -1,20 +1,20 @@
 //! A request of a user who has logged in.
 
-use std::io;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::failure::Failure;
-use wharfie_api::nodes::{ENGINE, unreachable};
+use wharfie_api::nodes::unreachable;
+use wharfie_api::percent_encode;
 use wharfie_api::status::Status;
 use wharfie_api::{Client, Node, StackInfo};
 use wharfie_core::report::ReportedContainer;
-use wharfie_host::{Dialer, Engine};
+use wharfie_host::Engine;
 
 use crate::App;
 use crate::feeds::SharedStatus;
-use crate::params::{Params, segment};
+use crate::params::Params;
 
 /// The user and the fields of a request.
 #[derive(Clone)]
@@ -59,7 +59,10 @@ impl View {
 
     /// The path in the API of the request's stack, followed by `rest`.
     pub(crate) fn stack_path(&self, rest: &str) -> String {
-        format!("/v1/stacks/{}{rest}", segment(self.params.get("stack")))
+        format!(
+            "/v1/stacks/{}{rest}",
+            percent_encode(self.params.get("stack"))
+        )
     }
 
     /// The stack that the request names.
@@ -68,7 +71,7 @@ impl View {
         let found = status.stacks.iter().find(|stack| stack.name == name);
         found.ok_or_else(|| {
             Failure::usage(format!(
-                "there is no stack {name}, or it belongs to somebody else"
+                "there is no stack {name}, or it belongs to another user"
             ))
         })
     }
@@ -97,23 +100,6 @@ impl View {
         if !node.me && !node.may_answer() {
             return Err(unreachable(node.unreachable_reason()));
         }
-        let name = if node.id.is_empty() {
-            &node.name
-        } else {
-            &node.id
-        };
-        let (api, path) = (
-            self.api.clone(),
-            format!("/v1/nodes/{}/{ENGINE}", segment(name)),
-        );
-        let dialer = Dialer::new(move || {
-            let (api, path) = (api.clone(), path.clone());
-            Box::pin(async move {
-                api.open_stream(path)
-                    .await
-                    .map_err(|failure| io::Error::other(failure.text()))
-            })
-        });
-        Ok(Engine::connect_through(dialer, &format!("node {}", node.name)).await?)
+        self.api.connect_engine(node).await
     }
 }

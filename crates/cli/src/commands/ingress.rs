@@ -10,6 +10,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{Explained, ImportedCertificate, IngressLine, IngressStatus};
+use wharfie_api::percent_encode;
 use wharfie_core::ingress::definition::added;
 use wharfie_core::ingress::{Filter, Route, Tls};
 
@@ -226,7 +227,7 @@ fn describe(filter: &Filter) -> String {
 impl Explain {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let path = format!("/v1/ingress/explain?url={}", encode(&self.url));
+        let path = format!("/v1/ingress/explain?url={}", percent_encode(&self.url));
         let explained: Explained = agent.get(&path).await?;
         let mut lines = Vec::new();
         match &explained.route {
@@ -261,16 +262,6 @@ fn explain_route(route: &IngressLine, tasks: &[String]) -> Vec<String> {
     lines
 }
 
-/// Encodes a text for the query of a URL (RFC 3986 section 2.1).
-pub(crate) fn encode(text: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || b"-._~/:".contains(&b);
-    let each = text.bytes().map(|b| match plain(b) {
-        true => char::from(b).to_string(),
-        false => format!("%{b:02X}"),
-    });
-    each.collect()
-}
-
 impl Add {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let route = self.route()?;
@@ -278,7 +269,7 @@ impl Add {
             return output::line(&format!("add route {}", self.name));
         }
         let control = Control::acting(context).await?;
-        let path = format!("/v1/ingress/routes/{}", encode(&self.name));
+        let path = format!("/v1/ingress/routes/{}", percent_encode(&self.name));
         control.agent().put::<()>(&path, &route).await
     }
 
@@ -302,7 +293,7 @@ impl Rm {
         }
         let agent = context.agent();
         for name in &self.names {
-            let path = format!("/v1/ingress/routes/{}", encode(name));
+            let path = format!("/v1/ingress/routes/{}", percent_encode(name));
             agent.delete::<()>(&path).await?;
         }
         Ok(())
@@ -415,7 +406,7 @@ mod tests {
         ] {
             assert!(add(requests, to).is_err(), "{requests} {to}");
         }
-        assert_eq!(encode("a/b?c=d"), "a/b%3Fc%3Dd");
+        assert_eq!(percent_encode("a/b?c=d"), "a%2Fb%3Fc%3Dd");
     }
 
     #[test]

@@ -7,9 +7,9 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::sync::OnceCell;
 use wharfie_api::failure::{Failure, Message};
-use wharfie_api::nodes::{self, ENGINE};
+use wharfie_api::nodes;
 use wharfie_api::{Fault, Node};
-use wharfie_host::{Dialer, Engine};
+use wharfie_host::Engine;
 
 use super::Client;
 use crate::output::warn;
@@ -128,22 +128,7 @@ pub(super) fn late(patience: Duration) -> String {
 
 /// Connects to the Engine of a node through an agent.
 pub(super) async fn engine_through(agent: &Client, node: &Node) -> Result<Engine, Failure> {
-    let wanted = if node.id.is_empty() {
-        &node.name
-    } else {
-        &node.id
-    };
-    let (client, path) = (agent.clone(), format!("/v1/nodes/{wanted}/{ENGINE}"));
-    let dialer = Dialer::new(move || {
-        let (client, path) = (client.clone(), path.clone());
-        Box::pin(async move {
-            let stream = client.open_stream(path).await;
-            stream.map_err(|failure| std::io::Error::other(Fault::from(failure).what))
-        })
-    });
-    let label = format!("node {}", node.name);
-    let (engine, is_admin) =
-        tokio::join!(Engine::connect_through(dialer, &label), agent.is_admin());
+    let (engine, is_admin) = tokio::join!(agent.connect_engine(node), agent.is_admin());
     let engine = match is_admin? {
         true => engine?,
         // BuildKit can reach the host.

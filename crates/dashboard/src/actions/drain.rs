@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use maud::html;
 use wharfie_api::failure::Failure;
+use wharfie_api::percent_encode;
 use wharfie_api::{Drain, DrainedTask};
 use wharfie_core::desired::task;
 
@@ -13,7 +14,7 @@ use super::progress::{self, Outcome, Progress};
 use super::{confirmation, done, is_confirmed};
 use crate::feeds::Pace;
 use crate::html::Tone;
-use crate::params::{Scope, segment};
+use crate::params::Scope;
 use crate::sse::Update;
 use crate::view::View;
 
@@ -21,7 +22,10 @@ use crate::view::View;
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 
 fn path(view: &View) -> String {
-    format!("/v1/nodes/{}/drain", segment(view.params.get("node")))
+    format!(
+        "/v1/nodes/{}/drain",
+        percent_encode(view.params.get("node"))
+    )
 }
 
 pub(super) async fn drain(view: View) -> Result<Response, Failure> {

@@ -12,9 +12,9 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use serde_json::{Value, json};
 use wharfie_api::failure::Failure;
+use wharfie_api::percent_encode;
 
 use crate::html::{Tone, dialog_footer, form, notice, sentence};
-use crate::params::segment;
 use crate::sse::Update;
 use crate::view::View;
 use crate::{editor, files, terminal};
@@ -97,8 +97,8 @@ fn job_path(view: &View) -> String {
     let scope = view.params.scope();
     format!(
         "/v1/jobs/{}/{}",
-        segment(scope.stack),
-        segment(scope.service)
+        percent_encode(scope.stack),
+        percent_encode(scope.service)
     )
 }
 

@@ -2,10 +2,10 @@
 
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
+use wharfie_api::percent_encode;
 use wharfie_api::{NodePlan, Planned, Request};
 
 use crate::html::{Tone, empty, notice, sentence};
-use crate::params::segment;
 use crate::text::plain;
 use crate::view::View;
 
@@ -16,7 +16,7 @@ const MAX_LINES: usize = 500;
 pub(crate) async fn ask(view: &View, request: &Request) -> Result<Planned, Failure> {
     let planned = view
         .api
-        .plan_stack(&segment(view.params.get("stack")), request)
+        .plan_stack(&percent_encode(view.params.get("stack")), request)
         .await?;
     planned.ok_or_else(|| {
         Failure::failed("the node that coordinates this stack has an older version of Wharfie, which cannot plan a change")

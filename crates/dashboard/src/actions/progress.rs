@@ -91,7 +91,7 @@ impl Progress {
             }
             Message::Done { .. } | Message::Failed { .. } => {}
         };
-        let stack = crate::params::segment(view.params.get("stack"));
+        let stack = wharfie_api::percent_encode(view.params.get("stack"));
         let changed = view.api.change_stack(&stack, request, follow).await;
         changed.map_err(|faults| Failure::all(faults.into_iter().map(Failure::from)))
     }

@@ -6,15 +6,15 @@ use maud::html;
 use wharfie_access::session::check_password;
 use wharfie_api::access::{NewUser, SetPassword};
 use wharfie_api::failure::Failure;
+use wharfie_api::percent_encode;
 
 use super::{CONFIRMED, confirmation, done, is_confirmed};
 use crate::html::form;
-use crate::params::segment;
 use crate::sse::Update;
 use crate::view::View;
 
 fn path(view: &View) -> String {
-    format!("/v1/users/{}", segment(view.params.get("user")))
+    format!("/v1/users/{}", percent_encode(view.params.get("user")))
 }
 
 async fn store_password(view: &View) -> Result<(), Failure> {

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
 use wharfie_api::jobs::{JobInfo, RunInfo};
+use wharfie_api::percent_encode;
 use wharfie_api::status::Status;
 use wharfie_core::jobs::RunState;
 
@@ -10,7 +11,7 @@ use super::Rendered;
 use crate::html::layout::Page;
 use crate::html::table::{paged, table};
 use crate::html::{Tone, badge, button, code, facts, link, section, sentence, text, time};
-use crate::params::{Scope, href, segment};
+use crate::params::{Scope, href};
 use crate::view::View;
 
 fn instant(text: &str) -> Markup {
@@ -69,8 +70,8 @@ pub(super) async fn job(view: &View, _: &Status) -> Rendered {
         .api
         .get(&format!(
             "/v1/jobs/{}/{}",
-            segment(scope.stack),
-            segment(scope.service)
+            percent_encode(scope.stack),
+            percent_encode(scope.service)
         ))
         .await?;
     let with = |field, value| scope.fields().into_iter().chain([(field, value)]);

@@ -6,9 +6,9 @@ use wharfie_api::access::{AuditEntry, AuditTrail};
 use wharfie_api::failure::Failure;
 
 use super::{Ls, show_time};
-use crate::commands::ingress::encode;
 use crate::context::Context;
 use crate::output::{self, when};
+use wharfie_api::percent_encode;
 
 /// Shows who changed what, when and from where, and which requests were refused.
 #[derive(Debug, Args)]
@@ -40,7 +40,7 @@ impl Audit {
         path.extend(
             self.user
                 .as_ref()
-                .map(|user| format!("&user={}", encode(user))),
+                .map(|user| format!("&user={}", percent_encode(user))),
         );
         for (name, time) in [("since", self.since), ("until", self.until)] {
             path.extend(time.map(|time| format!("&{name}={}", time.as_millisecond())));

@@ -165,7 +165,7 @@ pub enum Denied {
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Hidden => f.write_str("it does not exist, or belongs to somebody else"),
+            Self::Hidden => f.write_str("it does not exist, or belongs to another user"),
             Self::Forbidden(why) => f.write_str(why),
         }
     }

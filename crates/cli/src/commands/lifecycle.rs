@@ -46,7 +46,7 @@ async fn ask_agent(
         done = control.act(&target.name, intent, loaded, &plan, &progress) => done,
         () = interrupts.next() => {
             progress.finish();
-            Err(Failure::Interrupted(Message::new("interrupted; what was done so far stays")))
+            Err(Failure::Interrupted(Message::new("interrupted; completed steps stay in effect")))
         }
     }
 }

@@ -28,63 +28,63 @@ use crate::signals::Interrupts;
 /// output of the containers is shown; the first Ctrl-C stops them, a second one kills them.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie up                         start, and show the output\n  wharfie up -d --wait               start, and return when all is healthy\n  wharfie up -d --scale os=2         two containers of one service\n  wharfie up --dry-run               show what would be done\n  wharfie up --exit-code-from test   run until one service ends"
+    after_help = "Examples:\n  wharfie up                         start, and show the output\n  wharfie up -d --wait               start, and wait until all services are healthy\n  wharfie up -d --scale os=2         two containers of one service\n  wharfie up --dry-run               show what would be done\n  wharfie up --exit-code-from test   run until this service exits"
 )]
 #[allow(clippy::struct_excessive_bools)] // they are the options as typed
 pub(crate) struct Up {
-    /// What the plan is to look like.
+    /// Options of the plan.
     #[command(flatten)]
     up: UpShape,
-    /// Return when the containers run, and leave them running
+    /// Start the containers in the background, and return
     #[arg(short, long)]
     detach: bool,
-    /// Return when the services run, or are healthy where they have a health check; implies -d
+    /// Wait until the services are running, and healthy if they have a health check; implies -d
     #[arg(long)]
     wait: bool,
-    /// Seconds to wait at most
+    /// Timeout for --wait, in seconds
     #[arg(long, requires = "wait", value_name = "SECONDS")]
     wait_timeout: Option<u32>,
-    /// Stop all when a container ends
+    /// Stop all containers when one of them exits
     #[arg(long, conflicts_with_all = ["detach", "wait"])]
     abort_on_container_exit: bool,
-    /// Stop all when a container fails
+    /// Stop all containers when one of them exits with an error
     #[arg(long, conflicts_with_all = ["detach", "wait", "abort_on_container_exit"])]
     abort_on_container_failure: bool,
     /// Return the exit code of this service; implies --abort-on-container-exit
     #[arg(long, conflicts_with_all = ["detach", "wait", "abort_on_container_failure"], value_name = "SERVICE")]
     exit_code_from: Option<String>,
-    /// Show the output of these services only (several are possible)
+    /// Show the output of these services only (repeatable)
     #[arg(long, conflicts_with_all = ["attach_dependencies", "detach"], value_name = "SERVICE")]
     attach: Vec<String>,
-    /// Show the output of what the named services depend on too
+    /// Also show the output of the dependencies of the named services
     #[arg(long, conflicts_with = "detach")]
     attach_dependencies: bool,
-    /// Do not show the output of these services (several are possible)
+    /// Do not show the output of these services (repeatable)
     #[arg(long, conflicts_with = "detach", value_name = "SERVICE")]
     no_attach: Vec<String>,
-    /// Show no colours
+    /// Do not use colours
     #[arg(long)]
     no_color: bool,
-    /// Show no names before lines
+    /// Do not prefix lines with the container's name
     #[arg(long)]
     no_log_prefix: bool,
     /// Show the time of each line
     #[arg(long)]
     timestamps: bool,
-    /// For scripts of docker compose: nothing is ever asked
+    /// Ignored, since `up` never prompts; accepted for scripts written for docker compose
     #[arg(short = 'y', long)]
     #[allow(dead_code)] // there is nothing to answer
     yes: bool,
-    /// Watch source files, and bring changes into the containers as "develop.watch" says
+    /// Watch source files, and apply the rules of "develop.watch" when they change
     #[arg(short, long, conflicts_with_all = ["detach", "wait", "no_start"])]
     watch: bool,
-    /// Services to bring up, with those they depend on [default: all]
+    /// Services to start, with their dependencies [default: all]
     #[arg(value_name = "SERVICE")]
     services: Vec<String>,
 }
 
 impl Up {
-    /// Does it.
+    /// Runs the command.
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let mut loaded = shape::load(context, &self.services, &self.up.shape)?;
         self.check(&loaded.project)?;
@@ -101,7 +101,7 @@ impl Up {
         };
         if self.up.shape.images.no_build && watching.as_ref().is_some_and(Watching::rebuilds) {
             return Err(Failure::usage(
-                "--no-build does not go with a rule of `develop.watch` that rebuilds",
+                "--no-build cannot be combined with a rule of `develop.watch` that rebuilds",
             ));
         }
         let mut options = self.up.up_options(&self.services);
@@ -306,9 +306,9 @@ fn show_unchanged(ready: &Ready, project: &Project, services: &[String], progres
 fn interrupted(progress: &Progress) -> Failure {
     progress.finish();
     Failure::Interrupted(Message::new(
-        "interrupted; what was done so far stays, and the agent finishes what was begun",
+        "interrupted; completed steps stay in effect, and the agent finishes the request",
     ))
-    .help("`wharfie ps` shows how far it is, `wharfie down` takes it down")
+    .help("`wharfie ps` shows the progress, and `wharfie down` removes the stack")
 }
 
 /// Does the work within a number of seconds, if there is a limit.
@@ -324,6 +324,6 @@ pub(super) async fn within<T>(
         Err(_) => Err(Failure::TimedOut(Message::new(format!(
             "the services were not all running or healthy within {seconds} s"
         )))
-        .help("`wharfie ps` shows their state, `wharfie logs` what they say")),
+        .help("`wharfie ps` shows their state, `wharfie logs` their output")),
     }
 }

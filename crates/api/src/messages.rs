@@ -81,6 +81,9 @@ pub struct StackInfo {
     /// Id of the node that runs most of the stack. Empty if there is only one node.
     #[serde(default)]
     pub home: String,
+    /// Ids of imported containers and networks, each with the hash of the definition that it stands for.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adopted: BTreeMap<String, String>,
 }
 
 /// One entry of `GET /v1/stacks/{name}/history`, the newest first.

@@ -196,6 +196,7 @@ pub(crate) enum Command {
     Dashboard(commands::access::dashboard::Dashboard),
     Agent(Box<commands::agent::Agent>),
     Reload(commands::reload::Reload),
+    Import(commands::import::Import),
     Dockermod(commands::dockermod::Dockermod),
     Doctor(commands::doctor::Doctor),
     Install(commands::install::Install),

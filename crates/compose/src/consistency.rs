@@ -99,7 +99,8 @@ pub(crate) fn check_elements(tree: &Node, complete: bool, findings: &mut Finding
             };
             let command = object.get("x-wharfie").and_then(|x| x.get("command"));
             match sources.iter().filter(given).count() + usize::from(command.is_some()) {
-                0 if !complete && object.get("driver").is_some() => {}
+                // `x-command` is uncloud's short form of a driver.
+                0 if !complete && object.get("driver").or(object.get("x-command")).is_some() => {}
                 0 => fault(
                     object,
                     format!("`{section}.{name}` needs one of: {}", sources.join(", ")),

@@ -262,7 +262,8 @@ pub(crate) fn dotenv_fault(file: &Path, fault: &dotenv::DotenvFault) -> Fault {
 }
 
 /// Converts a text to a valid project name: lower case, and without invalid characters.
-pub(crate) fn normalize_project_name(text: &str) -> String {
+#[must_use]
+pub fn normalize_project_name(text: &str) -> String {
     let kept: String = text
         .to_lowercase()
         .chars()

@@ -46,6 +46,7 @@ mod template;
 pub mod units;
 mod yaml;
 
+pub use discover::normalize_project_name;
 pub use environment::read_env_file;
 pub use fault::{Fault, Faults, Location, printable};
 pub use load::{LoadOptions, Loaded, load, variables};

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::job::is_job;
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
 
+use crate::adoption::Adopted;
 use crate::jobs::JobVersion;
 use crate::observed::Observed;
 use crate::pod;
@@ -146,6 +147,9 @@ pub struct Stack {
     /// Whether its networks are cluster networks: there were several nodes when it was started.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub spread: bool,
+    /// Containers and networks that `wharfie import` has taken over.
+    #[serde(default, skip_serializing_if = "Adopted::is_empty")]
+    pub adopted: Adopted,
 }
 
 /// Key of a task within its stack: `service/number`.
@@ -175,6 +179,7 @@ impl Stack {
         let mut stack = Self {
             project: project.clone(),
             active: selected.keys().map(|s| (*s).to_owned()).collect(),
+            adopted: Self::adopted_after(before, options),
             ..Self::default()
         };
         for (service, count) in &options.scale {
@@ -203,6 +208,13 @@ impl Stack {
             .into_iter()
             .partition(is_job);
         Ok(stack)
+    }
+
+    /// The adopted containers and networks after an `up`. Entries are never dropped: a node that is away may still have
+    /// their containers.
+    pub(crate) fn adopted_after(before: Option<&Self>, options: &UpOptions) -> Adopted {
+        let earlier = before.map(|stack| stack.adopted.clone());
+        earlier.unwrap_or_default().with(&options.adopt)
     }
 
     /// Names of the services that may have containers: the active ones, and the jobs.
@@ -304,6 +316,7 @@ impl Stack {
             scale: self.scale.clone(),
             no_build: true,
             keep_images: true,
+            adopt: self.adopted.clone(),
             ..UpOptions::default()
         }
     }

@@ -101,6 +101,7 @@ impl Intent {
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
+            Self::Up { .. } if self.adopts() => "import",
             Self::Up { .. } => "up",
             Self::Down { .. } => "down",
             Self::Start { .. } => "start",
@@ -116,6 +117,12 @@ impl Intent {
     #[must_use]
     pub fn brings_up(&self) -> bool {
         matches!(self, Self::Up { .. } | Self::Restore { .. })
+    }
+
+    /// Whether the intent takes over the containers of another program.
+    #[must_use]
+    pub fn adopts(&self) -> bool {
+        matches!(self, Self::Up { options, .. } if !options.adopt.is_empty())
     }
 
     /// The project that the intent contains, if it has one.
@@ -209,6 +216,7 @@ impl Intent {
                     images_done: true,
                     fetch: local.is_some_and(|s| !s.elsewhere.is_empty()),
                     local_tasks: local.cloned(),
+                    adopt: Stack::adopted_after(before, options),
                     ..options.clone()
                 };
                 let mut plan = up(project, observed, &options)?;

@@ -4,6 +4,7 @@
 //! return a [`Plan`]: operations and their order. [`StackController`] combines these and the other decisions about a
 //! stack. Callers execute what it returns, and decide nothing.
 
+pub mod adoption;
 pub mod assignment;
 pub mod boot;
 pub mod builds;

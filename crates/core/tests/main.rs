@@ -2,6 +2,7 @@
 //! would link everything once more.
 #![allow(clippy::unwrap_used)] // a panic is how a test fails
 
+mod adoption;
 mod assignment;
 mod desired;
 mod director;

@@ -1,10 +1,11 @@
-//! Pushes images to registries, and creates images from containers.
+//! Tags images, pushes them to registries, and creates images from containers.
 
 use std::collections::HashMap;
 
 use bollard::models::ContainerConfig;
 use bollard::query_parameters::{
     CommitContainerOptionsBuilder, PruneImagesOptionsBuilder, PushImageOptionsBuilder,
+    TagImageOptionsBuilder,
 };
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
@@ -44,6 +45,20 @@ fn split_tag(reference: &str) -> (&str, Option<&str>) {
 }
 
 impl Engine {
+    /// Gives an image another name. A reference without a tag means `latest`.
+    ///
+    /// # Errors
+    /// The image does not exist, or the reference is invalid.
+    #[compiled_here]
+    pub async fn tag(&self, id: &str, reference: &str) -> Result<(), Error> {
+        let (name, tag) = split_tag(reference);
+        let options = TagImageOptionsBuilder::default()
+            .repo(name)
+            .tag(tag.unwrap_or("latest"));
+        let tagged = self.docker.tag_image(id, Some(options.build())).await;
+        tagged.map_err(|e| Error::from_engine(format!("cannot tag an image as {reference}"), e))
+    }
+
     /// Pushes an image (`POST /images/{name}/push`). `progress` receives each change of status. A
     /// reference without a tag means `latest`.
     ///

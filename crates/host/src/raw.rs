@@ -1,4 +1,4 @@
-//! Container details exactly as the Engine sends them. The client's types would drop unknown fields
+//! Objects exactly as the Engine sends them. The client's types would drop unknown fields
 //! and reorder the others.
 
 use std::io;
@@ -23,6 +23,41 @@ impl Engine {
         let size = if size { "?size=1" } else { "" };
         let path = format!("/v{}/containers/{id}/json{size}", self.api());
         self.get_json(&path, &format!("cannot inspect {id}")).await
+    }
+
+    /// The Engine's full description of an image (`GET /images/{id}/json`).
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or has no such image.
+    #[compiled_here]
+    pub async fn inspect_image_raw(&self, id: &str) -> Result<Value, Error> {
+        let path = format!("/v{}/images/{id}/json", self.api());
+        self.get_json(&path, &format!("cannot inspect image {id}"))
+            .await
+    }
+
+    /// All objects of a kind, such as `services` (`GET /{kind}`).
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or refuses.
+    #[compiled_here]
+    pub async fn list_raw(&self, kind: &str) -> Result<Vec<Value>, Error> {
+        let path = format!("/v{}/{kind}", self.api());
+        match self.get_json(&path, &format!("cannot list {kind}")).await? {
+            Value::Array(objects) => Ok(objects),
+            _ => Ok(Vec::new()),
+        }
+    }
+
+    /// Whether the Engine is a manager of a swarm. Only managers list its services.
+    ///
+    /// # Errors
+    /// The Engine cannot be reached.
+    #[compiled_here]
+    pub async fn is_swarm_manager(&self) -> Result<bool, Error> {
+        let path = format!("/v{}/info", self.api());
+        let info = self.get_json(&path, "cannot describe the Engine").await?;
+        Ok(info["Swarm"]["ControlAvailable"] == true)
     }
 
     /// Sends a `GET` request and parses the response as JSON.

@@ -1,4 +1,4 @@
-//! Stacks from before the cluster had several nodes. Their networks belong to one Engine, so tasks on other
+//! Stacks from before the cluster had several nodes, and imported ones. Their networks belong to one Engine, so tasks on other
 //! nodes could not reach them. Such a stack stays on its host until the next `up`, or until the host is gone
 //! or drained and its containers are replaced anyway.
 
@@ -27,8 +27,12 @@ impl NetworkManager {
         let home = self.context.nodes.by_id(&stack.home)?;
         let is_bound = (home.me || home.may_answer()) && self.is_of_one_host(stack);
         is_bound.then(|| {
+            let reason = match stack.adopted.is_empty() {
+                true => "it was started while that node was alone",
+                false => "its containers were imported there",
+            };
             format!(
-                "stack {} stays on {}, because it was started while that node was alone: {} spreads it",
+                "stack {} stays on {}, because {reason}: {} spreads it",
                 stack.project.name,
                 home.name,
                 wharfie_core::boot::up_command(&stack.project)

@@ -44,7 +44,7 @@ fn of_stack(stack: &str) -> impl Fn(Denied) -> Refusal {
         Denied::Hidden => Refusal(
             StatusCode::NOT_FOUND,
             Failure::failed(format!(
-                "there is no stack {stack}, or it belongs to somebody else"
+                "there is no stack {stack}, or it belongs to another user"
             )),
         ),
         Denied::Forbidden(why) => forbidden(why),
@@ -162,6 +162,10 @@ impl Rest {
                 "only admins may remove images, since other stacks share them: leave out --rmi"
                     .to_owned(),
             ));
+        }
+        if intent.adopts() {
+            // The definition is checked, but an adopted container may have been created from any other.
+            return Err(forbidden("only admins may import containers".to_owned()));
         }
         if let Some(project) = intent.project() {
             self.check_project(who, stack, &project)?;

@@ -62,6 +62,16 @@ impl StackManager {
         if let Some(before) = before.filter(|_| !intent.brings_up()) {
             self.networks.confine(&mut snapshot, before);
         }
+        if let (true, Intent::Up { options, .. }, Some(project)) =
+            (intent.adopts(), &intent, &project)
+        {
+            // Adopted containers stay on the networks of their Engine, like those of a stack from before the cluster.
+            let stack = Stack::after_up(before, project, options, &Observed::default());
+            let mut stack = stack.map_err(|refusal| vec![Fault::from(refusal)])?;
+            self.set_home(&mut stack, before, request.on.as_deref());
+            self.check_routes(&stack).map_err(one)?;
+            self.networks.confine(&mut snapshot, &stack);
+        }
         let mut all = seen.clone().unwrap_or_default();
         all.containers.extend(snapshot.containers_elsewhere(name));
         // Overlay networks of other stacks count as existing: each node creates them when a container needs them.
@@ -69,7 +79,8 @@ impl StackManager {
         for (network, _) in objects.networks.iter().filter(|(_, n)| n.stack != name) {
             all.networks.entry(network.clone()).or_default();
         }
-        let (on, images, spread) = (request.on, request.images, intent.brings_up());
+        let (on, images) = (request.on, request.images);
+        let spread = intent.brings_up() && !intent.adopts();
         let adjust = |stack: &mut Stack| {
             self.set_home(stack, before, on.as_deref());
             let ledger = |job: &str| self.stored_ledger(job);

@@ -385,6 +385,7 @@ impl StackManager {
             sleep: Vec::new(),
             node: String::new(),
             home: stack.home.clone(),
+            adopted: std::collections::BTreeMap::new(),
         });
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
             self.context.notify.revisions.send_replace(());

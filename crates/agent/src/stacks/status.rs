@@ -90,10 +90,11 @@ fn pods(entry: &StackEntry, nodes: &[Node]) -> Vec<String> {
     each.collect()
 }
 
-/// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait.
+/// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait. A single node has no
+/// `cluster`.
 fn describe(
     manager: &StackManager,
-    (snapshot, cluster): (&ClusterSnapshot, &Cluster<'_>),
+    (snapshot, cluster): (&ClusterSnapshot, Option<&Cluster<'_>>),
     name: &str,
     shown: Option<StackInfo>,
 ) -> Option<StackInfo> {
@@ -114,10 +115,12 @@ fn describe(
     let most = on.iter().filter(|n| n.me || n.may_answer());
     let most = most.max_by_key(|n| (count.get(n.id.as_str()), n.id == entry.stack.home));
     let running = snapshot.running(name);
-    let decisions = match manager.networks.is_of_one_host(&entry.stack) {
-        _ if manager.context.is_alone() => Vec::new(),
-        true => manager.explain(name, &entry.stack, false),
-        false => {
+    let decisions = match cluster {
+        None => Vec::new(),
+        Some(_) if manager.networks.is_of_one_host(&entry.stack) => {
+            manager.explain(name, &entry.stack, false)
+        }
+        Some(cluster) => {
             schedule::explain(
                 &entry.stack,
                 &snapshot::tasks(&entry.assignments),
@@ -167,6 +170,7 @@ fn describe(
             .collect::<Vec<_>>()
             .join(","),
         home: most.map_or_else(|| entry.stack.home.clone(), |n| n.id.clone()),
+        adopted: entry.stack.adopted.0.clone(),
     })
 }
 
@@ -175,10 +179,10 @@ pub(crate) async fn stacks(State(manager): State<Arc<StackManager>>) -> Json<Vec
     let workers = manager.workers();
     // Counting the load of the nodes takes a pass over all stacks, so it is done once.
     let snapshot = manager.context.snapshot();
-    let cluster = snapshot.cluster();
+    let cluster = (!manager.context.is_alone()).then(|| snapshot.cluster());
     let all = workers
         .iter()
-        .filter_map(|w| describe(&manager, (&snapshot, &cluster), &w.name, w.shown()));
+        .filter_map(|w| describe(&manager, (&snapshot, cluster.as_ref()), &w.name, w.shown()));
     Json(all.collect())
 }
 
@@ -189,10 +193,17 @@ pub(crate) async fn stack(
 ) -> Response {
     let workers = manager.workers();
     let worker = workers.iter().find(|w| w.name == name);
-    let snapshot = manager.context.snapshot();
-    match worker
-        .and_then(|w| describe(&manager, (&snapshot, &snapshot.cluster()), &name, w.shown()))
-    {
+    let info = worker.and_then(|worker| {
+        let snapshot = manager.context.snapshot();
+        let cluster = (!manager.context.is_alone()).then(|| snapshot.cluster());
+        describe(
+            &manager,
+            (&snapshot, cluster.as_ref()),
+            &name,
+            worker.shown(),
+        )
+    });
+    match info {
         Some(info) => Json(info).into_response(),
         None => error_response(
             StatusCode::NOT_FOUND,

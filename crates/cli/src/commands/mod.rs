@@ -30,6 +30,7 @@ pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod images;
 mod images_of_others;
+pub(crate) mod import;
 pub(crate) mod ingress;
 pub(crate) mod inspect;
 pub(crate) mod install;
@@ -159,6 +160,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Status(c) => c.run(&context).await,
         Command::Agent(c) => agent(c.start(&context)).await,
         Command::Reload(c) => c.run(&context).await,
+        Command::Import(c) => c.run(&context).await,
         Command::Dockermod(c) => c.run(&context).await,
         Command::Doctor(c) => c.run(&context).await,
         Command::Install(c) => c.run(&context).await,

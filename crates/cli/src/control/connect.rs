@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes;
 use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
+use wharfie_core::adoption::Adopted;
 use wharfie_host::{Address, Engine, client_config};
 
 use super::places::{self, Places};
@@ -162,6 +163,7 @@ impl Control {
             places: None,
             on: None,
             grows: false,
+            adopted: Adopted::default(),
             replicated: None,
             prepared: BTreeMap::new(),
             agent,
@@ -196,8 +198,47 @@ impl Control {
         Self::acting(context).await?.use_main_node(stack, on).await
     }
 
+    /// Selects this host's Engine, and makes this node the main node of a new stack. Also returns the nodes, of which
+    /// there are none if no agent runs.
+    pub(crate) async fn use_this_host(mut self) -> Result<(Self, Vec<Node>), Failure> {
+        if self.direct || self.agent.is_remote() {
+            return Err(Failure::usage(
+                "this command needs the files of the host on which the containers run",
+            )
+            .help("run it on that host, without -H, DOCKER_HOST or a context"));
+        }
+        let nodes = match remaining_nodes(&self.agent).await {
+            Err(Failure::NoAgent) => Vec::new(),
+            nodes => nodes?,
+        };
+        if let Some(me) = nodes.iter().find(|n| n.me).filter(|_| nodes.len() > 1) {
+            self.on = Some(me.id.clone());
+            if let Some(places) = &self.places {
+                self.engine = places.engine(me).await?;
+            }
+        }
+        Ok((self, nodes))
+    }
+
     /// Selects the Engine of a stack's main node.
     async fn use_main_node(mut self, stack: &str, on: Option<&str>) -> Result<Self, Failure> {
+        let managed: Option<StackInfo> = match self.direct {
+            true => None,
+            false => match self.agent.get(&format!("/v1/stacks/{stack}")).await {
+                Ok(info) => Some(info),
+                // No agent manages the stack yet.
+                Err(Failure::Failed(_) | Failure::NoAgent) => None,
+                // The Engine alone is enough for commands that only read.
+                Err(_) if !self.several() => None,
+                Err(failure) => return Err(failure),
+            },
+        };
+        self.adopted = Adopted(
+            managed
+                .iter()
+                .flat_map(|info| info.adopted.clone())
+                .collect(),
+        );
         let Some(places) = self.places.clone() else {
             if let Some(on) = on {
                 let nodes: Vec<Node> = self.agent.get("/v1/nodes").await?;
@@ -207,13 +248,6 @@ impl Control {
         };
         let nodes = places.nodes();
         let named = on.map(|on| nodes::find(nodes, on)).transpose()?;
-        let managed: Option<StackInfo> = match self.agent.get(&format!("/v1/stacks/{stack}")).await
-        {
-            Ok(info) => Some(info),
-            // No agent manages the stack yet.
-            Err(Failure::Failed(_)) => None,
-            Err(failure) => return Err(failure),
-        };
         if let (Some(info), Some(named)) = (&managed, named)
             && !info.node.is_empty()
             && !info.node.split(',').any(|n| n == named.name)

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use wharfie_api::failure::Failure;
-use wharfie_api::{NodePlan, Planned, Request, What};
+use wharfie_api::{NodePlan, Planned, What};
 use wharfie_compose::Loaded;
 use wharfie_core::{Intent, Operation, Plan};
 
@@ -83,14 +83,7 @@ impl Control {
         loaded: Option<&Loaded>,
         here: &Plan,
     ) -> Result<ClusterPlan, Failure> {
-        let request = Request {
-            what: What::Intent(Box::new(intent.clone())),
-            parallel: 0,
-            on: self.on.clone(),
-            replicated: None,
-            if_revision: None,
-            images: self.prepared.clone(),
-        };
+        let request = self.request(What::Intent(Box::new(intent.clone())));
         let planned = match self.direct {
             true => None,
             false => self.agent.plan_stack(stack, &request).await?,

@@ -22,6 +22,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::{Faults, Loaded};
+use wharfie_core::adoption::Adopted;
 use wharfie_core::network::spans_nodes;
 use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Intent, Plan};
@@ -61,6 +62,8 @@ pub(crate) struct Control {
     /// The networks of the stack are limited to one host, although the cluster has several by now. The next `up` replaces
     /// them with overlay networks.
     grows: bool,
+    /// Containers and networks that the stack has taken over from docker compose.
+    adopted: Adopted,
     /// Number of nodes on which a change must be durable.
     replicated: Option<usize>,
     /// Ids of the images that a change uses, by name.
@@ -262,12 +265,9 @@ impl Control {
             return done.await.map(|()| None);
         }
         let request = Request {
-            what,
             parallel: self.parallel,
-            on: self.on.clone(),
             replicated: self.replicated,
-            if_revision: None,
-            images: self.prepared.clone(),
+            ..self.request(what)
         };
         let execution = Execution::default();
         let mut reporters: BTreeMap<String, Reporter> = BTreeMap::new();
@@ -312,6 +312,15 @@ impl Control {
             .map_err(|faults| Failure::all(faults.into_iter().map(|fault| place(fault, loaded))))?;
         self.tell_durable(durable)?;
         Ok(revision)
+    }
+
+    /// A request with the stack's main node and the prepared images.
+    fn request(&self, what: What) -> Request {
+        Request {
+            on: self.on.clone(),
+            images: self.prepared.clone(),
+            ..Request::new(what)
+        }
     }
 
     /// Prints on how many nodes a change is durable. Fails if `--replicated` asks for more.
@@ -484,6 +493,7 @@ impl Control {
     ) -> Result<Plan, Failure> {
         let project = &loaded.project;
         let mut options = options.clone();
+        options.adopt = self.adopted.clone();
         if self.grows && !options.no_recreate {
             let spanning = project.networks.values().filter(|n| spans_nodes(n));
             let spanning: BTreeSet<&String> = spanning.map(|n| &n.name).collect();

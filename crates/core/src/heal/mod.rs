@@ -348,7 +348,7 @@ fn to_replace(stack: &Stack, seen: &Observed, events: &EngineEvents) -> BTreeMap
         let sick = container.health == Health::Unhealthy && container.is_running();
         let reason = if events.changed.contains(&container.id) {
             "it was changed outside Wharfie"
-        } else if container.name != name {
+        } else if container.name != name && !stack.adopted.has(container) {
             "it was renamed outside Wharfie"
         } else if sick && policy != Policy::Never {
             "it is unhealthy"

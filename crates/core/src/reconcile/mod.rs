@@ -16,6 +16,7 @@ pub use ports::check_port_count;
 pub use select::{dependents_first, selection};
 pub use up::{meets_condition, up};
 
+use crate::adoption::Adopted;
 use crate::share::LocalTasks;
 
 /// Options of `up`.
@@ -60,6 +61,9 @@ pub struct UpOptions {
     pub fetch: bool,
     /// Keep containers even if their image name now belongs to another image.
     pub keep_images: bool,
+    /// Containers and networks of another program that the stack takes over as they are.
+    #[serde(skip_serializing_if = "Adopted::is_empty")]
+    pub adopt: Adopted,
     /// Ids of containers to replace even if they match the desired state, with the reason.
     #[serde(skip)]
     pub replace: BTreeMap<String, String>,

@@ -38,7 +38,7 @@ impl LocalData {
             match mount.kind {
                 MountKind::Volume if !mount.source.is_empty() => {
                     let volume = project.volumes.get(&mount.source);
-                    if volume.is_some_and(is_shared) {
+                    if volume.is_some_and(is_shared_volume) {
                         continue;
                     }
                     let name = volume.map_or(&mount.source, |v| &v.name);
@@ -66,7 +66,8 @@ impl LocalData {
 }
 
 /// Whether all nodes see the same data in a volume.
-fn is_shared(volume: &Volume) -> bool {
+#[must_use]
+pub fn is_shared_volume(volume: &Volume) -> bool {
     let option = |key: &str| volume.driver_opts.get(key).map_or("", String::as_str);
     let network = ["nfs", "nfs4", "cifs", "ceph", "glusterfs"];
     !matches!(volume.driver.as_str(), "" | "local")
@@ -81,6 +82,12 @@ fn is_own(project: &Project, path: &str, read_only: bool) -> bool {
     if !dir.as_os_str().is_empty() && path.starts_with(dir) {
         return true;
     }
+    !read_only && is_data_path(path)
+}
+
+/// Whether a writable bind mount of this path holds data, unlike the paths that every host has.
+#[must_use]
+pub fn is_data_path(path: &Path) -> bool {
     let common = COMMON.iter().any(|c| path.starts_with(c));
-    !read_only && !common && path != Path::new("/") && !path.as_os_str().is_empty()
+    !common && path != Path::new("/") && !path.as_os_str().is_empty()
 }

@@ -36,6 +36,7 @@ pub use allowed::allowed_nodes;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
 pub use hash::coordinator;
+pub use local_data::{is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
 

@@ -1,6 +1,6 @@
 //! Reads the images of the local Engine.
 
-use bollard::query_parameters::{ListImagesOptionsBuilder, TagImageOptionsBuilder};
+use bollard::query_parameters::ListImagesOptionsBuilder;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use super::Digest;
@@ -108,12 +108,7 @@ impl Engine {
 
     /// Tags an image with a name.
     pub(super) async fn tag_image(&self, id: &Digest, name: &ImageName) -> Result<(), Error> {
-        let options = TagImageOptionsBuilder::default()
-            .repo(&name.repository)
-            .tag(&name.tag)
-            .build();
-        let tagged = self.docker.tag_image(&id.to_string(), Some(options)).await;
-        tagged.map_err(|e| Error::from_engine(format!("cannot tag an image as {name}"), e))
+        self.tag(&id.to_string(), &name.to_string()).await
     }
 }
 

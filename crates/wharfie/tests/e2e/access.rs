@@ -154,6 +154,16 @@ fn only_admins_reach_the_host(ada: &User, node: &Node) {
     assert!(!ada.run("run --rm -T -v /:/host web true").status.success());
     assert!(!ada.run("exec -T --privileged web true").status.success());
 
+    let adopt = json!({"do": "up", "project": {"project": {"name": "shop"}}, "options": {"adopt": {"id": "revision"}}});
+    let refused = ada.post("/v1/stacks/shop", &json!({"intent": adopt}), "A: b");
+    assert!(
+        refused
+            .has_status(403)
+            .json()
+            .to_string()
+            .contains("only admins may import")
+    );
+
     // She does not get at a privileged stack by owning it, not through its image either.
     node.write("agent.yaml", "services: {a: {image: busybox, command: sleep 1000, cap_add: [NET_ADMIN], stop_grace_period: 0s}}");
     node.ok("-p agent -f agent.yaml up -d");

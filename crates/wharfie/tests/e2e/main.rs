@@ -63,6 +63,7 @@ mod grpc;
 mod healing;
 mod identity;
 mod image;
+mod import;
 mod jobs;
 mod life_cycle;
 mod listing;

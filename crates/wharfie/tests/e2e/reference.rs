@@ -20,7 +20,7 @@ fn compose_and_wharfie_manage_the_same_stack_on_28() {
 }
 
 /// The path of the reference, if this machine has one.
-fn reference() -> Option<String> {
+pub(crate) fn reference() -> Option<String> {
     let plugin = || EngineKind::Sid28.installation().ok()?.compose;
     let found = std::env::var_os("WHARFIE_REFERENCE")
         .map(PathBuf::from)

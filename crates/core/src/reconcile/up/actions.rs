@@ -238,19 +238,29 @@ impl<'a> Planner<'a> {
         }
         let revision = container.labels.get(labels::REVISION);
         let desired = shared::revision(self.project, service);
-        if hash.is_some_and(|h| container.config_hash != h)
-            || revision
-                .is_some_and(|r| builds::split_revision(r).0 != builds::split_revision(&desired).0)
-        {
+        let adopted = self
+            .options
+            .adopt
+            .is_current(self.project, service, container);
+        let is_changed = match adopted {
+            // The hash would have told that the container whose network it shares is gone.
+            Some(is_current) => !is_current || self.has_lost_network_owner(service, container),
+            None => {
+                hash.is_some_and(|h| container.config_hash != h)
+                    || revision.is_some_and(|r| {
+                        builds::split_revision(r).0 != builds::split_revision(&desired).0
+                    })
+            }
+        };
+        if is_changed {
             return Some(Reason::update("its configuration changed"));
         }
-        if container.labels.contains_key(labels::REPLACE)
-            && container.name != names::container(&self.project.name, service, container.number)
-        {
-            return Some("an earlier recreation was interrupted".into());
-        }
-        if container.name != names::container(&self.project.name, service, container.number) {
-            return Some("it has another name".into());
+        let name = names::container(&self.project.name, service, container.number);
+        if adopted.is_none() && container.name != name {
+            return Some(match container.labels.contains_key(labels::REPLACE) {
+                true => "an earlier recreation was interrupted".into(),
+                false => "it has another name".into(),
+            });
         }
         if let Some(path) = container.replaced.first() {
             return Some(format!("{path} was replaced").into());
@@ -286,6 +296,12 @@ impl<'a> Planner<'a> {
                     "it shares namespaces or volumes with {other}, which is recreated"
                 ))
             })
+    }
+
+    /// Whether a container shares the network namespace of another service's container that no longer exists.
+    fn has_lost_network_owner(&self, service: &Service, container: &Container) -> bool {
+        let mut all = self.observed.containers.iter();
+        service.network_mode.starts_with("service:") && all.all(|c| c.id != container.joined)
     }
 
     /// Whether a container was created from another image than the one that its service uses now.

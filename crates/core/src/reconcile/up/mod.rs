@@ -244,6 +244,7 @@ impl<'a> Planner<'a> {
                 Some(hash) => Some(hash),
                 None => existing.labels.get(labels::CONFIG_HASH),
             };
+            let hash = self.options.adopt.hash_of(existing).or(hash);
             if self.options.no_recreate || hash.is_none_or(|h| *h == network_hash(network)) {
                 continue;
             }

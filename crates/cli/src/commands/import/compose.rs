@@ -1,0 +1,326 @@
+//! Adopts the containers of a project that docker compose or Portainer started.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use futures_util::future::try_join_all;
+use wharfie_api::failure::{Failure, Message};
+use wharfie_api::status::counted;
+use wharfie_api::{Node, StackInfo};
+use wharfie_compose::Loaded;
+use wharfie_core::adoption::ADOPTION_LEVEL;
+use wharfie_core::desired::Definition;
+use wharfie_core::{Intent, Plan};
+use wharfie_host::Engine;
+use wharfie_import::Inspected;
+use wharfie_import::compose::{self, Adoption, Origin};
+use wharfie_import::portainer::{self, ENV_FILE, ORIGINAL};
+
+use super::files::{self, Files};
+use super::report::Report;
+use crate::commands::secret_commands;
+use crate::context::Context;
+use crate::control::{Container, Control};
+
+const NAME_THE_FILES: &str = "name them: `wharfie -f FILE [--env-file FILE] import STACK`";
+
+/// Imports the projects of one host.
+pub(super) struct Importer<'a> {
+    pub(super) context: &'a Context,
+    pub(super) engine: &'a Engine,
+    /// All containers of the host.
+    pub(super) containers: &'a [Container],
+    /// The directory for files that are copied out of containers.
+    pub(super) output: &'a Path,
+}
+
+impl Importer<'_> {
+    pub(super) async fn import(&self, name: &str, own: &[&Container]) -> Result<Report, Failure> {
+        let managed: Result<StackInfo, _> = self
+            .context
+            .agent()
+            .get(&format!("/v1/stacks/{name}"))
+            .await;
+        if managed.is_ok() {
+            return Ok(Report {
+                headline: format!("{name}: is a stack of Wharfie already"),
+                ..Report::default()
+            });
+        }
+        let origin = self.origin(own)?;
+        if origin.files.iter().all(|file| file.exists()) {
+            return self.adopt(name, own, &with_stack_env(origin)).await;
+        }
+        let (copies, skipped) = self.copy_from_container(name, own, &origin).await?;
+        // A dry run needs the files too: they decide whether the containers can be adopted.
+        let place = std::path::absolute(self.output.join(name))?;
+        let is_temporary = self.context.dry_run() && !place.exists();
+        let directory = match is_temporary {
+            true => std::env::temp_dir().join(format!("wharfie-import-{}", std::process::id())),
+            false => place.clone(),
+        };
+        let kept = files::write_directory(&directory, &copies)?;
+        let in_directory = |directory: &Path| Origin {
+            directory: directory.to_owned(),
+            files: vec![directory.join("compose.yaml")],
+            env_files: Vec::new(),
+        };
+        let adopted = self.adopt(name, own, &in_directory(&directory)).await;
+        if is_temporary {
+            std::fs::remove_dir_all(&directory)?;
+        }
+        let mut report = adopted?;
+        let copied = if self.context.dry_run() {
+            "would be copied"
+        } else {
+            "are copied"
+        };
+        report.notes.insert(
+            0,
+            format!(
+                "its files {copied} from a container's volume to {}",
+                place.display()
+            ),
+        );
+        let skipped = skipped
+            .iter()
+            .map(|path| format!("{} is left out: it is no regular file", path.display()));
+        report.notes.extend(kept.into_iter().chain(skipped));
+        report.next = next(name, &in_directory(&place));
+        Ok(report)
+    }
+
+    /// The files of a project: those on the command line, or else those in the labels.
+    fn origin(&self, own: &[&Container]) -> Result<Origin, Failure> {
+        let global = &self.context.global;
+        let absolute = |paths: &[PathBuf]| {
+            paths
+                .iter()
+                .map(std::path::absolute)
+                .collect::<Result<Vec<_>, _>>()
+        };
+        let files = absolute(&global.files.iter().map(PathBuf::from).collect::<Vec<_>>())?;
+        let mut origin = match files.first() {
+            Some(first) => Origin {
+                directory: first.parent().unwrap_or(first).to_owned(),
+                files,
+                env_files: Vec::new(),
+            },
+            None => Origin::of(own).ok_or_else(|| {
+                Failure::failed("its containers do not name their compose files")
+                    .help(NAME_THE_FILES)
+            })?,
+        };
+        if let Some(directory) = &global.project_directory {
+            origin.directory = std::path::absolute(directory)?;
+        }
+        if !global.env_files.is_empty() {
+            origin.env_files = absolute(&global.env_files)?;
+        }
+        Ok(origin)
+    }
+
+    /// Reads the files of a project from a mount of the container that started it. Returns them with a compose file that
+    /// includes them, and the paths that are left out.
+    async fn copy_from_container(
+        &self,
+        name: &str,
+        own: &[&Container],
+        origin: &Origin,
+    ) -> Result<(Files, Vec<PathBuf>), Failure> {
+        let root = portainer::root(origin);
+        let may_have = |c: &&Container| c.mounts.iter().any(|(_, target)| root.starts_with(target));
+        for candidate in self.containers.iter().filter(may_have) {
+            let described = self.engine.inspect_raw(&candidate.id, false).await?;
+            let Some(on_host) = portainer::host_path(&described, root) else {
+                continue;
+            };
+            let found = portainer::moved(origin, &on_host);
+            let Some(mut found) =
+                found.filter(|found| found.files.iter().all(|file| file.exists()))
+            else {
+                continue;
+            };
+            found = with_stack_env(found);
+            let loaded = self.load(name, own, &found)?;
+            let copy = |path: &PathBuf| {
+                Path::new(ORIGINAL).join(path.strip_prefix(&on_host).unwrap_or(path))
+            };
+            let copies = Origin {
+                directory: copy(&found.directory).components().collect(),
+                files: found.files.iter().map(copy).collect(),
+                env_files: found.env_files.iter().map(copy).collect(),
+            };
+            let (originals, skipped) = files::read_tree(&on_host)?;
+            let originals = originals
+                .into_iter()
+                .map(|(path, file)| (Path::new(ORIGINAL).join(path), file));
+            let mut all: Files = originals.collect();
+            let file = portainer::compose_file(&loaded.project, &copies, &on_host, root);
+            all.insert("compose.yaml".into(), (file, files::MODE));
+            return Ok((all, skipped));
+        }
+        let missing = origin.files.iter().filter(|file| !file.exists());
+        let missing: Vec<String> = missing.map(|file| file.display().to_string()).collect();
+        Err(Failure::failed(format!(
+            "its files are neither on this host nor in a container's volume, or only root may read them: {}",
+            missing.join(", ")
+        ))
+        .help(NAME_THE_FILES))
+    }
+
+    /// Loads a project as a later `up` with the same files does. The services of the containers are enabled.
+    fn load(&self, name: &str, own: &[&Container], origin: &Origin) -> Result<Loaded, Failure> {
+        let mut context = self.context.clone();
+        context.global.project_name = Some(name.to_owned());
+        context.global.project_directory = Some(origin.directory.clone());
+        context.global.files = origin
+            .files
+            .iter()
+            .map(|file| file.display().to_string())
+            .collect();
+        context.global.env_files.clone_from(&origin.env_files);
+        let services: Vec<String> = own.iter().map(|c| c.service.clone()).collect();
+        context.load(&services)
+    }
+
+    async fn adopt(
+        &self,
+        name: &str,
+        own: &[&Container],
+        origin: &Origin,
+    ) -> Result<Report, Failure> {
+        let mut loaded = self.load(name, own, origin)?;
+        secret_commands::run(&mut loaded)?;
+        let (control, nodes) = Control::acting(self.context).await?.use_this_host().await?;
+        check_cluster(&nodes, name)?;
+        control.protect(&mut loaded).await?;
+        let seen = control.observe(&loaded.project).await?;
+        let adoption = compose::adopt(&loaded.project, &seen, &self.inspect(own).await?);
+        let Adoption {
+            options,
+            containers,
+            tags,
+            notes,
+        } = adoption.map_err(|reasons| refused(reasons, name, origin))?;
+        let intent = Intent::Up {
+            project: Box::new(Definition::from(&loaded.project)),
+            options,
+        };
+        if !control.dry_run() {
+            for (image, id) in &tags {
+                self.engine.tag(id, image).await?;
+            }
+        }
+        let control = control.prepared(&seen).await;
+        // In a cluster the placement may move a task. Without its image, a dry run cannot be planned.
+        if nodes.len() > 1 && (tags.is_empty() || !control.dry_run()) {
+            let plan = control
+                .plan_request(name, &intent, Some(&loaded), &Plan::default())
+                .await?;
+            if !plan.steps.is_empty() {
+                let reasons = plan
+                    .lines()
+                    .map(|line| format!("its placement differs: {line}"));
+                return Err(refused(reasons.collect(), name, origin));
+            }
+        }
+        if !control.dry_run() {
+            let progress = self.context.progress_unless(true);
+            control
+                .act(name, intent, Some(&loaded), &Plan::default(), &progress)
+                .await?;
+        }
+        let verb = if control.dry_run() {
+            "would adopt"
+        } else {
+            "adopted"
+        };
+        Ok(Report {
+            headline: format!("{name}: {verb} {}", counted(containers, "container")),
+            notes,
+            next: next(name, origin),
+        })
+    }
+
+    /// The Engine's descriptions of containers and of their images, by the container's id.
+    async fn inspect(
+        &self,
+        containers: &[&Container],
+    ) -> Result<BTreeMap<String, Inspected>, Failure> {
+        let mut images = BTreeMap::new();
+        for id in containers.iter().map(|c| &c.image_id) {
+            if !images.contains_key(id) {
+                images.insert(id, self.engine.inspect_image_raw(id).await?);
+            }
+        }
+        let described = containers
+            .iter()
+            .map(|c| self.engine.inspect_raw(&c.id, false));
+        let pairs = containers.iter().zip(try_join_all(described).await?);
+        let pairs = pairs.map(|(c, container)| {
+            let image = images.get(&c.image_id).cloned().unwrap_or_default();
+            (c.id.clone(), Inspected { container, image })
+        });
+        Ok(pairs.collect())
+    }
+}
+
+/// Adds Portainer's variables, which older versions do not name in a label.
+fn with_stack_env(mut origin: Origin) -> Origin {
+    if origin.env_files.is_empty() {
+        let places = [&origin.directory, portainer::root(&origin)];
+        let found = places
+            .iter()
+            .map(|place| place.join(ENV_FILE))
+            .find(|file| file.is_file());
+        origin.env_files.extend(found);
+    }
+    origin
+}
+
+/// Fails if an agent would replace the containers, or remove those of a project with the same name on another host.
+fn check_cluster(nodes: &[Node], name: &str) -> Result<(), Failure> {
+    for node in nodes {
+        // An agent that has just started has an empty report.
+        let Some(report) = node.report.as_ref().filter(|r| !r.version.is_empty()) else {
+            continue;
+        };
+        if report.level < ADOPTION_LEVEL {
+            return Err(Failure::failed(format!(
+                "node {} runs a version that cannot adopt containers",
+                node.name
+            ))
+            .help("upgrade it first: `wharfie node upgrade`"));
+        }
+        if !node.me
+            && report
+                .containers
+                .iter()
+                .any(|c| c.project == name && !c.oneoff && c.number > 0)
+        {
+            return Err(Failure::failed(format!("node {} has a project of this name too", node.name))
+                .help("names of stacks are unique in a cluster: start one of the two under another name, with -p"));
+        }
+    }
+    Ok(())
+}
+
+fn refused(reasons: Vec<String>, name: &str, origin: &Origin) -> Failure {
+    let way_out = format!(
+        "make the files and variables match the containers, or replace the containers: wharfie {} up -d",
+        origin.arguments(name)
+    );
+    Failure::Several(
+        reasons
+            .into_iter()
+            .chain([way_out])
+            .map(Message::new)
+            .collect(),
+    )
+}
+
+fn next(name: &str, origin: &Origin) -> Option<(&'static str, Vec<String>)> {
+    let up = format!("wharfie {} up -d", origin.arguments(name));
+    Some(("To apply changes of its files", vec![up]))
+}

@@ -1,0 +1,198 @@
+//! Compares a container with the service that it was created from. Configuration hashes cannot do that: they differ
+//! between versions of docker compose.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use serde_json::Value;
+use wharfie_compose::model::{MountKind, Project, Service};
+
+use crate::json::{entries, list, text, texts};
+
+/// The Engine's descriptions of a container and of its image.
+#[derive(Debug, Clone, Default)]
+pub struct Inspected {
+    /// `GET /containers/{id}/json`.
+    pub container: Value,
+    /// `GET /images/{id}/json`.
+    pub image: Value,
+}
+
+/// Names the attributes in which a container differs from its service. Values of variables are never named, since they
+/// may be passwords.
+pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected) -> Vec<String> {
+    let Inspected { container, image } = seen;
+    let inherited = |own: &str, pointer: &str| {
+        let desired = Some(own).filter(|own| !own.is_empty());
+        let desired = desired.unwrap_or_else(|| text(image, pointer));
+        Path::new(desired) == Path::new(text(container, pointer))
+    };
+    let (entrypoint, command) = process(service, image);
+    let runs = |desired: Vec<&str>, pointer: &str| {
+        let actual = texts(container, pointer);
+        // `[""]` removes the image's entry point.
+        desired == actual || desired.concat().is_empty() && actual.concat().is_empty()
+    };
+    let is_privileged = container["HostConfig"]["Privileged"] == true;
+    let checks = [
+        ("image", has_image(service, container)),
+        ("entrypoint", runs(entrypoint, "/Config/Entrypoint")),
+        ("command", runs(command, "/Config/Cmd")),
+        ("user", inherited(&service.user, "/Config/User")),
+        (
+            "working_dir",
+            inherited(&service.working_dir, "/Config/WorkingDir"),
+        ),
+        ("privileged", service.privileged == is_privileged),
+        ("restart", has_restart_policy(service, container)),
+        ("ports", has_ports(service, container)),
+    ];
+    let failed = checks.into_iter().filter(|(_, is_same)| !is_same);
+    let mut all: Vec<String> = failed.map(|(name, _)| name.to_owned()).collect();
+    all.extend(variables(service, seen).map(|name| format!("variable {name}")));
+    let labels = service.labels.iter();
+    let labels = labels.filter(|(key, value)| container["Config"]["Labels"][key] != **value);
+    all.extend(labels.map(|(key, _)| format!("label {key}")));
+    all.extend(mounts(project, service, container));
+    all.extend(networks(project, service, container));
+    all
+}
+
+fn has_image(service: &Service, container: &Value) -> bool {
+    fn short(name: &str) -> &str {
+        let name = name.strip_prefix("docker.io/").unwrap_or(name);
+        let name = name.strip_prefix("library/").unwrap_or(name);
+        name.strip_suffix(":latest").unwrap_or(name)
+    }
+    let actual = text(container, "/Config/Image");
+    // Versions of docker compose name built images differently, and an id tells nothing about the name.
+    service.image.is_empty()
+        || actual.starts_with("sha256:")
+        || short(actual) == short(&service.image)
+}
+
+/// Entry point and command, as the Engine merges them with those of the image.
+fn process<'a>(service: &'a Service, image: &'a Value) -> (Vec<&'a str>, Vec<&'a str>) {
+    let words = |words: &'a Vec<String>| words.iter().map(String::as_str).collect::<Vec<_>>();
+    let entrypoint = service.entrypoint.as_ref().map(words);
+    let mut command = service.command.as_ref().map(words).unwrap_or_default();
+    if command.is_empty() && entrypoint.as_ref().is_none_or(Vec::is_empty) {
+        command = texts(image, "/Config/Cmd");
+    }
+    let entrypoint = entrypoint.unwrap_or_else(|| texts(image, "/Config/Entrypoint"));
+    (entrypoint, command)
+}
+
+fn has_restart_policy(service: &Service, container: &Value) -> bool {
+    fn name(policy: &str) -> &str {
+        let name = policy.split(':').next().filter(|name| !name.is_empty());
+        name.unwrap_or("no")
+    }
+    // Versions of docker compose differ in whether they apply `deploy.restart_policy`.
+    let mut deploy = service.deploy.iter();
+    deploy.any(|d| d.restart_policy.is_some())
+        || name(&service.restart) == name(text(container, "/HostConfig/RestartPolicy/Name"))
+}
+
+fn has_ports(service: &Service, container: &Value) -> bool {
+    let binding = |port: String, address: &str, published: &str| {
+        let or_any =
+            |text: &str, any: &str| (text != any && !text.is_empty()).then(|| text.to_owned());
+        (port, or_any(address, "0.0.0.0"), or_any(published, "0"))
+    };
+    let desired = service.ports.iter().map(|p| {
+        let port = format!("{}/{}", p.target, p.protocol);
+        binding(port, &p.host_ip, &p.published)
+    });
+    let actual = entries(container, "/HostConfig/PortBindings").flat_map(|(port, hosts)| {
+        let hosts = list(hosts, "").iter();
+        hosts.map(move |h| binding(port.clone(), text(h, "/HostIp"), text(h, "/HostPort")))
+    });
+    desired.collect::<BTreeSet<_>>() == actual.collect()
+}
+
+/// Names of the variables that a new container would have with another value, or not at all.
+fn variables<'a>(service: &'a Service, seen: &'a Inspected) -> impl Iterator<Item = &'a str> {
+    let of = |described: &'a Value| -> BTreeMap<&str, &str> {
+        let lines = texts(described, "/Config/Env").into_iter();
+        lines.filter_map(|line| line.split_once('=')).collect()
+    };
+    let (actual, mut desired) = (of(&seen.container), of(&seen.image));
+    for (name, value) in &service.environment {
+        match value {
+            Some(value) => desired.insert(name, value),
+            None => desired.remove(name.as_str()),
+        };
+    }
+    // Docker's client adds proxies, and docker-compose 1 a hint for classic Swarm.
+    let is_added = |name: &str| {
+        !service.environment.contains_key(name)
+            && (name.to_ascii_lowercase().ends_with("_proxy") || name.starts_with("affinity:"))
+    };
+    let names: BTreeSet<&str> = actual.keys().chain(desired.keys()).copied().collect();
+    let names = names.into_iter();
+    names.filter(move |name| actual.get(name) != desired.get(name) && !is_added(name))
+}
+
+fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String> {
+    // By target: the source, and whether it is writable.
+    let mut actual: BTreeMap<&Path, (&str, bool)> = BTreeMap::new();
+    for mount in list(container, "/Mounts") {
+        let source = match text(mount, "/Type") {
+            "bind" => text(mount, "/Source"),
+            "volume" => text(mount, "/Name"),
+            _ => continue,
+        };
+        let target = Path::new(text(mount, "/Destination"));
+        actual.insert(target, (source, mount["RW"] == true));
+    }
+    let mut differences = Vec::new();
+    for mount in &service.volumes {
+        let found = actual.remove(Path::new(&mount.target));
+        let source = match (mount.kind, project.volumes.get(&mount.source)) {
+            (MountKind::Volume, Some(volume)) => &volume.name,
+            (MountKind::Bind, _) => &mount.source,
+            _ => continue,
+        };
+        let difference = match found {
+            None => "not in the container".to_owned(),
+            Some((has, _)) if Path::new(has) != Path::new(source) => {
+                format!("the container has {has}")
+            }
+            Some((_, is_writable)) if is_writable == mount.read_only => "read_only".to_owned(),
+            Some(_) => continue,
+        };
+        differences.push(format!("mount {} ({difference})", mount.target));
+    }
+    for (directory, files) in [("/run/secrets", &service.secrets), ("/", &service.configs)] {
+        for file in files {
+            let target = Some(&file.target).filter(|target| !target.is_empty());
+            let target = Path::new(directory).join(target.unwrap_or(&file.source));
+            actual.retain(|path, _| *path != target);
+        }
+    }
+    // A new container takes over anonymous volumes.
+    let is_anonymous = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
+    actual.retain(|_, (source, _)| !is_anonymous(source) && service.volumes_from.is_empty());
+    let extra = actual.keys();
+    differences.extend(extra.map(|path| format!("mount {} (not in the files)", path.display())));
+    differences
+}
+
+/// Networks that the container has joined in another way, and that a new container would not be on.
+fn networks(project: &Project, service: &Service, container: &Value) -> Vec<String> {
+    let known = service
+        .networks
+        .keys()
+        .filter_map(|key| project.networks.get(key));
+    let mut known: Vec<&str> = known.map(|network| network.name.as_str()).collect();
+    known.push(match service.network_mode.as_str() {
+        "default" => "bridge",
+        mode => mode,
+    });
+    let joined = entries(container, "/NetworkSettings/Networks");
+    let extra = joined.filter(|(name, _)| !known.contains(&name.as_str()));
+    extra
+        .map(|(name, _)| format!("network {name} (not in the files)"))
+        .collect()
+}

@@ -22,7 +22,7 @@ impl Adopted {
     /// Declares that the observed containers and networks of a project match their definitions.
     #[must_use]
     pub fn all(project: &Project, seen: &Observed) -> Self {
-        let containers = seen.containers.iter().filter(|c| !c.oneoff);
+        let containers = seen.containers.iter().filter(|c| c.is_task());
         let containers = containers.filter_map(|container| {
             let service = project.services.get(&container.service)?;
             Some((container.id.clone(), revision(project, service)))

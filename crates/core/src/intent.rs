@@ -125,6 +125,20 @@ impl Intent {
         matches!(self, Self::Up { options, .. } if !options.adopt.is_empty())
     }
 
+    /// Whether the stack gets networks that span the cluster, which replaces its containers. For an imported stack only an
+    /// `up` of all services does that: `run`, `scale` and `undo` must not replace the containers of other services.
+    #[must_use]
+    pub fn spreads(&self, before: Option<&Stack>) -> bool {
+        let is_imported = before.is_some_and(|stack| !stack.spread && !stack.adopted.is_empty());
+        match self {
+            Self::Up { options, .. } => {
+                !self.adopts() && (!is_imported || options.services.is_empty())
+            }
+            Self::Restore { .. } => !is_imported,
+            _ => false,
+        }
+    }
+
     /// The project that the intent contains, if it has one.
     #[must_use]
     pub fn project(&self) -> Option<Project> {
@@ -291,7 +305,7 @@ fn restore(
     } else {
         up(&stack.project, observed, &options)?
     };
-    let stopped: Vec<String> = stack
+    let mut stopped: Vec<String> = stack
         .halted
         .iter()
         .filter_map(|t| {
@@ -301,6 +315,12 @@ fn restore(
             Some(names::container(&stack.project.name, service, number))
         })
         .collect();
+    // An adopted container may have another name.
+    let halted = observed
+        .containers
+        .iter()
+        .filter(|c| stack.halted.contains(&task(&c.service, c.number)));
+    stopped.extend(halted.map(|c| c.name.clone()));
     let mut plan = lifecycle::filter_map(&full_plan, |operation| match operation {
         Operation::StartContainer { name, .. } if stopped.contains(name) => None,
         _ => Some(operation.clone()),

@@ -101,6 +101,13 @@ impl Container {
         project.map_or("", String::as_str)
     }
 
+    /// Whether it is a task of its service. A container from an image that docker compose has built inherits the labels
+    /// of project and service, even if `docker run` created it, but has neither a number nor a hash.
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        !self.oneoff && (self.number > 0 || !self.config_hash.is_empty())
+    }
+
     /// Whether its main process runs. A paused container counts as running.
     #[must_use]
     pub fn is_running(&self) -> bool {

@@ -238,6 +238,14 @@ impl ClusterSnapshot {
         }
     }
 
+    /// Closes all nodes but one for new tasks. `why` completes a sentence about each of them.
+    pub fn close_others(&mut self, node: &str, why: &str) {
+        let others = self.places.iter_mut().filter(|p| p.id != node);
+        for place in others.filter(|p| p.readiness == schedule::Readiness::Ready) {
+            place.readiness = schedule::Readiness::Closed(why.to_owned());
+        }
+    }
+
     /// Assigns all tasks to this node, since there is no other.
     #[must_use]
     pub fn all_here(&self, stack: &Stack, current: &Assignments) -> Assignments {
@@ -313,7 +321,7 @@ impl ClusterSnapshot {
         tasks: &BTreeMap<u32, String>,
     ) -> BTreeMap<u32, ObservedTask> {
         let project = &stack.project;
-        let mut all = self.observe_service(&project.name, service, tasks);
+        let mut all = self.observe_service(stack, service, tasks);
         let revision = |name: &str| {
             let definition = project.any_service(name);
             definition.map(|d| shared::revision(project, d))
@@ -322,7 +330,7 @@ impl ClusterSnapshot {
         let sidecars = pod::sidecars(project, service);
         for (sidecar, _) in sidecars.filter(|(s, _)| stack.active.contains(*s)) {
             let desired = revision(sidecar).unwrap_or_default();
-            for (number, other) in self.observe_service(&project.name, sidecar, tasks) {
+            for (number, other) in self.observe_service(stack, sidecar, tasks) {
                 // A task that was not updated yet has the former sidecars.
                 let updated = |seen: &&mut ObservedTask| goal.as_ref() == Some(&seen.revision);
                 if let Some(seen) = all.get_mut(&number).filter(updated) {
@@ -335,10 +343,13 @@ impl ClusterSnapshot {
 
     fn observe_service(
         &self,
-        stack: &str,
+        Stack {
+            project, adopted, ..
+        }: &Stack,
         service: &str,
         tasks: &BTreeMap<u32, String>,
     ) -> BTreeMap<u32, ObservedTask> {
+        let stack = &project.name;
         let each = tasks.iter().map(|(number, id)| {
             let Some(node) = self.nodes.iter().find(|n| n.id == *id) else {
                 return (*number, ObservedTask::default());
@@ -356,7 +367,8 @@ impl ClusterSnapshot {
                 ..ObservedTask::default()
             };
             if let Some(c) = container {
-                seen.revision.clone_from(&c.revision);
+                seen.revision
+                    .clone_from(adopted.0.get(&c.id).unwrap_or(&c.revision));
                 seen.running = c.state == State::Running;
                 seen.health = c.health;
                 seen.exit_code = c.exit_code;

@@ -163,7 +163,7 @@ mod tests {
             let link = Scope::of_node(&name).href("node");
             let params = Params::parse(link.strip_prefix("/ui/node?").unwrap().as_bytes());
             prop_assert_eq!(params.scope().node, &name);
-            prop_assert!(!segment(&name).contains(['/', '?', '#', ' ']) && segment(&name).is_ascii());
+            prop_assert!(!wharfie_api::percent_encode(&name).contains(['/', '?', '#', ' ']) && wharfie_api::percent_encode(&name).is_ascii());
         }
     }
 }

@@ -6,6 +6,7 @@ use std::path::Path;
 
 use serde_json::Value;
 use wharfie_compose::model::{MountKind, Project, Service};
+use wharfie_core::labels;
 
 use crate::json::{entries, list, text, texts};
 
@@ -44,7 +45,6 @@ pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected
             inherited(&service.working_dir, "/Config/WorkingDir"),
         ),
         ("privileged", service.privileged == is_privileged),
-        ("restart", has_restart_policy(service, container)),
         ("ports", has_ports(service, container)),
     ];
     let failed = checks.into_iter().filter(|(_, is_same)| !is_same);
@@ -54,7 +54,18 @@ pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected
     let labels = labels.filter(|(key, value)| container["Config"]["Labels"][key] != **value);
     all.extend(labels.map(|(key, _)| format!("label {key}")));
     all.extend(mounts(project, service, container));
-    all.extend(networks(project, service, container));
+    all.extend(later_changes(project, service, container));
+    all
+}
+
+/// The differences that `docker update` and `docker network connect` cause, and that no hash shows.
+pub(crate) fn later_changes(
+    project: &Project,
+    service: &Service,
+    container: &Value,
+) -> Vec<String> {
+    let mut all = networks(project, service, container);
+    all.extend((!has_restart_policy(service, container)).then(|| "restart".to_owned()));
     all
 }
 
@@ -90,7 +101,10 @@ fn has_restart_policy(service: &Service, container: &Value) -> bool {
     }
     // Versions of docker compose differ in whether they apply `deploy.restart_policy`.
     let mut deploy = service.deploy.iter();
-    deploy.any(|d| d.restart_policy.is_some())
+    // An agent turns off the policy of containers that it starts itself.
+    let is_ours = container["Config"]["Labels"][labels::REVISION].is_string();
+    is_ours
+        || deploy.any(|d| d.restart_policy.is_some())
         || name(&service.restart) == name(text(container, "/HostConfig/RestartPolicy/Name"))
 }
 
@@ -164,11 +178,23 @@ fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String
         };
         differences.push(format!("mount {} ({difference})", mount.target));
     }
-    for (directory, files) in [("/run/secrets", &service.secrets), ("/", &service.configs)] {
+    for (directory, files, objects) in [
+        ("/run/secrets", &service.secrets, &project.secrets),
+        ("/", &service.configs, &project.configs),
+    ] {
         for file in files {
             let target = Some(&file.target).filter(|target| !target.is_empty());
             let target = Path::new(directory).join(target.unwrap_or(&file.source));
-            actual.retain(|path, _| *path != target);
+            let source = objects.get(&file.source).map_or("", |object| &object.file);
+            // An agent that has stored the content no longer names the file.
+            let other = actual
+                .remove(target.as_path())
+                .filter(|(has, _)| !source.is_empty() && Path::new(has) != Path::new(source));
+            differences.extend(
+                other.map(|(has, _)| {
+                    format!("mount {} (the container has {has})", target.display())
+                }),
+            );
         }
     }
     // A new container takes over anonymous volumes.

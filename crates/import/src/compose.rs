@@ -9,7 +9,7 @@ use wharfie_core::heal::{self, EngineEvents, TaskHistory};
 use wharfie_core::reconcile::{UpOptions, up};
 use wharfie_core::{Container, Image, Observed, Operation, Stack, labels, names, shared};
 
-use crate::compare::{Inspected, differences};
+use crate::compare::{Inspected, differences, later_changes};
 use crate::quote;
 
 /// The files of `--env-file`, comma-separated.
@@ -33,12 +33,27 @@ impl Origin {
     pub fn of(containers: &[&Container]) -> Option<Self> {
         let labels = &containers.iter().max_by_key(|c| c.created)?.labels;
         let directory = PathBuf::from(labels.get(labels::WORKING_DIR)?);
-        let paths = |label: &str| -> Vec<PathBuf> {
+        let written = |label: &str| -> Vec<&Path> {
             let paths = labels.get(label).into_iter().flat_map(|all| all.split(','));
-            let paths = paths.filter(|path| !matches!(*path, "" | "-"));
-            // docker-compose 1 writes paths as they were typed.
-            let absolute = paths.map(|path| directory.join(path));
-            absolute.map(|path| path.components().collect()).collect()
+            paths
+                .filter(|path| !matches!(*path, "" | "-"))
+                .map(Path::new)
+                .collect()
+        };
+        // docker-compose 1 writes paths as they were typed. The first file is in the project directory.
+        let typed = written(labels::CONFIG_FILES)
+            .first()
+            .and_then(|file| file.parent());
+        let typed = typed
+            .filter(|parent| parent.is_relative())
+            .unwrap_or(Path::new(""));
+        let paths = |label: &str| -> Vec<PathBuf> {
+            let relative = written(label)
+                .into_iter()
+                .map(|path| path.strip_prefix(typed).unwrap_or(path));
+            relative
+                .map(|path| directory.join(path).components().collect())
+                .collect()
         };
         let (files, env_files) = (paths(labels::CONFIG_FILES), paths(ENV_FILES));
         (!files.is_empty()).then_some(Self {
@@ -88,7 +103,7 @@ pub fn adopt(
     let mut seen = seen.clone();
     let mut counts: BTreeMap<&str, u32> = BTreeMap::new();
     let mut obstacles = Vec::new();
-    for container in seen.containers.iter_mut().filter(|c| !c.oneoff) {
+    for container in seen.containers.iter_mut().filter(|c| c.is_task()) {
         let name = &container.name;
         let Some(service) = project.services.get(&container.service) else {
             let note = format!("container {name} is left alone: its service is not in the files");
@@ -100,12 +115,20 @@ pub fn adopt(
         adoption.containers += 1;
         *counts.entry(&service.name).or_default() += 1;
         let image = names::image(project, service);
-        if !seen.images.contains_key(&image) && !image.contains('@') {
-            adoption.tags.insert(image, container.image_id.clone());
+        match seen.images.get(&image) {
+            None if !image.contains('@') => drop(adoption.tags.insert(image, container.image_id.clone())),
+            Some(tagged) if tagged.id != container.image_id => obstacles.push(format!(
+                "container {name} runs another image than the one that is tagged {image}, which a repair would start: \
+                 `docker tag {} {image}` keeps the container's",
+                container.image_id
+            )),
+            _ => {}
         }
         let is_same = container.config_hash == wharfie_compose::config_hash(service);
-        let described = inspected.get(&container.id).filter(|_| !is_same);
-        let found = described.map(|described| differences(project, service, described));
+        let found = inspected.get(&container.id).map(|described| match is_same {
+            true => later_changes(project, service, &described.container),
+            false => differences(project, service, described),
+        });
         if let Some(found) = found.filter(|found| !found.is_empty()) {
             let found = found.join(", ");
             obstacles.push(format!("container {name} differs from the files: {found}"));

@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
-use wharfie_compose::model::{MountKind, Project};
+use wharfie_compose::model::{Mount, MountKind, Project};
 
 use crate::compose::Origin;
 use crate::json::{self, list, text};
@@ -73,15 +73,28 @@ pub fn compose_file(project: &Project, copies: &Origin, on_host: &Path, root: &P
         include["env_file"] = texts(&copies.env_files).into();
     }
     let mut model = json!({"name": project.name, "include": [include]});
+    let as_mounted = |source: &str| {
+        let rest = Path::new(source).strip_prefix(on_host).ok()?;
+        let source: PathBuf = root.join(rest).components().collect();
+        Some(source.display().to_string())
+    };
     for (name, service) in project.services.iter().chain(&project.disabled_services) {
         for mount in service.volumes.iter().filter(|m| m.kind == MountKind::Bind) {
-            let Ok(rest) = Path::new(&mount.source).strip_prefix(on_host) else {
-                continue;
-            };
-            let mut mount = mount.clone();
-            let source: PathBuf = root.join(rest).components().collect();
-            mount.source = source.display().to_string();
-            json::push(&mut model, &["services", name, "volumes"], json!(mount));
+            if let Some(source) = as_mounted(&mount.source) {
+                let mount = Mount {
+                    source,
+                    ..mount.clone()
+                };
+                json::push(&mut model, &["services", name, "volumes"], json!(mount));
+            }
+        }
+    }
+    // docker compose mounts these files too.
+    for (section, objects) in [("secrets", &project.secrets), ("configs", &project.configs)] {
+        for (key, object) in objects {
+            if let Some(file) = as_mounted(&object.file) {
+                *json::slot(&mut model, &[section, key, "file"]) = file.into();
+            }
         }
     }
     json::escape(&mut model);

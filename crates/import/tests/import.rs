@@ -118,6 +118,11 @@ fn a_container_that_differs_from_its_files_is_not_adopted() {
             json!("/old"),
             "mount /html (the container has /old)",
         ),
+        (
+            "/Mounts/1/Source",
+            json!("/old"),
+            "mount /run/secrets/key (the container has /old)",
+        ),
         ("/Mounts/0/RW", json!(true), "mount /html (read_only)"),
         (
             "/Mounts/3/Name",
@@ -151,6 +156,19 @@ fn a_container_that_the_agent_would_replace_is_not_adopted() {
         renumbered.contains("would remove container shop_web_1"),
         "{renumbered}"
     );
+    let retagged = obstacles(|_, container| container.image_id = "sha256:1".to_owned());
+    assert!(
+        retagged[0].contains("`docker tag sha256:1 docker.io/library/nginx`"),
+        "{retagged:?}"
+    );
+    let connected = obstacles(|described, container| {
+        container.config_hash = wharfie_compose::config_hash(&load(WEB).services["web"]);
+        described["NetworkSettings"]["Networks"]["proxy"] = json!({});
+    });
+    assert!(
+        connected[0].ends_with("network proxy (not in the files)"),
+        "{connected:?}"
+    );
     let orphan = obstacles(|_, container| container.service = "gone".to_owned());
     assert_eq!(orphan, ["the files define none of its services"]);
 }
@@ -168,6 +186,10 @@ fn the_files_of_a_project_are_found() {
         ..Container::default()
     };
     assert_eq!(Origin::of(&[&container(1, "-")]), None);
+    for typed in ["my app/a.yml", "../a.yml", "a.yml"] {
+        let files = Origin::of(&[&container(1, typed)]).unwrap().files;
+        assert_eq!(files, [Path::new("/data/compose/7/my app/a.yml")]);
+    }
     let origin = Origin::of(&[
         &container(2, "./a.yml,/data/compose/7/b.yml"),
         &container(1, "old.yml"),
@@ -304,7 +326,7 @@ fn every_translated_field_of_swarm_has_the_type_of_its_attribute() {
     (spec["UpdateConfig"], spec["RollbackConfig"]) = (update.clone(), update);
     spec["Mode"] = json!({"Global": {}});
     spec["Labels"]["traefik.enable"] = "true".into();
-    spec["EndpointSpec"] = json!({"Mode": "dnsrr", "Ports": [{"Name": "web", "TargetPort": 80, "PublishMode": "host"}]});
+    spec["EndpointSpec"] = json!({"Mode": "dnsrr", "Ports": [{"Name": "web", "TargetPort": 80, "PublishedPort": 80, "PublishMode": "host"}]});
     let task = &mut spec["TaskTemplate"];
     let resources = json!({"NanoCPUs": 2_000_000_000, "MemoryBytes": 1 << 30});
     task["Resources"] = json!({"Limits": resources, "Reservations": resources});
@@ -397,6 +419,7 @@ services:
     x-ports: [shop.example:8000, '[::1]:53:5353/udp@host', 'shop.example:8443:80/https', 9000]
     x-machines: h1, h2
     x-caddy: Caddyfile
+    volumes: ['/srv:/srv']
     x-pre_deploy: {command: 'migrate ${PASSWORD}'}
   db: {image: db, restart: 'no', x-machines: [h3], volumes: ['data:/data'], deploy: {update_config: {failure_action: pause}}}
 volumes: {data: }
@@ -432,7 +455,8 @@ services:
     networks: {default: {aliases: [web.internal]}}
     pre_start: [{command: migrate hunter2}]
     deploy: {update_config: {order: start-first, failure_action: rollback}, placement: {constraints: [node.labels.runs-web == true]}}
-    x-wharfie: {ingress: [{host: shop.example, port: 8000, redirect: https}]}
+    volumes: ['/srv:/srv']
+    x-wharfie: {ingress: [{host: shop.example, port: 8000, redirect: https}], volumes: fresh}
   db:
     image: db
     restart: 'no'
@@ -451,7 +475,7 @@ volumes: {data: {name: data, external: true}}
         [
             "wharfie node label h1 runs-web=true",
             "wharfie node label h2 runs-web=true",
-            "uc rm db web"
+            "uc rm db web  # deletes anonymous volumes: copy their data first"
         ]
     );
     let notes = draft.notes.join("\n");

@@ -27,16 +27,19 @@ impl NetworkManager {
         let home = self.context.nodes.by_id(&stack.home)?;
         let is_bound = (home.me || home.may_answer()) && self.is_of_one_host(stack);
         is_bound.then(|| {
-            let reason = match stack.adopted.is_empty() {
-                true => "it was started while that node was alone",
-                false => "its containers were imported there",
+            let (reason, command) = match stack.adopted.is_empty() {
+                true => (
+                    "it was started while that node was alone",
+                    wharfie_core::boot::up_command(&stack.project),
+                ),
+                // The stack does not record the options with which its files were loaded.
+                false => (
+                    "its containers were imported there",
+                    "an `up` of all its services".to_owned(),
+                ),
             };
-            format!(
-                "stack {} stays on {}, because {reason}: {} spreads it",
-                stack.project.name,
-                home.name,
-                wharfie_core::boot::up_command(&stack.project)
-            )
+            let (stack, home) = (&stack.project.name, &home.name);
+            format!("stack {stack} stays on {home}, because {reason}: {command} spreads it")
         })
     }
 
@@ -52,10 +55,7 @@ impl NetworkManager {
                 Err(failure) => format!("cannot get the stack's networks: {}", failure.text()),
             },
         };
-        let others = snapshot.places.iter_mut().filter(|p| p.id != stack.home);
-        for place in others.filter(|p| p.readiness == Readiness::Ready) {
-            place.readiness = Readiness::Closed(why.clone());
-        }
+        snapshot.close_others(&stack.home, &why);
     }
 
     /// Creates the overlay networks of a stack whose only host is gone or drained. Returns false if that has

@@ -59,18 +59,14 @@ impl StackManager {
         let seen = self.observe_here(name, &intent, project.as_ref()).await;
         let seen = seen.map_err(|fault| vec![fault])?;
         let mut snapshot = self.context.snapshot();
-        if let Some(before) = before.filter(|_| !intent.brings_up()) {
+        let (is_up, spread) = (intent.brings_up(), intent.spreads(before));
+        if let Some(before) = before.filter(|_| !spread) {
             self.networks.confine(&mut snapshot, before);
         }
-        if let (true, Intent::Up { options, .. }, Some(project)) =
-            (intent.adopts(), &intent, &project)
-        {
-            // Adopted containers stay on the networks of their Engine, like those of a stack from before the cluster.
-            let stack = Stack::after_up(before, project, options, &Observed::default());
-            let mut stack = stack.map_err(|refusal| vec![Fault::from(refusal)])?;
+        if intent.adopts() {
+            let mut stack = Stack::default();
             self.set_home(&mut stack, before, request.on.as_deref());
-            self.check_routes(&stack).map_err(one)?;
-            self.networks.confine(&mut snapshot, &stack);
+            snapshot.close_others(&stack.home, "does not have its containers");
         }
         let mut all = seen.clone().unwrap_or_default();
         all.containers.extend(snapshot.containers_elsewhere(name));
@@ -80,7 +76,6 @@ impl StackManager {
             all.networks.entry(network.clone()).or_default();
         }
         let (on, images) = (request.on, request.images);
-        let spread = intent.brings_up() && !intent.adopts();
         let adjust = |stack: &mut Stack| {
             self.set_home(stack, before, on.as_deref());
             let ledger = |job: &str| self.stored_ledger(job);
@@ -103,11 +98,14 @@ impl StackManager {
         let after = requested.desired(before).cloned();
         let networks = match (&requested.change, &after) {
             (Change::Put(_), Some(stack)) => {
+                if is_up {
+                    self.check_routes(stack).map_err(one)?;
+                }
                 self.allocate(stack, &requested, spread).map_err(one)?
             }
             _ => Puts::new(),
         };
-        if let Some(stack) = after.as_ref().filter(|_| spread) {
+        if let Some(stack) = after.as_ref().filter(|_| is_up) {
             self.context
                 .check_stack_ports(stack, before)
                 .await
@@ -139,12 +137,9 @@ impl StackManager {
     }
 
     /// Allocates the networks and LAN addresses that a stack needs before it starts, and returns the objects to write.
-    /// A stack that has to stay on one host gets overlay networks only with an `up`.
-    fn allocate(&self, stack: &Stack, of: &Requested, is_up: bool) -> Result<Puts, Failure> {
-        if is_up {
-            self.check_routes(stack)?;
-        }
-        let mut puts = match is_up || !self.networks.is_of_one_host(stack) {
+    /// A stack that has to stay on one host gets overlay networks only with a request that spreads it.
+    fn allocate(&self, stack: &Stack, of: &Requested, spreads: bool) -> Result<Puts, Failure> {
+        let mut puts = match spreads || !self.networks.is_of_one_host(stack) {
             true => self.networks.allocate_networks(stack)?,
             false => Puts::new(),
         };

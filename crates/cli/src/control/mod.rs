@@ -494,7 +494,9 @@ impl Control {
         let project = &loaded.project;
         let mut options = options.clone();
         options.adopt = self.adopted.clone();
-        if self.grows && !options.no_recreate {
+        // As in `Intent::spreads`.
+        let spreads = self.grows && (self.adopted.is_empty() || options.services.is_empty());
+        if spreads && !options.no_recreate {
             let spanning = project.networks.values().filter(|n| spans_nodes(n));
             let spanning: BTreeSet<&String> = spanning.map(|n| &n.name).collect();
             let moves = |c: &&Container| c.networks.keys().any(|n| spanning.contains(n));

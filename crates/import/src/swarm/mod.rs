@@ -134,6 +134,8 @@ impl Swarm {
     fn running_tasks(&self, service: &Value) -> Vec<(&str, &Value)> {
         let runs = |task: &&Value| {
             task["ServiceID"] == service["ID"] && text(task, "/Status/State") == "running"
+                // The last state of a task on a lost node is outdated.
+                && matches!(text(task, "/DesiredState"), "running" | "")
         };
         let tasks = self.tasks.iter().filter(runs);
         let mut tasks: Vec<_> = tasks
@@ -141,6 +143,19 @@ impl Swarm {
             .collect();
         tasks.sort_by_key(|(host, _)| *host);
         tasks
+    }
+
+    /// `host` or `bridge`, by its id in the swarm. The Engine lists these networks with other ids, so only tasks tell.
+    fn predefined_network(&self, id: &str) -> Option<&str> {
+        let mut attachments = self
+            .tasks
+            .iter()
+            .flat_map(|task| json::list(task, "/NetworksAttachments"));
+        let name = text(
+            attachments.find(|a| a["Network"]["ID"] == id)?,
+            "/Network/Spec/Name",
+        );
+        matches!(name, "host" | "bridge").then_some(name)
     }
 
     fn hostname(&self, node_id: &str) -> Option<&str> {

@@ -51,16 +51,13 @@ impl Converter<'_> {
             let mut attachment = Fields(attachment);
             let target = attachment.text("/Target");
             let mut networks = self.swarm.networks.iter();
-            let network = networks.find(|n| n["Id"] == target || n["Name"] == target);
-            let Some(network) = network else {
-                service.dropped.push(format!("network {target}"));
+            let Some(network) = networks.find(|n| n["Id"] == target || n["Name"] == target) else {
+                match self.swarm.predefined_network(&target) {
+                    Some(name) => service.out["network_mode"] = name.into(),
+                    None => service.dropped.push(format!("network {target}")),
+                }
                 continue;
             };
-            let name = text(network, "/Name");
-            if matches!(name, "host" | "bridge") {
-                service.out["network_mode"] = name.into();
-                continue;
-            }
             // In a swarm, `STACK_SERVICE` is a name of the service too.
             let mut aliases = attachment.list("/Aliases");
             aliases.push(service.source["Spec"]["Name"].clone());

@@ -149,6 +149,12 @@ impl<'a> Converter<'a> {
         for port in spec.list("/EndpointSpec/Ports") {
             let mut out = json!({});
             Fields(port).translate(PORT, &mut out);
+            if out.get("published").is_none() {
+                self.note(format!(
+                    "service {key} publishes port {} at a port that is chosen again",
+                    out["target"]
+                ));
+            }
             json::push(&mut service.out, &["ports"], out);
         }
         // Before API 1.44, clients could name the networks in either place.
@@ -243,6 +249,12 @@ fn translate_deploy(spec: &mut Fields, service: &mut Translation<'_>) {
         }
         _ => json!({"replicas": replicas("/Replicated/Replicas")}),
     };
+    if mode
+        .pointer("/ReplicatedJob/MaxConcurrent")
+        .is_some_and(|most| *most != deploy["replicas"])
+    {
+        service.dropped.push("MaxConcurrent".to_owned());
+    }
     if !text(&deploy, "/mode").ends_with("-job") {
         deploy["restart_policy"] = json!({"condition": "any"});
         deploy["update_config"] = json!({"parallelism": 1});

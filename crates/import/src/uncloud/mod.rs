@@ -5,7 +5,7 @@ mod port;
 
 use serde_json::{Value, json};
 use wharfie_compose::model::{MountKind, Project, Service, Volume};
-use wharfie_core::schedule::is_shared_volume;
+use wharfie_core::schedule::{is_data_path, is_shared_volume};
 
 use crate::json;
 use crate::{Draft, label_step, quote};
@@ -31,6 +31,7 @@ pub fn convert(project: &Project, written: &Value) -> Draft {
         let mut out = json!({});
         add_ports(service, &mut out, &mut draft);
         add_machines(service, &mut out, &mut draft);
+        add_host_data(service, &mut out, &mut draft);
         add_defaults(service, &mut out);
         json::escape(&mut out);
         add_hook(
@@ -58,7 +59,10 @@ pub fn convert(project: &Project, written: &Value) -> Draft {
             *json::slot(&mut model, &["secrets", key, "x-wharfie", "command"]) = command.clone();
         }
     }
-    draft.steps.push(format!("uc rm {}", names.join(" ")));
+    draft.steps.push(format!(
+        "uc rm {}  # deletes anonymous volumes: copy their data first",
+        names.join(" ")
+    ));
     if json::entries(&model, "/services").any(|(_, s)| s["x-wharfie"]["ingress"].is_array()) {
         draft
             .steps
@@ -148,6 +152,25 @@ fn add_machines(service: &Service, out: &mut Value, draft: &mut Draft) {
         }
     };
     json::push(out, &["deploy", "placement", "constraints"], constraint);
+}
+
+/// Wharfie would run a service with a writable bind mount on the node of `up`, wherever its data is.
+fn add_host_data(service: &Service, out: &mut Value, draft: &mut Draft) {
+    let mut binds = service
+        .volumes
+        .iter()
+        .filter(|m| m.kind == MountKind::Bind && !m.read_only);
+    let Some(mount) = binds.find(|m| is_data_path(m.source.as_ref())) else {
+        return;
+    };
+    let is_global = service.deploy.as_ref().is_some_and(|d| d.mode == "global");
+    match is_global || out.pointer("/deploy/placement").is_some() {
+        true => *json::slot(out, &["x-wharfie", "volumes"]) = "fresh".into(),
+        false => draft.notes.push(format!(
+            "service {} runs on the node of `up`: run that on the machine that has {}",
+            service.name, mount.source
+        )),
+    }
 }
 
 /// Writes out what uncloud does without being asked: restarts, rolling updates, and `SERVICE.internal`.

@@ -28,7 +28,8 @@ volumes: {data: }
 const BLOG: &str = "
 version: '3.8'
 services:
-  app: {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, deploy: {replicas: 2}}
+  app: {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s,
+        deploy: {replicas: 2, update_config: {failure_action: rollback, monitor: 1s}}}
 ";
 
 /// Runs a shell script on the host. `wharfie` is the program under test, and Docker's clients use the host's Engine.
@@ -66,7 +67,10 @@ fn containers_of_docker_compose_keep_running() {
     h1.write("www/index.html", "open");
     compose(h1, "-f compose.yaml up -d --scale worker=2");
     compose(h1, "-f compose.yaml stop tool");
-    let loose = json!({"Image": "busybox", "Cmd": ["sleep", "1000"], "StopTimeout": 0});
+    // It has the labels that an image from docker compose 2 passes on.
+    let labels = json!({"com.docker.compose.project": "shop", "com.docker.compose.service": "web"});
+    let loose =
+        json!({"Image": "busybox", "Cmd": ["sleep", "1000"], "StopTimeout": 0, "Labels": labels});
     h1.host.engine().start_container("loose", &loose).unwrap();
     let before = h1.ids();
 
@@ -101,7 +105,13 @@ fn containers_of_docker_compose_keep_running() {
         let kept = before.iter().filter(|container| now.contains(container));
         assert_eq!(kept.map(|(name, _)| name).collect::<Vec<_>>(), names);
     };
-    let rest = ["shop_db_1", "shop_tool_1", "shop_worker_1", "shop_worker_2"];
+    let rest = [
+        "loose",
+        "shop_db_1",
+        "shop_tool_1",
+        "shop_worker_1",
+        "shop_worker_2",
+    ];
     kept(&rest);
     let tool = h1
         .host
@@ -119,7 +129,7 @@ fn containers_of_docker_compose_keep_running() {
         &SHOP.replace("version: '1'", "version: '2'"),
     );
     h1.ok("up -d");
-    kept(&rest[..2]);
+    kept(&rest[..3]);
 
     // In a cluster, the containers stay on their host until the next `up`.
     h2.join(h1);
@@ -158,7 +168,17 @@ fn containers_of_docker_compose_keep_running() {
         );
         Ok(())
     });
-    h2.ok("-p blog restart");
+    for command in ["restart", "scale app=3", "undo"] {
+        h2.ok(format!("-p blog -f blog.yaml {command}").as_str());
+    }
+    assert_eq!(listed(), before);
+    // A rollback ends at an adopted container too.
+    h2.write(
+        "broken.yaml",
+        &BLOG.replace("sleep 1000", "sleep 1000, cpuset: '999'"),
+    );
+    h2.fails(1, "-p blog -f broken.yaml up -d app")
+        .says(["rolled back"]);
     assert_eq!(listed(), before);
     h2.ok("-p blog -f blog.yaml up -d");
     h2.ok("-p blog exec -T app nslookup -type=a tasks.app.blog.internal.");
@@ -253,6 +273,8 @@ services:
     ports: [{target: 80, published: 8181, mode: host}]
     deploy: {endpoint_mode: dnsrr, resources: {limits: {memory: 50M}}, placement: {constraints: [node.role == manager]}}
   client: {image: IMAGE, init: true, command: sleep 1000, stop_grace_period: 1s, deploy: {endpoint_mode: dnsrr}}
+  probe: {image: IMAGE, init: true, command: sleep 1000, stop_grace_period: 1s, networks: [host]}
+networks: {host: {external: true}}
 volumes: {data: }
 secrets: {password: {file: password.txt}}
 configs: {motd: {file: motd.txt}}
@@ -274,13 +296,15 @@ configs: {motd: {file: motd.txt}}
         ),
     );
     assert_eq!(stack.fetch_page("http://127.0.0.1:8181/log"), "costs $5\n");
-    let imported = wait_until(|| {
-        let output = stack.run("--dry-run import");
-        ensure!(output.stdout.contains("docker exec"), "{output}");
-        Ok(stack.ok("import"))
+    wait_until(|| {
+        let running = shell(stack, "docker stack ps bank --format '{{.CurrentState}}'").stdout;
+        ensure!(running.matches("Running").count() == 4, "{running}");
+        Ok(())
     });
+    assert_eq!(steps(&stack.ok("--dry-run import")), [""; 0]);
+    let imported = stack.ok("import");
     imported
-        .says(["bank: wrote ./bank/compose.yaml for 2 services of Swarm"])
+        .says(["bank: wrote ./bank/compose.yaml for 3 services of Swarm"])
         .says(["service db loses Hostname (a template)\n"])
         .never_says("hunter2")
         .never_says("docker stack rm");
@@ -312,7 +336,12 @@ configs: {motd: {file: motd.txt}}
     shell(stack, up);
     assert_eq!(
         stack.names(),
-        ["bank-client-1", "bank-client-2", "bank-db-1"]
+        [
+            "bank-client-1",
+            "bank-client-2",
+            "bank-db-1",
+            "bank-probe-1"
+        ]
     );
     let exec = |service: &str, script: &str| {
         stack.run(["-p", "bank", "exec", "-T", service, "sh", "-c", script])
@@ -327,6 +356,10 @@ configs: {motd: {file: motd.txt}}
         "cat /run/secrets/key /etc/motd; stat -Lc ' %u:%g %a' /run/secrets/key",
     );
     assert_eq!(files.stdout, "hunter2edited 7:8 400\n");
+    assert_eq!(
+        stack.inspect("probe-1")["HostConfig"]["NetworkMode"],
+        "host"
+    );
     let limits = &stack.inspect("db-1")["HostConfig"];
     assert_eq!(limits["Memory"], 50 << 20);
     assert_eq!(limits["RestartPolicy"]["Name"], "always");

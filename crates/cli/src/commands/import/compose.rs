@@ -202,7 +202,7 @@ impl Importer<'_> {
             containers,
             tags,
             notes,
-        } = adoption.map_err(|reasons| refused(reasons, name, origin))?;
+        } = adoption.map_err(refused)?;
         let intent = Intent::Up {
             project: Box::new(Definition::from(&loaded.project)),
             options,
@@ -222,7 +222,7 @@ impl Importer<'_> {
                 let reasons = plan
                     .lines()
                     .map(|line| format!("its placement differs: {line}"));
-                return Err(refused(reasons.collect(), name, origin));
+                return Err(refused(reasons.collect()));
             }
         }
         if !control.dry_run() {
@@ -306,11 +306,10 @@ fn check_cluster(nodes: &[Node], name: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-fn refused(reasons: Vec<String>, name: &str, origin: &Origin) -> Failure {
-    let way_out = format!(
-        "make the files and variables match the containers, or replace the containers: wharfie {} up -d",
-        origin.arguments(name)
-    );
+fn refused(reasons: Vec<String>) -> Failure {
+    // An `up` with a missing variable or another mount could lose data, so it is not offered as a command.
+    let way_out =
+        "make the files, the variables and the containers match, and import it again".to_owned();
     Failure::Several(
         reasons
             .into_iter()

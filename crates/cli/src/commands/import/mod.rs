@@ -122,8 +122,7 @@ impl Import {
 /// The containers of each project, without one-off ones.
 fn projects(containers: &[Container]) -> BTreeMap<&str, Vec<&Container>> {
     let mut projects: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-    // An image that docker compose built passes the label of its project on to every container.
-    for container in containers.iter().filter(|c| !c.oneoff && c.number > 0) {
+    for container in containers.iter().filter(|c| c.is_task()) {
         projects
             .entry(container.project())
             .or_default()
@@ -150,7 +149,7 @@ fn warn_of_others(containers: &[Container], has_swarm_stacks: bool) {
     let mut by_advice: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for container in containers
         .iter()
-        .filter(|c| c.is_running() && c.number == 0 && !c.oneoff)
+        .filter(|c| c.is_running() && !c.is_task() && !c.oneoff)
     {
         let has = |label: &str| container.labels.contains_key(label);
         let advice = match () {

@@ -123,6 +123,7 @@ pub(super) async fn import(
             counted(stack.count_services(), "service"),
         ),
         notes: draft.notes,
-        next: Some(next),
+        // Without the files, the steps would delete the only definition of the stack.
+        next: (!context.dry_run()).then_some(next),
     })
 }

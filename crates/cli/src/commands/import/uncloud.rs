@@ -41,9 +41,12 @@ pub(super) fn import(context: &Context) -> Result<Report, Failure> {
         }
         origin.files.push(path);
     }
-    draft
-        .steps
-        .push(format!("wharfie {} up -d", origin.arguments(&project.name)));
+    let wharfie = format!("wharfie {}", origin.arguments(&project.name));
+    draft.steps.insert(
+        0,
+        format!("{wharfie} config --quiet  # must succeed before you go on"),
+    );
+    draft.steps.push(format!("{wharfie} up -d"));
     Ok(Report {
         headline: format!(
             "{}: {} {FILE} for {} of uncloud",
@@ -59,6 +62,7 @@ pub(super) fn import(context: &Context) -> Result<Report, Failure> {
             ),
         ),
         notes: draft.notes,
-        next: Some(("To switch over", draft.steps)),
+        // Without the file, these steps would only remove the application.
+        next: (!context.dry_run()).then_some(("To switch over", draft.steps)),
     })
 }

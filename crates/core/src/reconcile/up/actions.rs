@@ -92,7 +92,7 @@ impl<'a> Planner<'a> {
             .observed
             .containers
             .iter()
-            .filter(|c| c.service == service.name && !c.oneoff && !is_aside(c))
+            .filter(|c| c.service == service.name && c.is_task() && !is_aside(c))
             .map(|c| (c, outdated(c)))
             .collect();
         // If two containers have the same number, the outdated one is removed.
@@ -143,18 +143,21 @@ impl<'a> Planner<'a> {
             container: None,
         }));
         let others = local.and_then(|s| s.elsewhere.get(&service.name));
-        tasks.extend(
-            others
-                .into_iter()
-                .flatten()
-                .map(|(&number, container)| Task {
-                    service,
-                    number,
-                    name: names::container(&self.project.name, service, number),
-                    action: TaskAction::Elsewhere,
-                    container: container.as_ref(),
-                }),
-        );
+        tasks.extend(others.into_iter().flatten().map(|(&number, container)| {
+            Task {
+                service,
+                number,
+                name: match container
+                    .as_ref()
+                    .filter(|c| self.is_kept_adopted(service, c))
+                {
+                    Some(adopted) => adopted.name.clone(),
+                    None => names::container(&self.project.name, service, number),
+                },
+                action: TaskAction::Elsewhere,
+                container: container.as_ref(),
+            }
+        }));
         tasks.sort_by_key(|t| t.number);
         Ok(tasks)
     }
@@ -296,6 +299,13 @@ impl<'a> Planner<'a> {
                     "it shares namespaces or volumes with {other}, which is recreated"
                 ))
             })
+    }
+
+    fn is_kept_adopted(&self, service: &Service, container: &Container) -> bool {
+        self.options
+            .adopt
+            .is_current(self.project, service, container)
+            == Some(true)
     }
 
     /// Whether a container shares the network namespace of another service's container that no longer exists.

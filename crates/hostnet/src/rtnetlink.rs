@@ -4,7 +4,9 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
-use netlink_packet_route::link::{LinkAttribute, LinkMessage};
+use netlink_packet_route::link::{
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkMessage,
+};
 use netlink_packet_route::route::{RouteAddress, RouteMessage};
 use netlink_packet_route::rule::RuleMessage;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -47,6 +49,21 @@ pub(crate) struct Change {
 }
 
 impl Change {
+    /// Keeps a device from giving itself an IPv6 address, which it would announce. A device without IPv6 refuses that, and
+    /// with it the whole message: the kernel has none, or the MTU is below 1280. So this is a change of its own.
+    pub(crate) fn no_ipv6_address(index: u32) -> Self {
+        let mut message = LinkMessage::default();
+        message.header.index = index;
+        let inet6 = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
+        message.attributes = vec![LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(
+            inet6,
+        )])];
+        Self {
+            tolerated: &[Errno::AFNOSUPPORT],
+            ..Self::modify(RouteNetlinkMessage::NewLink(message))
+        }
+    }
+
     /// Creates an object. Fails if it exists.
     pub(crate) fn create(message: RouteNetlinkMessage) -> Self {
         Self {

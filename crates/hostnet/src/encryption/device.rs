@@ -1,10 +1,7 @@
 //! Creates, configures and removes the encryption device as a network device.
 
 use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoKind, LinkAttribute, LinkFlags, LinkInfo,
-    LinkMessage,
-};
+use netlink_packet_route::link::{InfoKind, LinkAttribute, LinkFlags, LinkInfo, LinkMessage};
 use rustix::io::Errno;
 
 use super::super::Error;
@@ -100,16 +97,19 @@ pub(super) fn configure(
     }
     let mut message = LinkMessage::default();
     message.header.index = index;
-    message.header.flags = flags;
-    message.header.change_mask = flags;
-    let inet6 = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
+    let mut up = message.clone();
+    up.header.flags = flags;
+    up.header.change_mask = flags;
     message.attributes = vec![
         LinkAttribute::IfAlias(ALIAS.to_owned()),
         LinkAttribute::Mtu(mtu),
-        LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(inet6)]),
     ];
-    let change = Change::modify(RouteNetlinkMessage::NewLink(message));
-    rtnetlink.change(&[change], |_| format!("the settings of {name}"))?;
+    let changes = [
+        Change::modify(RouteNetlinkMessage::NewLink(message)),
+        Change::no_ipv6_address(index),
+        Change::modify(RouteNetlinkMessage::NewLink(up)),
+    ];
+    rtnetlink.change(&changes, |_| format!("the settings of {name}"))?;
     Ok(index)
 }
 

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, InfoBridgePort, InfoData, InfoKind, InfoPortData,
-    InfoPortKind, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
+    InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoPortKind, InfoVxlan, LinkAttribute,
+    LinkFlags, LinkInfo, LinkMessage,
 };
 
 use super::super::rtnetlink::{Change, Rtnetlink};
@@ -259,10 +259,10 @@ pub(super) fn ensure(
         None => find_index(rtnetlink, &device)?,
     };
     let steps = [
-        settings_message(overlay, index, bridge),
-        port_flags_message(index, true),
+        Change::modify(settings_message(overlay, index, bridge)),
+        Change::no_ipv6_address(index),
+        Change::modify(port_flags_message(index, true)),
     ];
-    let steps = steps.map(Change::modify);
     rtnetlink.change(&steps, describe)?;
     Ok((Device { index, bridge }, true))
 }
@@ -323,17 +323,14 @@ fn creation_message(overlay: &Overlay) -> RouteNetlinkMessage {
     RouteNetlinkMessage::NewLink(message)
 }
 
-/// Sets the alias, the bridge and the MTU. The device gets no IPv6 address, which it would
-/// announce.
+/// Sets the alias, the bridge and the MTU.
 fn settings_message(overlay: &Overlay, index: u32, bridge: u32) -> RouteNetlinkMessage {
     let mut message = LinkMessage::default();
     message.header.index = index;
-    let inet6 = vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)];
     message.attributes = vec![
         LinkAttribute::IfAlias(alias(overlay)),
         LinkAttribute::Controller(bridge),
         LinkAttribute::Mtu(overlay.mtu),
-        LinkAttribute::AfSpecUnspec(vec![AfSpecUnspec::Inet6(inet6)]),
     ];
     RouteNetlinkMessage::NewLink(message)
 }

@@ -197,6 +197,32 @@ fn overlay_packets_are_encrypted_or_dropped() {
     }
 }
 
+/// Below an MTU of 1280, devices lose IPv6 and refuse its settings.
+#[test]
+fn devices_recover_from_an_mtu_that_is_too_small_for_ipv6() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let (h1, h2) = (lan.host(), lan.host());
+    h1.network(1);
+    h2.network(1);
+    let (a, b) = (h1.container(1, 10), h2.container(1, 10));
+    let (mut one, mut other) = (EncryptedHost::new(&h1), EncryptedHost::new(&h2));
+    let desired = [one.encryption_to(&other), other.encryption_to(&one)];
+    for link in [1250, 1300, desired[0].link] {
+        one.apply(&Encryption {
+            link,
+            ..desired[0].clone()
+        });
+    }
+    other.apply(&desired[1]);
+    let _overlays = [join(&h1, &b, 1200), join(&h2, &a, 1200)];
+    wait_until("containers talk", || {
+        a.space.reaches(&b.address().to_string())
+    });
+}
+
 #[test]
 fn large_packets_pass_unfragmented_on_links_with_a_large_mtu() {
     if !possible() {

@@ -23,7 +23,7 @@ use super::{
     BoxFuture, CloseReason, Ended, Link, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose, Stream,
     Transport, Unreachable,
 };
-use crate::bridges::Bridges;
+use crate::bridges::is_bridge;
 use crate::compiled_here;
 use crate::id::NodeId;
 
@@ -411,7 +411,13 @@ async fn refresh_addresses(own: Weak<RwLock<Vec<IpAddr>>>) {
 /// The addresses of this host, except loopback addresses. This call may block in the kernel.
 #[must_use]
 pub fn own_addresses() -> Vec<IpAddr> {
+    addresses_of(|_| true)
+}
+
+/// The addresses of the interfaces with these names, except loopback addresses.
+fn addresses_of(is_selected: impl Fn(&str) -> bool) -> Vec<IpAddr> {
     let found = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    let found = found.filter(|one| is_selected(&one.interface_name));
     let found = found.filter_map(|one| {
         let address = one.address?;
         let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
@@ -425,12 +431,8 @@ pub fn own_addresses() -> Vec<IpAddr> {
 
 /// The host's addresses without those of container bridges, which come and go.
 fn stable_addresses() -> Vec<IpAddr> {
-    // A bridge may be created or removed while the addresses are read, so check before and after.
-    let before = Bridges::read_now();
-    let own = own_addresses();
-    let after = Bridges::read_now();
-    let is_lasting = |a: &IpAddr| !before.contains(*a) && !after.contains(*a);
-    own.into_iter().filter(is_lasting).collect()
+    // By name: a bridge that is down has its address, but no route.
+    addresses_of(|name| !is_bridge(name))
 }
 
 /// The local address from which this host sends to a remote one.

@@ -66,7 +66,7 @@ pub(crate) struct Call<'a> {
     /// All nodes, or the one that the request names.
     pub(crate) nodes: Vec<Node>,
     pub(crate) is_pinned: bool,
-    pub(crate) body: Mutex<Body>,
+    pub(crate) body: &'a Mutex<Body>,
     pub(crate) upgrade: Mutex<Option<OnUpgrade>>,
     pub(crate) notes: &'a Mutex<Notes>,
 }
@@ -236,12 +236,12 @@ impl Call<'_> {
     }
 
     pub(crate) fn archive(&self) -> Payload {
-        Payload::Archive(std::mem::take(&mut *lock(&self.body)))
+        Payload::Archive(std::mem::take(&mut *lock(self.body)))
     }
 
     /// Reads a small body.
     pub(crate) async fn bytes(&self) -> Result<Bytes> {
-        let body = std::mem::take(&mut *lock(&self.body));
+        let body = std::mem::take(&mut *lock(self.body));
         match tokio::time::timeout(JSON_TIMEOUT, Limited::new(body, MAX_JSON_BYTES).collect()).await
         {
             Ok(Ok(body)) => Ok(body.to_bytes()),

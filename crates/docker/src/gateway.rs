@@ -1,12 +1,16 @@
 //! The way of each request: its caller, its route, the check of the role, its handler, and the audit trail.
 
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use axum::Router;
+use axum::body::{Body, HttpBody};
 use axum::extract::{Request, State};
 use axum::http::header::WARNING;
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
+use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use wharfie_access::{CLIENT_LEFT, Caller, Role};
 
@@ -24,6 +28,8 @@ use crate::upstream::Engines;
 
 /// Header with the name of a node, as Portainer sends it to its agent. Answers from one node have it too.
 const TARGET_HEADER: &str = "x-portaineragent-target";
+/// Time for which the body of a refused request is still read.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// State that all requests share.
 pub(crate) struct Gateway {
@@ -92,7 +98,9 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
         notes: &notes,
         status: CLIENT_LEFT,
     };
-    let handled = match admit(&gateway, &caller, &notes, request) {
+    let (parts, body) = request.into_parts();
+    let body = Mutex::new(body);
+    let handled = match admit(&gateway, &caller, &notes, parts, &body) {
         Ok(call) => handle(&call).await,
         Err(error) => {
             lock(&notes).is_audited = true;
@@ -102,6 +110,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     let mut response = handled.unwrap_or_else(Error::into_response);
     audit.status = response.status().as_u16();
     drop(audit);
+    discard(std::mem::take(&mut *lock(&body)));
     let notes = lock(&notes);
     let headers = response.headers_mut();
     if let Some(node) = notes
@@ -123,14 +132,23 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     response
 }
 
+/// Reads the rest of a body that no handler has taken. Otherwise the connection closes, and a client that is still sending
+/// reports a broken pipe instead of the answer.
+fn discard(mut body: Body) {
+    if !body.is_end_stream() {
+        let read = async move { while let Some(Ok(_)) = body.frame().await {} };
+        tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
+    }
+}
+
 /// Finds the route of a request, and checks that the caller's role may use it at all.
 fn admit<'a>(
     gateway: &'a Arc<Gateway>,
     caller: &'a Caller,
     notes: &'a Mutex<Notes>,
-    request: Request,
+    mut parts: Parts,
+    body: &'a Mutex<Body>,
 ) -> Result<Call<'a>> {
-    let (mut parts, body) = request.into_parts();
     let (version, path) = parse_path(parts.uri.path())?;
     let (route, name) = routes::find(parts.method.as_str(), &path)
         .ok_or_else(|| Error::missing("page not found"))?;
@@ -190,7 +208,7 @@ fn admit<'a>(
         upgrade: Mutex::new(parts.extensions.remove::<OnUpgrade>()),
         method: parts.method,
         headers: parts.headers,
-        body: Mutex::new(body),
+        body,
         notes,
     })
 }

@@ -249,6 +249,26 @@ async fn an_engine_gets_only_what_was_checked_in_a_version_that_it_has() {
 }
 
 #[tokio::test]
+async fn a_client_can_finish_sending_a_refused_request() {
+    let (_, router) = start();
+    let (sender, mut receiver) = tokio::sync::mpsc::channel::<std::io::Result<&str>>(1);
+    let body = Body::from_stream(futures_util::stream::poll_fn(move |context| {
+        receiver.poll_recv(context)
+    }));
+    let request = request("ada", "POST", "/build?networkmode=host")
+        .body(body)
+        .unwrap();
+    let response = TowerToHyperService::new(router)
+        .call(request)
+        .await
+        .unwrap();
+    assert_eq!(response.status(), 403);
+    for _ in 0..3 {
+        sender.send(Ok("a part of the context")).await.unwrap();
+    }
+}
+
+#[tokio::test]
 async fn a_request_for_one_node_asks_no_other_and_reuses_its_connection() {
     let (cluster, router) = start();
     for _ in 0..3 {

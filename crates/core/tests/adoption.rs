@@ -1,6 +1,6 @@
 //! Containers of docker compose, whose names and hashes differ from Wharfie's.
 
-use wharfie_compose::model::Project;
+use wharfie_compose::model::{Dependency, Project};
 use wharfie_core::adoption::Adopted;
 use wharfie_core::desired::Definition;
 use wharfie_core::heal::{EngineEvents, TaskHistory, heal};
@@ -13,6 +13,8 @@ fn shop() -> Project {
     let mut pod = service("pod");
     pod.networks.clear();
     pod.network_mode = "service:web".to_owned();
+    pod.depends_on
+        .insert("web".to_owned(), Dependency::default());
     project(vec![service("web"), service("db"), pod])
 }
 

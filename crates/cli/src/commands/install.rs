@@ -11,14 +11,15 @@ use wharfie_api::settings::{FILE, Given};
 
 use super::uninstall::Uninstall;
 use crate::context::Context;
-use crate::install::{self, Content, Directories, Init, Item, Outcome, path_below};
+use crate::install::{self, Content, Directories, Init, Item, Outcome, package, path_below};
 use crate::output;
 
 /// Installs the program, its systemd units, manual pages and completions.
 ///
 /// systemd then starts the agent at every boot, and the agent runs the compose files in
 /// /etc/wharfie/stacks. Run the command again to upgrade, or after a change of state-dir or
-/// runtime-dir in the settings: it replaces only files that differ.
+/// runtime-dir in the settings: it replaces only files that differ. On a host with the Debian
+/// package, it adapts the package's units to the settings, and removes a copy in /usr/local.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie install && systemctl daemon-reload && systemctl start wharfie\n  wharfie install --dry-run               show what would be written\n  wharfie install --root /tmp/package     into a directory, to build a package\n  wharfie install --dom0                  start the image dom0:latest first at boot\n  wharfie install --print openrc >/etc/init.d/wharfie"
@@ -53,13 +54,27 @@ impl Install {
         }
         let settings = install::settings::read(&self.root)?;
         let directories = Directories::from(&settings);
+        let is_packaged = package::is_installed(&self.root);
         if let Some(init) = self.print {
-            return Ok(output::print(&init.script(&directories))?);
+            let program = match is_packaged {
+                true => package::PROGRAM,
+                false => install::PROGRAM,
+            };
+            return Ok(output::print(&init.script(program, &directories))?);
         }
         let program = std::env::current_exe()
             .map_err(|e| Failure::failed(format!("cannot find this program: {e}")))?;
-        let items = install::items(&program, &directories, !self.no_enable)?;
-        let before = install::installed(&self.root);
+        let mut before = install::installed(&self.root);
+        let items = if is_packaged {
+            package::check_program(&self.root, &program)?;
+            // The package replaces an earlier installation in /usr/local, which would hide it.
+            before.extend([install::PROGRAM, install::INSTALLED_LIST].map(PathBuf::from));
+            before.extend(install::kept_programs(&self.root));
+            before.extend(package::paths());
+            package::items(&directories, !self.no_enable)
+        } else {
+            install::items(&program, &directories, !self.no_enable)?
+        };
         // Print only after everything is done: a broken pipe must not stop the work halfway.
         let mut lines = Vec::new();
         let done = self.install(context, &items, &before, &mut lines);
@@ -87,8 +102,8 @@ impl Install {
             ));
         }
         // Remove files of the previous version that this one does not have.
-        let wanted: BTreeSet<&PathBuf> = items.iter().map(|i| &i.path).collect();
-        for path in before.iter().filter(|p| !wanted.contains(p)) {
+        let mut done: BTreeSet<&PathBuf> = items.iter().map(|i| &i.path).collect();
+        for path in before.iter().filter(|p| done.insert(p)) {
             if install::remove(&self.root, path, dry)? {
                 lines.push(format!("remove {}", self.shown(path)));
             }

@@ -7,13 +7,14 @@ use clap::Args;
 use wharfie_api::failure::Failure;
 
 use crate::context::Context;
-use crate::install::{self, Directories, Host, path_below};
+use crate::install::{self, Directories, Host, package, path_below};
 use crate::output;
 
 /// Removes the program, its systemd units, and Wharfie's network configuration from the kernel.
 ///
 /// Stop the agent first. Containers, volumes, settings and stack files stay. Containers that only
-/// the agent started get the restart policy of their service, unless they have a firewall.
+/// the agent started get the restart policy of their service, unless they have a firewall. The files
+/// of the Debian package stay: `apt-get remove wharfie` runs this command and removes them.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  systemctl stop wharfie && wharfie uninstall\n  wharfie uninstall --data --dry-run      show what would be removed, with the state"
@@ -34,7 +35,11 @@ impl Uninstall {
         let done = self.uninstall(context, &mut lines).await;
         output::lines(&lines)?;
         done?;
-        if lines.is_empty() {
+        if package::is_installed(&self.root) {
+            output::say(
+                "The program and its units belong to a package. To remove them, run: apt-get remove wharfie",
+            );
+        } else if lines.is_empty() {
             output::say("Wharfie is not installed here");
         } else if !context.dry_run() && self.root == Path::new("/") && install::has_systemd() {
             output::say("Now run: systemctl daemon-reload");
@@ -68,6 +73,7 @@ impl Uninstall {
         let mut done = BTreeSet::new();
         let mut paths: Vec<PathBuf> = paths.chain(install::installed(root)).collect();
         paths.extend(install::kept_programs(root));
+        paths.extend(package::paths());
         paths.retain(|path| done.insert(path.clone()));
         for path in paths.iter().rev() {
             if install::remove(root, path, dry)? {

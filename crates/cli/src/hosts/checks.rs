@@ -6,7 +6,7 @@ use wharfie_host::doctor::{Finding, Verdict};
 
 use super::facts::{Facts, Member, Upgrade};
 use super::{Destination, Program, Programs, SSH_LABEL};
-use crate::install::PROGRAM;
+use crate::install::{PROGRAM, package};
 
 /// Space for manual pages, completions and units.
 const OTHER_FILES_BYTES: u64 = 4 << 20;
@@ -58,6 +58,13 @@ pub(crate) fn for_upgrade<'p>(
     check_installed(facts)?;
     match programs.for_machine(&facts.machine)? {
         program if facts.installed.as_ref() == Some(&program.checksum) => Ok(program),
+        _ if facts.packaged => Err(Failure::failed(
+            "its program belongs to the package wharfie, which only the package manager may replace",
+        )
+        .help(format!(
+            "run `{}` there, then this command again",
+            package::UPGRADE_COMMAND
+        ))),
         _ => fitting_program(facts, programs),
     }
 }
@@ -74,7 +81,7 @@ pub(crate) fn is_node(facts: &Facts, node: &Member) -> Result<(), Failure> {
     }
 }
 
-/// Where `ssh` reaches a node: as its label says, or as root at its address.
+/// A node's SSH destination: its label, or root at its address.
 pub(crate) fn destination(node: &Member, user: Option<&String>) -> Result<Destination, Failure> {
     let mut addresses = node.addresses.iter();
     let address = || addresses.find_map(|address| wharfie_api::nodes::host_of(address));
@@ -93,7 +100,7 @@ pub(crate) fn destination(node: &Member, user: Option<&String>) -> Result<Destin
 
 fn label_help(node: &Member) -> String {
     let name = &node.name;
-    format!("say where `ssh` reaches it: `wharfie node label {name} {SSH_LABEL}=USER@HOST`")
+    format!("set its SSH destination: `wharfie node label {name} {SSH_LABEL}=USER@HOST`")
 }
 
 /// Refuses a version that is older than the one of the host's agent.
@@ -127,7 +134,7 @@ pub(crate) fn goes_back(facts: &Facts, latest: &Upgrade) -> Result<bool, Failure
         return Ok(false);
     }
     check_installed(facts)?;
-    // The previous program is installed already if going back was cut short.
+    // The previous program is installed already if going back was interrupted.
     match facts.installed.as_ref() {
         Some(installed) if [&own.checksum, previous].contains(&installed) => Ok(true),
         _ => Err(Failure::failed(format!(
@@ -186,8 +193,9 @@ fn check_system(facts: &Facts) -> Result<(), Failure> {
         return Err(Failure::failed(what));
     }
     if !facts.systemd {
-        return Err(Failure::failed("it does not run systemd")
-            .help("copy the program there and run `wharfie install`: it names the next steps"));
+        return Err(Failure::failed("it does not run systemd").help(
+            "copy the program there and run `wharfie install`, which prints the next steps",
+        ));
     }
     Ok(())
 }
@@ -322,6 +330,15 @@ mod tests {
         assert_eq!(reached(&h1, None), None);
         assert!(is_node(&node("h1", &[]), &h1).is_ok());
         assert!(is_node(&node("h2", &[]), &h1).is_err());
+    }
+
+    #[test]
+    fn a_package_is_left_to_the_package_manager() {
+        let mut facts = node("h1", &[]);
+        facts.packaged = true;
+        assert!(for_upgrade(&facts, &Programs::example("new")).is_ok());
+        let refusal = for_upgrade(&facts, &Programs::example("newer")).err();
+        assert!(refusal.unwrap().text().contains("apt-get install"));
     }
 
     #[test]

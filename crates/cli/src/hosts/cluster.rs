@@ -62,7 +62,7 @@ impl Cluster<'_> {
         }
     }
 
-    /// Stores where `ssh` reaches a node.
+    /// Stores a node's SSH destination in its label.
     pub(crate) async fn remember(&self, id: &str, destination: &str) -> Result<(), Failure> {
         match self {
             Self::Agent(agent) => {

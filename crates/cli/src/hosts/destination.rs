@@ -4,7 +4,7 @@ use std::fmt;
 use std::net::Ipv6Addr;
 use std::str::FromStr;
 
-/// Where and as whom `ssh` logs in. Its configuration decides what is not given.
+/// Host, user and port for `ssh`. Its configuration supplies the missing ones.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Destination {
     pub(crate) user: Option<String>,
@@ -17,7 +17,7 @@ impl Destination {
     pub(crate) fn parse_user(text: &str) -> Result<String, String> {
         match text.split('@').all(is_name) {
             true => Ok(text.to_owned()),
-            false => Err(format!("{text:?} is not the name of a user")),
+            false => Err(format!("{text:?} is not a valid user name")),
         }
     }
 

@@ -1,4 +1,4 @@
-//! What is known about a host and its agent: the output of `probe.sh` and `agent.sh`, parsed.
+//! Facts about a host and its agent: the parsed output of `probe.sh` and `agent.sh`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -29,6 +29,8 @@ pub(crate) struct Facts {
     pub(crate) free_bytes: Option<u64>,
     /// Whether the agent's unit exists.
     pub(crate) unit: bool,
+    /// Whether the program and the unit belong to the Debian package.
+    pub(crate) packaged: bool,
     /// Checksum of the installed program.
     pub(crate) installed: Option<String>,
     /// Checksum of the program that the unit runs.
@@ -40,10 +42,10 @@ pub(crate) struct Facts {
     pub(crate) agent: Option<Agent>,
 }
 
-/// What `node upgrade` has recorded on a host.
+/// The record of a host's last `node upgrade`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Upgrade {
-    /// When the command started, in seconds since 1970.
+    /// Start of the command, in seconds since 1970.
     pub(crate) time: i64,
     /// Checksum of the program that it installed.
     pub(crate) checksum: String,
@@ -117,6 +119,7 @@ impl Facts {
             docker: lines.get("docker").is_some(),
             free_bytes: free_kib.map(|kib| kib.saturating_mul(1024)),
             unit: lines.get("unit").is_some(),
+            packaged: lines.get("packaged").is_some(),
             installed: lines.get("installed"),
             running: lines.get("running"),
             previous: lines.get("previous"),

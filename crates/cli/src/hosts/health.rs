@@ -7,7 +7,7 @@ use wharfie_core::report::Report;
 
 use super::facts::Agent;
 
-/// What a node is compared with.
+/// The state that a node must reach again.
 #[derive(Debug, Default)]
 pub(crate) struct Expected {
     /// Its agent before the restart. Tasks and networks that had problems then may still have them. Without it, neither
@@ -17,7 +17,7 @@ pub(crate) struct Expected {
     pub(crate) peers: BTreeSet<String>,
 }
 
-/// Why a node is not well. `now` is `None` if its agent does not answer.
+/// The problems of a node. `now` is `None` if its agent does not answer.
 pub(crate) fn problems(expected: &Expected, now: Option<&Agent>) -> Vec<String> {
     // An agent in the background answers until the unit's agent has taken over.
     let Some(now) = now.filter(|agent| agent.pid != 0) else {

@@ -19,7 +19,7 @@ use crate::terminal;
 
 /// Number of hosts that are worked on at a time. Each may ask the same node, whose sshd accepts ten logins at once.
 const HOSTS_AT_A_TIME: usize = 8;
-/// Time between two looks at an agent that has just started.
+/// Time between two checks of an agent that has just started.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const AGENT_SCRIPT: &str = include_str!("scripts/agent.sh");
 
@@ -69,17 +69,17 @@ impl Host {
         })
     }
 
-    /// Says that a failure concerns this host.
+    /// Puts the host's name before a failure's message.
     pub(crate) fn blame(&self, failure: Failure) -> Failure {
         prefixed(&format!("{}: ", self.shell), failure)
     }
 
-    /// Shows what happens on the host.
+    /// Shows the host's current step.
     pub(crate) fn show(&self, progress: &Progress, status: &str) {
         progress.update(self.facts.node_name(), status, State::Working);
     }
 
-    /// Shows how the work on the host has ended.
+    /// Shows the host's result.
     pub(crate) fn show_end<T>(&self, progress: &Progress, done: &str, result: &Result<T, Failure>) {
         match result {
             Ok(_) => progress.update(self.facts.node_name(), done, State::Done),
@@ -194,7 +194,7 @@ impl Host {
         self.step("restore the previous version", text).await
     }
 
-    /// Removes what [`Self::restore`] has restored from, and starts the agent.
+    /// Removes the copies that [`Self::restore`] has used, and starts the agent.
     pub(crate) async fn start_restored(&self) -> Result<(), Failure> {
         let text = r#"rm -f "$programs/previous" "$copy"; start_agent"#;
         self.step("start the agent", text).await

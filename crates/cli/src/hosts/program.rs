@@ -5,6 +5,11 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use wharfie_api::failure::Failure;
 
+/// The checksums of a release, as `make package` writes them.
+const CHECKSUMS_FILE: &str = "SHA256SUMS";
+/// Start of the names of the programs in a release. The architecture follows.
+const PROGRAM_PREFIX: &str = "wharfie-linux-";
+
 /// A build of Wharfie.
 pub(crate) struct Program {
     pub(crate) bytes: Vec<u8>,
@@ -17,10 +22,10 @@ pub(crate) struct Program {
 pub(crate) struct Programs(Vec<Program>);
 
 impl Programs {
-    /// Reads the files of `--program`, or the running program if there are none.
+    /// Reads the files of `--program`. Without any, reads the running program and the others of its release.
     pub(crate) fn read(files: &[PathBuf]) -> Result<Self, Failure> {
         if files.is_empty() {
-            return Ok(Self(vec![Program::read(&std::env::current_exe()?)?]));
+            return Self::of_release(&std::env::current_exe()?);
         }
         let mut programs: Vec<Program> = Vec::new();
         for file in files {
@@ -34,7 +39,35 @@ impl Programs {
         Ok(Self(programs))
     }
 
-    /// The program for a host. `machine` is what `uname -m` prints there.
+    /// A program, and those for other architectures that lie beside it or where `install.sh` puts them. They count only if
+    /// one list of checksums has both, since they may be left from another version.
+    fn of_release(file: &Path) -> Result<Self, Failure> {
+        let mut programs = vec![Program::read(file)?];
+        for dir in [
+            file.with_file_name(""),
+            file.with_file_name("../lib/wharfie"),
+        ] {
+            let list = std::fs::read_to_string(dir.join(CHECKSUMS_FILE)).unwrap_or_default();
+            let listed: Vec<_> = list.lines().filter_map(|l| l.split_once("  ")).collect();
+            let own = programs[0].checksum.clone();
+            if listed.iter().all(|(checksum, _)| *checksum != own) {
+                continue;
+            }
+            for (checksum, name) in listed {
+                if checksum != own
+                    && name.starts_with(PROGRAM_PREFIX)
+                    && let Ok(program) = Program::read(&dir.join(name))
+                    && program.checksum == checksum
+                    && programs.iter().all(|other| other.arch != program.arch)
+                {
+                    programs.push(program);
+                }
+            }
+        }
+        Ok(Self(programs))
+    }
+
+    /// The program for a host. `machine` is its `uname -m`.
     pub(crate) fn for_machine(&self, machine: &str) -> Result<&Program, Failure> {
         let arch = match machine {
             "i386" | "i486" | "i586" => "i686",
@@ -103,6 +136,39 @@ fn architecture(bytes: &[u8]) -> Option<&'static str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn programs_for_other_architectures_come_from_the_same_release() {
+        let prefix = tempfile::tempdir().unwrap();
+        let write = |path: &str, content: &[u8]| {
+            let path = prefix.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, content).unwrap();
+        };
+        let write_program = |path: &str, machine: u8, version: u8| {
+            let header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x03\0";
+            write(path, &[&header[..], &[machine, 0, version]].concat());
+            Program::read(&prefix.path().join(path)).unwrap().checksum
+        };
+        let has_arm = || {
+            let programs = Programs::of_release(&prefix.path().join("bin/wharfie"));
+            programs.unwrap().for_machine("aarch64").is_ok()
+        };
+        for dir in ["lib/wharfie", "bin"] {
+            let arm_path = format!("{dir}/wharfie-linux-arm64");
+            let own = write_program("bin/wharfie", 62, 1);
+            let arm = write_program(&arm_path, 183, 1);
+            assert!(!has_arm(), "there is no list");
+            let list = format!("{own}  wharfie-linux-amd64\n{arm}  wharfie-linux-arm64\n");
+            write(&format!("{dir}/SHA256SUMS"), list.as_bytes());
+            assert!(has_arm());
+            write_program("bin/wharfie", 62, 2);
+            assert!(!has_arm(), "the running program is of another release");
+            write_program("bin/wharfie", 62, 1);
+            write_program(&arm_path, 183, 2);
+            assert!(!has_arm(), "the other program is of another release");
+        }
+    }
 
     #[test]
     fn the_header_names_the_architecture() {

@@ -8,7 +8,7 @@ use tokio::process::Command;
 use wharfie_api::failure::Failure;
 
 use super::Destination;
-use crate::install::{ENABLED_LINK, PROGRAM, PROGRAMS_DIR, UNIT};
+use crate::install::{ENABLED_LINK, PROGRAM, PROGRAMS_DIR, UNIT, package};
 
 /// Becomes root, and runs its first argument. The user's login shell reads this and [`READ_SCRIPT`] in single quotes,
 /// which all shells treat alike as long as they have no backslash and no line break.
@@ -28,17 +28,17 @@ const QUOTED_LINES: usize = 6;
 /// Size of the pieces of input between two reports of progress.
 const PIECE_BYTES: usize = 256 << 10;
 
-/// How a host is reached.
+/// The way to run commands on a host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Shell {
-    /// It is this machine.
+    /// This machine, without SSH.
     Local,
     Ssh(Destination),
 }
 
 /// A script, with its variables and its input.
 pub(super) struct Script<'a> {
-    /// What it does, to complete "cannot …".
+    /// A verb phrase that completes "cannot …" in error messages.
     purpose: &'a str,
     text: String,
     input: &'a [u8],
@@ -60,6 +60,8 @@ impl<'a> Script<'a> {
             .set("program", PROGRAM)
             .set("programs", PROGRAMS_DIR)
             .set("unit", UNIT)
+            .set("package_program", package::PROGRAM)
+            .set("package_unit", package::UNIT)
             .set("enabled_link", ENABLED_LINK)
     }
 
@@ -83,10 +85,20 @@ impl<'a> Script<'a> {
         Self { may_prompt, ..self }
     }
 
-    /// What [`READ_SCRIPT`] reads. The braces make a script that was cut off a syntax error.
+    /// The input of [`READ_SCRIPT`]. The braces make a script that was cut off a syntax error.
     fn framed(&self) -> String {
         let text = format!("{{\necho {MARKER}{}\n}}", self.text);
         format!("{}\n{text}", text.len())
+    }
+}
+
+impl From<Destination> for Shell {
+    /// `localhost` needs no sshd. With a user or a port, it may be a forwarded port of another host.
+    fn from(to: Destination) -> Self {
+        match to.host == "localhost" && to.user.is_none() && to.port.is_none() {
+            true => Self::Local,
+            false => Self::Ssh(to),
+        }
     }
 }
 
@@ -146,7 +158,7 @@ impl Shell {
             (Some(_), Some(SSH_FAILED) | None) => Failure::failed(format!(
                 "{self}: cannot {purpose}: the connection broke: {said}"
             ))
-            .help("run the command again: it finishes what was cut short"),
+            .help("run the command again: it continues where it was interrupted"),
             (Some(_), _) => Failure::failed(format!("{self}: cannot {purpose}: {said}")),
             (None, Some(NOT_ROOT)) => {
                 Failure::failed(format!("{self}: cannot become root: {said}"))
@@ -216,6 +228,14 @@ mod tests {
         let framed = Script::new("test", "echo one\necho two").framed();
         let failure = run(framed.trim_end_matches("two\n}").as_bytes()).unwrap_err();
         assert!(matches!(failure, Failure::NoEngine(_)), "{failure:?}");
+    }
+
+    #[test]
+    fn only_plain_localhost_is_this_machine() {
+        let is_local =
+            |text: &str| Shell::from(text.parse::<Destination>().unwrap()) == Shell::Local;
+        assert!(is_local("localhost"));
+        assert!(!is_local("root@localhost") && !is_local("localhost:2222") && !is_local("h1"));
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The files that `wharfie install` installs, and their paths.
 
+pub(crate) mod package;
 mod release;
 mod scripts;
 pub(crate) mod settings;
@@ -22,7 +23,7 @@ pub(crate) use write::{Outcome, path_below, put, remove};
 
 /// Path of the program.
 pub(crate) const PROGRAM: &str = "/usr/local/bin/wharfie";
-/// Directory in which `node add` and `node upgrade` keep the next and the previous program.
+/// Directory of the next and the previous program of `node upgrade`, and of the programs for other architectures.
 pub(crate) const PROGRAMS_DIR: &str = "/usr/local/lib/wharfie";
 /// Path of the systemd unit.
 pub(crate) const UNIT: &str = "/etc/systemd/system/wharfie.service";
@@ -33,7 +34,7 @@ pub(crate) const STACKS_DIR: &str = "/etc/wharfie/stacks";
 /// Symbolic link that makes systemd start the agent at boot.
 pub(crate) const ENABLED_LINK: &str = "/etc/systemd/system/multi-user.target.wants/wharfie.service";
 /// List of the installed files, one path per line.
-const INSTALLED_LIST: &str = "/usr/local/share/wharfie/installed";
+pub(crate) const INSTALLED_LIST: &str = "/usr/local/share/wharfie/installed";
 
 /// A file to install.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! Leaves a running host to its Engine, before the program is removed.
+//! Prepares a running host for the removal of the program: its Engine alone runs the containers afterwards.
 
 use std::path::Path;
 

@@ -2,7 +2,7 @@
 
 use clap::ValueEnum;
 
-use super::{Directories, PROGRAM};
+use super::Directories;
 
 /// Init systems that `wharfie install` prints a script for.
 #[derive(Debug, Clone, Copy, ValueEnum)]
@@ -15,7 +15,7 @@ pub(crate) enum Init {
 
 impl Init {
     /// The text of the script.
-    pub(crate) fn script(self, directories: &Directories) -> String {
+    pub(crate) fn script(self, program: &str, directories: &Directories) -> String {
         let quoted =
             |path: &std::path::Path| format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"));
         let template = match self {
@@ -23,7 +23,7 @@ impl Init {
             Self::Init => include_str!("init.sh"),
         };
         template
-            .replace("@PROGRAM@", PROGRAM)
+            .replace("@PROGRAM@", program)
             .replace("@STATE_DIR@", &quoted(&directories.state))
             .replace("@RUNTIME_DIR@", &quoted(&directories.runtime))
     }

@@ -22,6 +22,21 @@ pub(super) fn text(template: &str, directories: &Directories) -> String {
         .replace("@DIRECTORIES@", &mounts.join(" "))
 }
 
+/// Drop-in files that give the agent's unit and the boot unit of the package these directories. `None` for the defaults.
+pub(super) fn drop_ins(directories: &Directories) -> Option<[String; 2]> {
+    let Directories { state, runtime } = directories;
+    // An empty value resets the option.
+    let resets: String = [
+        (state != Path::new(STATE_DIR)).then_some("StateDirectory=\n"),
+        (runtime != Path::new(RUNTIME_DIR)).then_some("RuntimeDirectory=\n"),
+    ]
+    .into_iter()
+    .flatten()
+    .collect();
+    let mounts = text(DROP_IN, directories);
+    (!resets.is_empty()).then(|| [format!("{mounts}\n[Service]\n{resets}"), mounts])
+}
+
 /// Escapes a path for a list in a systemd unit.
 fn quoted(path: &str) -> String {
     let escaped = path.replace('%', "%%").replace('\\', "\\\\");
@@ -31,6 +46,12 @@ fn quoted(path: &str) -> String {
         escaped
     }
 }
+
+const DROP_IN: &str = "\
+# Written by `wharfie install`, for state-dir and runtime-dir in the settings.
+[Unit]
+RequiresMountsFor=@DIRECTORIES@
+";
 
 /// The hook has a unit of its own, since it may need privileges that the agent does not have.
 pub(super) const BOOT: &str = "\

@@ -9,7 +9,7 @@ use wharfie_api::failure::Failure;
 
 use super::{Content, Item};
 
-/// What installing an item changed, or would change.
+/// The effect of installing an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The file did not exist.
@@ -95,8 +95,8 @@ fn write(target: &Path, content: &Content) -> io::Result<()> {
         })
 }
 
-/// Removes a file, and its directory if that is named `wharfie` and now empty. Returns whether
-/// the file existed.
+/// Removes a file, and its directory if that is Wharfie's own and now empty. Returns whether the
+/// file existed.
 pub(crate) fn remove(root: &Path, path: &Path, dry: bool) -> Result<bool, Failure> {
     let target = path_below(root, path);
     if fs::symlink_metadata(&target).is_err() {
@@ -106,7 +106,9 @@ pub(crate) fn remove(root: &Path, path: &Path, dry: bool) -> Result<bool, Failur
         fs::remove_file(&target).map_err(|e| {
             Failure::failed(format!("cannot remove {}: {e}", target.display())).help("run as root")
         })?;
-        if let Some(dir) = target.parent().filter(|d| d.ends_with("wharfie")) {
+        let own = ["wharfie", "wharfie.service.d", "wharfie-boot.service.d"];
+        let is_own = |dir: &&Path| own.iter().any(|name| dir.ends_with(name));
+        if let Some(dir) = target.parent().filter(is_own) {
             let _ = fs::remove_dir(dir); // fails if it contains other files
         }
     }

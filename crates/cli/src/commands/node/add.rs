@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::sync::watch;
 use wharfie_api::failure::Failure;
+use wharfie_api::status::counted;
 use wharfie_api::{Client, Fault};
 
 use super::all_or_failures;
@@ -23,17 +24,18 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Installs Wharfie on hosts over SSH, and makes them nodes of the cluster.
 ///
 /// The cluster is that of the current context, or of this machine's installed agent. Without one,
-/// the first host founds it and becomes the current context. Each host needs systemd, and root or
-/// sudo without a password. Run the command again to finish what was cut short.
+/// the first host creates it and becomes the current context. Each host needs systemd, and root or
+/// sudo without a password. Run the command again to continue after an interruption.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node add --yes ada@h4:2222\n  wharfie node add --program wharfie-arm64 root@pi"
+    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node add localhost root@h2      this machine and another one\n  wharfie node add --yes ada@h4:2222\n  wharfie node add --program wharfie-linux-arm64 root@pi"
 )]
 pub(super) struct Add {
-    /// Hosts, as `ssh` reaches them
+    /// SSH destinations; `localhost` is this machine, without SSH
     #[arg(value_name = "[USER@]HOST[:PORT]", required = true)]
     hosts: Vec<Destination>,
-    /// Program to install; repeat it for each architecture [default: this one]
+    /// Program to install; repeat it for each architecture [default: this one, and the others of its
+    /// release]
     #[arg(long, value_name = "FILE")]
     program: Vec<PathBuf>,
     /// Add the hosts to the cluster of this node
@@ -60,7 +62,7 @@ impl Add {
             Some(_) => None,
             None => current_cluster(context).await?,
         };
-        let shells = self.hosts.iter().chain(&self.via).cloned().map(Shell::Ssh);
+        let shells = self.hosts.iter().chain(&self.via).cloned().map(Shell::from);
         let mut examined = Host::examine(&shells.collect::<Vec<_>>()).await;
         let via = examined.split_off(self.hosts.len()).pop().transpose()?;
         let existing = agent.map(Cluster::Agent);
@@ -87,10 +89,8 @@ impl Add {
             select(founder).await;
         }
         all_or_failures(added)?;
-        output::say(&match cluster.members().await?.len() {
-            1 => "The cluster has 1 node".to_owned(),
-            count => format!("The cluster has {count} nodes"),
-        });
+        let nodes = counted(cluster.members().await?.len(), "node");
+        output::say(&format!("The cluster has {nodes}"));
         Ok(())
     }
 
@@ -110,7 +110,7 @@ impl Add {
             true => Ok(()),
             false => Err(
                 Failure::failed("no host was changed, because you did not confirm")
-                    .help("--yes confirms it"),
+                    .help("answer `y`, or add --yes"),
             ),
         }
     }
@@ -132,7 +132,7 @@ async fn current_cluster(context: &Context) -> Result<Option<Client>, Failure> {
         Some(name) if context.global.context.is_none() => Err(Failure::usage(format!(
             "DOCKER_HOST, DOCKER_CONTEXT or -H hides the current context, {name}"
         ))
-        .help(format!("`--context {name}` adds the hosts to its cluster, and `--context default` founds a new one"))),
+        .help(format!("`--context {name}` adds the hosts to its cluster, and `--context default` creates a new one"))),
         _ => Ok(None),
     }
 }
@@ -208,7 +208,7 @@ impl Candidate<'_> {
         agent.is_some_and(|agent| agent.pid != 0)
     }
 
-    /// What would be done.
+    /// The steps that `--dry-run` prints.
     fn steps(&self, members: &[Member]) -> Vec<String> {
         let steps = [
             self.engine.map(|command| format!("run {command}")),
@@ -221,7 +221,7 @@ impl Candidate<'_> {
         steps.map(|s| format!("{}: {s}", self.host.shell)).collect()
     }
 
-    /// Brings the host to where its agent runs.
+    /// Sets up the host, and waits until its agent runs.
     async fn start(&self, progress: &Progress) -> Result<Agent, Failure> {
         let host = self.host;
         if let Some(program) = self.program {
@@ -277,7 +277,10 @@ impl Candidate<'_> {
             // A node that was removed from a cluster joins with a new id.
             id = well.await?.me.id;
         }
-        cluster.remember(&id, &host.shell.to_string()).await
+        match &host.shell {
+            Shell::Ssh(destination) => cluster.remember(&id, &destination.to_string()).await,
+            Shell::Local => Ok(()),
+        }
     }
 }
 

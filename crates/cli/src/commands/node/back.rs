@@ -62,7 +62,7 @@ pub(super) async fn run(
 ) -> Result<(), Failure> {
     let nothing = || {
         Failure::failed("there is no upgrade to undo")
-            .help("a node keeps its previous version from `wharfie node upgrade` until it goes back to it")
+            .help("--back undoes only the last `wharfie node upgrade`, and only once")
     };
     let latest = checks::latest_upgrade(hosts.iter().map(|h| &h.facts)).ok_or_else(nothing)?;
     let checked = hosts.iter().map(async |host| {
@@ -88,7 +88,7 @@ pub(super) async fn run(
         }
     }
     output::lines([format!(
-        "Going to restore program and state of {} from before the upgrade ({}). Later changes are lost, unless another node has them.",
+        "Going to restore the program and the state of {} from before the upgrade ({}). Later changes are lost, unless another node has them.",
         names.join(", "),
         format::ago(latest.time, when::now()).to_lowercase(),
     )])?;
@@ -97,7 +97,7 @@ pub(super) async fn run(
     }
     if !confirmed && !terminal::ask_confirmation()? {
         let failure = Failure::failed("no node was changed, because you did not confirm");
-        return Err(failure.help("--yes confirms it"));
+        return Err(failure.help("answer `y`, or add --yes"));
     }
     let progress = context.progress();
     progress.title("Going back");
@@ -120,7 +120,7 @@ async fn go_back(hosts: &[&Host], timeout: Duration, progress: &Progress) -> Res
         host.restore().await
     };
     let restored = each(hosts.iter().map(restore)).await;
-    // They start together too, so that none takes the others for lost and starts their tasks.
+    // They start together too, so that none declares the others down and starts their tasks.
     let start = async |(host, restored): (&&Host, Result<(), Failure>)| match restored {
         Ok(()) => host.start_restored().await,
         Err(failure) => {

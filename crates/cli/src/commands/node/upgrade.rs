@@ -21,9 +21,9 @@ const STABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// Installs this program on nodes over SSH, one node at a time.
 ///
-/// The next node follows when the last one is well again; otherwise the upgrade stops. Containers
-/// keep running. Each node keeps its previous program and a copy of its state, for --back. Run the
-/// command again to finish what was cut short.
+/// The upgrade waits until each node is well again, and stops if one is not. Containers keep
+/// running. Each node keeps its previous program and a copy of its state, for --back. Run the
+/// command again to continue after an interruption.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  ./wharfie node upgrade --all\n  wharfie node upgrade --program ./wharfie h2 h3\n  wharfie node upgrade --all --via root@h1      without a context\n  wharfie node upgrade --back --all"
@@ -38,7 +38,8 @@ pub(super) struct Upgrade {
     /// Undo the last upgrade: restore the previous program and its state
     #[arg(long, conflicts_with = "program")]
     back: bool,
-    /// Program to install; repeat it for each architecture [default: this one]
+    /// Program to install; repeat it for each architecture [default: this one, and the others of its
+    /// release]
     #[arg(long, value_name = "FILE")]
     program: Vec<PathBuf>,
     /// Ask this node for the nodes of the cluster
@@ -47,7 +48,7 @@ pub(super) struct Upgrade {
     /// Log in to nodes as this user [default: as `node add` did, else root]
     #[arg(short, long, value_parser = Destination::parse_user)]
     user: Option<String>,
-    /// Seconds in which a node must be well again
+    /// Seconds to wait until a node is well again
     #[arg(short, long, value_name = "SECONDS", default_value_t = 60)]
     timeout: u32,
     /// With --back: do not ask for confirmation
@@ -234,7 +235,7 @@ impl Upgrade {
     }
 }
 
-/// Says that the upgrade has stopped, and what to do.
+/// The failure that names the remaining hosts and the next commands.
 fn stopped(remaining: &[&Host], back_command: Option<String>) -> Failure {
     let names: Vec<&str> = remaining.iter().map(|h| h.facts.node_name()).collect();
     let what = match names.is_empty() {

@@ -7,6 +7,9 @@ cd /
 unset WHARFIE_SOCKET WHARFIE_STATE_DIR WHARFIE_CONFIG DOCKER_HOST DOCKER_CONTEXT
 export PATH="/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:$PATH"
 export LC_ALL=C NO_COLOR=1 WHARFIE_CONTEXT=default WHARFIE_START_AGENT=0
+# The Debian package has other paths.
+packaged=
+if [ -e "$package_unit" ] && [ -e "$package_program" ]; then packaged=yes program=$package_program unit=$package_unit; fi
 
 fail() {
     printf '%s\n' "$1" >&2

@@ -8,6 +8,7 @@ echo "sudo=${SUDO_USER:-}"
 if [ -S /var/run/docker.sock ] || command -v dockerd >/dev/null; then echo docker=yes; fi
 df -Pk /usr/local 2>/dev/null | sed -n '2s/.* \([0-9][0-9]*\)  *[0-9]*% .*/free_kib=\1/p'
 [ ! -e "$unit" ] || echo unit=yes
+echo "packaged=$packaged"
 installed=$(checksum "$program")
 echo "installed=$installed"
 running=/proc/$(systemctl show -p MainPID --value wharfie 2>/dev/null || true)/exe

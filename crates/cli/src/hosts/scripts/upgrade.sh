@@ -7,7 +7,7 @@ finish() {
 }
 
 if [ "$(checksum "$program")" = "$wanted" ]; then
-    # An earlier upgrade was cut short.
+    # An earlier upgrade was interrupted.
     reinstall "$program"
     quietly systemctl daemon-reload
     quietly systemctl restart wharfie

@@ -1,14 +1,14 @@
-# make demo | test | sim | bench | image | soak | lint | docs | clean. Each target installs the packages that it
+# make demo | test | sim | bench | package | image | soak | lint | docs | clean. Each target installs the packages that it
 # needs.
 SHELL := /bin/bash
 CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines test-ingress test-api test-dashboard test-boot test-nodes sim bench image soak lint docs clean prerequisites
+.PHONY: help demo test test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages sim bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
-	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
 prerequisites:
 	@scripts/prerequisites test
@@ -26,7 +26,7 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 	@scripts/test
 
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip ::soak_
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip packages:: --skip ::soak_
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
 	@scripts/prerequisites api
@@ -48,6 +48,11 @@ test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a conta
 test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 	@scripts/prerequisites nodes
 	$(CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
+
+test-packages: package ## install the packages on bare Debian 12 systems, and time the README's four commands
+	@scripts/prerequisites test-packages
+	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
 
 test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, and hold 20,000 idle connections
 	@scripts/prerequisites ingress
@@ -84,9 +89,13 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
 
+package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS=amd64 PROFILE=release is quicker)
+	@scripts/prerequisites package
+	@scripts/package $(ARCHS)
+
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
-	$(CARGO) rustc --release --locked -p wharfie --bin wharfie -- -C target-feature=+crt-static
-	@scripts/image wharfie.tar
+	@scripts/prerequisites package
+	@program=$$(PROFILE=$${PROFILE:-release} scripts/package-binary) && WHARFIE=$$program scripts/image wharfie.tar
 
 soak: prerequisites ## upgrades under traffic, hours of random faults on a host and in a cluster, and of hostile DNS packets (SOAK="--seconds 600" for less)
 	$(CARGO) test --locked --workspace --test e2e -- --ignored ::soak_

@@ -1,0 +1,155 @@
+#!/bin/sh
+# Installs the program wharfie from a release: the files that `make package` writes.
+
+usage() {
+    cat <<'END'
+Usage: sh install.sh [--prefix DIR] [FOLDER | URL]
+       curl -fsSL URL/install.sh | sh -s URL
+
+Installs wharfie as DIR/bin/wharfie, after checking it against SHA256SUMS. The programs for other
+architectures go to DIR/lib/wharfie, for `wharfie node add`. If this machine has an installed
+agent, it is upgraded.
+
+  FOLDER | URL   Location of the release [default: the folder of this script]
+  --prefix DIR   [default: /usr/local for root, else ~/.local]
+END
+}
+
+fail() {
+    printf 'error: %s\n' "$1" >&2
+    [ -z "${2:-}" ] || printf 'help: %s\n' "$2" >&2
+    exit 1
+}
+
+has() { command -v "$1" >/dev/null 2>&1; }
+
+# Copies a file of the release to $work.
+fetch() {
+    case $from in
+        *://*)
+            if has curl; then
+                curl -fsSL --retry 2 -o "$work/$1" "$from/$1"
+            elif has wget; then
+                wget -q -O "$work/$1" "$from/$1"
+            else
+                fail "neither curl nor wget is installed" "install one, or download the release and name its folder"
+            fi
+            ;;
+        *) cp -- "$from/$1" "$work/$1" ;;
+    esac
+}
+
+verify() {
+    sum=$(sha256sum <"$work/$1")
+    grep -qxF "${sum%% *}  $1" "$work/SHA256SUMS" ||
+        fail "$from/$1 does not match its checksum in SHA256SUMS; nothing was installed" "get the release again"
+}
+
+# Creates a directory, and notes each new one for clean_up.
+make_dir() {
+    [ ! -d "$1" ] || return 0
+    make_dir "$(dirname "$1")" && mkdir "$1" && created="$1
+$created"
+}
+
+clean_up() {
+    [ -z "$work" ] || rm -rf "$work"
+    printf '%s' "$created" | while IFS= read -r dir; do rmdir "$dir" 2>/dev/null || true; done
+}
+
+parse_arguments() {
+    from='' prefix=''
+    while [ $# -gt 0 ]; do
+        case $1 in
+            -h | --help) usage && exit ;;
+            --prefix=*) prefix=${1#*=} ;;
+            --prefix)
+                [ $# -gt 1 ] || fail "--prefix needs a directory"
+                prefix=$2 && shift
+                ;;
+            -*) fail "unknown option $1" "see --help" ;;
+            *)
+                [ -z "$from" ] || fail "more than one folder or URL is given" "see --help"
+                from=${1%/}
+                ;;
+        esac
+        shift
+    done
+    if [ -z "$from" ]; then
+        case $0 in *install.sh) from=$(dirname -- "$0") ;; *) fail "the location of the release is missing" "run: … | sh -s URL" ;; esac
+    fi
+    if [ -z "$prefix" ]; then
+        if [ "$(id -u)" = 0 ]; then prefix=/usr/local; else prefix=$HOME/.local; fi
+    fi
+    case $prefix in /*) prefix=${prefix%/} ;; *) prefix=$PWD/${prefix%/} ;; esac
+}
+
+# Downloads and checks everything in $work. Sets $version.
+download() {
+    fetch SHA256SUMS || fail "cannot get $from/SHA256SUMS" "name the folder or URL with the files of the release"
+    grep -q "  $program\$" "$work/SHA256SUMS" || fail "the release has no program for $(uname -m)"
+    fetch "$program" || fail "cannot copy $from/$program to $prefix; nothing was installed" "check the source, and the free space"
+    verify "$program"
+    chmod 755 "$work/$program"
+    version=$("$work/$program" version --short 2>&1) || fail "the program does not run in $prefix: $version"
+    others=$(sed -n "/  $program\$/d; s/^[0-9a-f]*  \(wharfie-linux-[a-z0-9]*\)\$/\1/p" "$work/SHA256SUMS")
+    for other in $others; do
+        if fetch "$other" 2>/dev/null; then
+            verify "$other"
+        else
+            rm -f "$work/$other"
+            echo "warning: cannot get $other, so \`wharfie node add\` needs --program for such hosts" >&2
+        fi
+    done
+}
+
+main() {
+    set -eu
+    umask 022
+    parse_arguments "$@"
+    [ "$(uname -s)" = Linux ] || fail "this machine runs $(uname -s), and Wharfie needs Linux"
+    case $(uname -m) in
+        x86_64 | amd64) program=wharfie-linux-amd64 ;;
+        aarch64 | arm64) program=wharfie-linux-arm64 ;;
+        *) fail "there is no program for $(uname -m), only for x86_64 and aarch64" "build one with cargo" ;;
+    esac
+    has sha256sum || fail "sha256sum is not installed" "install coreutils"
+    if [ "$prefix" = /usr/local ] && [ -e /usr/bin/wharfie ] && [ -e /lib/systemd/system/wharfie.service ]; then
+        fail "this machine has the package wharfie" "upgrade it with \`apt-get install ./wharfie_VERSION_ARCH.deb\`"
+    fi
+
+    work='' created=''
+    trap clean_up EXIT
+    trap 'exit 1' HUP INT TERM
+    # Beside the target, so that the last step is a rename. /tmp may also forbid programs.
+    { make_dir "$prefix/bin" && make_dir "$prefix/lib/wharfie" && work=$(mktemp -d "$prefix/bin/.wharfie.XXXXXX"); } ||
+        fail "cannot write to $prefix" "run as root, or name another directory with --prefix"
+    download
+
+    next=
+    if [ "$prefix" != /usr/local ] || [ ! -e /etc/systemd/system/wharfie.service ] || [ ! -e "$prefix/bin/wharfie" ]; then
+        sync "$work/$program" 2>/dev/null || true
+        mv -f "$work/$program" "$prefix/bin/wharfie"
+        next="Set up hosts with: wharfie node add USER@HOST...
+Or this machine with: wharfie node add localhost"
+    elif [ -d /run/systemd/system ]; then
+        # This keeps the previous program and its state, for `wharfie node upgrade --back`.
+        "$work/$program" --context default node upgrade </dev/null
+        next='Upgrade the other nodes with: wharfie node upgrade --all'
+    else
+        "$work/$program" install >/dev/null 2>&1 </dev/null || fail "cannot replace the installation" "see \`wharfie install --dry-run\`"
+        next='Now restart the agent'
+    fi
+    for other in $others; do
+        [ -e "$work/$other" ] || continue
+        mkdir -p "$prefix/lib/wharfie"
+        mv -f "$work/$other" "$prefix/lib/wharfie/"
+        cp "$work/SHA256SUMS" "$prefix/lib/wharfie/"
+    done
+    echo "Installed Wharfie $version as $prefix/bin/wharfie"
+    case :$PATH: in *":$prefix/bin:"*) ;; *) echo "Add its directory to your path: export PATH=\"$prefix/bin:\$PATH\"" ;; esac
+    echo "$next"
+}
+
+# The braces make a download that was cut off a syntax error.
+{ main "$@"; }

@@ -73,6 +73,7 @@ mod network_commands;
 mod network_faults;
 mod node_proxy;
 mod nodes_over_ssh;
+mod packages;
 mod podman;
 mod prometheus;
 mod reference;

@@ -1,5 +1,6 @@
 //! Machines of a lab with a root file system of their own, on which tests may install programs and boot systemd.
 
+use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
@@ -10,6 +11,8 @@ use crate::engines::{SharedHost, own_host};
 use crate::stack::{CommandOutput, wait_until, wharfie};
 
 const PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+const SYSTEMD: &str = "/lib/systemd/systemd";
+const TARGET: &str = "--unit=multi-user.target";
 
 /// A host with an empty root file system. The program under test is `/wharfie`.
 pub(crate) struct System {
@@ -27,9 +30,22 @@ impl System {
     }
 
     pub(crate) fn on(machine: Machine, host: SharedHost) -> Self {
+        let script = include_str!("boot_root.sh");
+        Self::with_root(machine, host, script, &[Path::new(wharfie())])
+    }
+
+    /// Boots a copy of the system that `scripts/debian-root` has written. It has a release instead of `/wharfie`.
+    pub(crate) fn debian(machine: Machine, host: SharedHost, root: &Path, release: &Path) -> Self {
+        let script = include_str!("debian_root.sh");
+        let mut system = Self::with_root(machine, host, script, &[root, release]);
+        system.boot(&[SYSTEMD, TARGET]);
+        system
+    }
+
+    fn with_root(machine: Machine, host: SharedHost, script: &str, paths: &[&Path]) -> Self {
         let mut command = machine.command("unshare");
-        command.args(["--mount", "sh", "-c", include_str!("boot_root.sh"), "sh"]);
-        command.arg(machine.dir()).arg(wharfie()).env("PATH", PATH);
+        command.args(["--mount", "sh", "-c", script, "sh"]);
+        command.arg(machine.dir()).args(paths).env("PATH", PATH);
         let holder = machine.spawn(command).unwrap();
         holder.wait_for_output("ready\n", WAIT_TIMEOUT).unwrap();
         let pid = holder.id();
@@ -79,10 +95,21 @@ impl System {
         ));
     }
 
+    /// Boots systemd with only the units in `/etc`: the others are this machine's.
     pub(crate) fn boot_systemd(&mut self) {
+        self.boot(&[
+            "SYSTEMD_UNIT_PATH=/etc/systemd/system",
+            "SYSTEMD_GENERATOR_PATH=/none",
+            SYSTEMD,
+            TARGET,
+            "--default-standard-output=null",
+        ]);
+    }
+
+    fn boot(&mut self, command_line: &[&str]) {
         let mut command = self.command(&["--mount"], include_str!("boot_systemd.sh"));
         let (lab, name) = (self.host.lab().name(), self.machine.name());
-        command.arg(format!("{lab}/{name}/init"));
+        command.arg(format!("{lab}/{name}/init")).args(command_line);
         let parent = self.host.spawn(command).unwrap();
         self.pid = wait_until(|| {
             ensure!(parent.is_running(), "{}", parent.log());

@@ -108,8 +108,7 @@ fn runs(cluster: &Cluster, replicas: usize, version: &str) {
 /// Rolls out a version from one node, then removes a container of another behind the agents' backs.
 #[track_caller]
 fn works(cluster: &Cluster, from: &Node, version: &str, replicas: usize) {
-    let compose = APP.replace("\"1\"", &format!("{version:?}"));
-    let compose = compose.replace("replicas: 3", &format!("replicas: {replicas}"));
+    let compose = of_version(version).replace("replicas: 3", &format!("replicas: {replicas}"));
     from.write("compose.yaml", &compose);
     from.ok("up -d");
     runs(cluster, replicas, version);
@@ -121,7 +120,7 @@ fn works(cluster: &Cluster, from: &Node, version: &str, replicas: usize) {
     runs(cluster, replicas, version);
 }
 
-/// What a node tells of the stack's history, without the times.
+/// The stack's history on a node, without the times.
 fn history(node: &Node) -> Vec<(String, Value)> {
     let all = node.ok("history --format json").json();
     let each = all.as_array().cloned().into_iter().flatten();
@@ -140,14 +139,21 @@ fn nodes_are_upgraded_one_by_one() {
     for node in cluster.nodes() {
         node.write(".env", "NOTE=swordfish-old-4711");
     }
+    start_front(&cluster);
     works(&cluster, cluster.node(1), "1", 3);
 
     // Two nodes of the released version and one of this, then the other way round.
     for (step, upgraded) in [3, 2].into_iter().enumerate() {
-        cluster.upgrade(upgraded, wharfie());
         let versions = [format!("{}-old", step + 2), format!("{}-new", step + 2)];
-        works(&cluster, cluster.node(1), &versions[0], 4);
-        works(&cluster, cluster.node(upgraded), &versions[1], 3);
+        if step == 0 {
+            upgrade_during_rollout(&mut cluster, upgraded, &versions[0], 2);
+            works(&cluster, cluster.node(upgraded), &versions[1], 4);
+            roll_out_in_partition(&cluster, upgraded, 1, "partition");
+        } else {
+            cluster.upgrade(upgraded, wharfie());
+            works(&cluster, cluster.node(1), &versions[0], 4);
+            works(&cluster, cluster.node(upgraded), &versions[1], 3);
+        }
         let new = cluster.node(upgraded);
         new.write(
             "job.yaml",
@@ -241,6 +247,44 @@ fn with_traffic(user: &Machine, addresses: &[Ipv4Addr], change: impl FnOnce()) {
     });
 }
 
+fn start_front(cluster: &Cluster) {
+    cluster.node(1).write("front.yaml", FRONT);
+    cluster.node(1).ok("-p front -f front.yaml up -d");
+}
+
+fn of_version(version: &str) -> String {
+    APP.replace("\"1\"", &format!("{version:?}"))
+}
+
+/// Upgrades a node under traffic, while h1 rolls out a version. Each task is monitored for some seconds.
+#[track_caller]
+fn upgrade_during_rollout(cluster: &mut Cluster, number: usize, version: &str, seconds: u32) {
+    let user = cluster.lab().client("user").unwrap();
+    let addresses: Vec<_> = cluster.nodes().iter().map(|n| n.host.address()).collect();
+    with_traffic(&user, &addresses, || {
+        let slow = of_version(version).replace("monitor: 1s", &format!("monitor: {seconds}s"));
+        cluster.node(1).write("compose.yaml", &slow);
+        // The agents go on with the rollout when the command is gone.
+        cluster.node(1).start("up -d").says("1 of 3");
+        cluster.upgrade(number, wharfie());
+        runs(cluster, 3, version);
+    });
+}
+
+/// Cuts off the node of one version from those of the other. They start a rollout, in which the partition ends.
+#[track_caller]
+fn roll_out_in_partition(cluster: &Cluster, alone: usize, other: usize, version: &str) {
+    let (alone, other) = (cluster.node(alone), cluster.node(other));
+    alone.host.cut().unwrap();
+    other.wait_to_see(alone, "down");
+    other.write("compose.yaml", &of_version(version));
+    let mut up = other.start("up -d");
+    up.says("1 of 3");
+    alone.host.heal().unwrap();
+    cluster.wait_until_all_up();
+    runs(cluster, 3, version);
+}
+
 /// Each node is upgraded under traffic and during a rollout. Between two nodes, the versions are partitioned.
 fn soak(order: [usize; 3]) {
     let Some(released) = released() else {
@@ -249,40 +293,16 @@ fn soak(order: [usize; 3]) {
     let Some(mut cluster) = Cluster::with_program(3, "upgraded", APP, released) else {
         return;
     };
-    let user = cluster.lab().client("user").unwrap();
-    let addresses: Vec<_> = cluster.nodes().iter().map(|n| n.host.address()).collect();
     for node in cluster.nodes() {
         node.write(".env", "NOTE=note");
     }
-    cluster.node(1).write("front.yaml", FRONT);
-    cluster.node(1).ok("-p front -f front.yaml up -d");
+    start_front(&cluster);
     works(&cluster, cluster.node(1), "1", 3);
-    let of_version = |version: &str| APP.replace("\"1\"", &format!("{version:?}"));
-
     for (step, number) in order.into_iter().enumerate() {
-        let version = format!("rollout-{step}");
-        with_traffic(&user, &addresses, || {
-            let slow = of_version(&version).replace("monitor: 1s", "monitor: 4s");
-            cluster.node(1).write("compose.yaml", &slow);
-            // The agents go on with the rollout when the command is gone.
-            cluster.node(1).start("up -d").says("1 of 3");
-            cluster.upgrade(number, wharfie());
-            runs(&cluster, 3, &version);
-        });
-
-        // The node of one version is cut off from those of the other, which change the stack meanwhile.
-        let Some(alone) = [order[0], order[2]].get(step).map(|n| cluster.node(*n)) else {
-            continue;
-        };
-        let (other, version) = (cluster.node(order[1]), format!("partition-{step}"));
-        alone.host.cut().unwrap();
-        other.wait_to_see(alone, "down");
-        other.write("compose.yaml", &of_version(&version));
-        let mut up = other.start("up -d");
-        up.says("1 of 3");
-        alone.host.heal().unwrap();
-        cluster.wait_until_all_up();
-        runs(&cluster, 3, &version);
+        upgrade_during_rollout(&mut cluster, number, &format!("rollout-{step}"), 4);
+        if let Some(alone) = [order[0], order[2]].get(step) {
+            roll_out_in_partition(&cluster, *alone, order[1], &format!("partition-{step}"));
+        }
     }
     works(&cluster, cluster.node(1), "last", 4);
 }

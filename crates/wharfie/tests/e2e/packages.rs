@@ -11,6 +11,8 @@ use crate::engines::{SharedHost, start_hosts};
 use crate::stack::{CommandOutput, wait_until};
 use crate::system::System;
 
+const ONE_SERVER_IS_WELL: &str = "All is well\n1 up of 1 node; 1 stack; 2 containers running";
+
 /// `web` gets its page from `db`, by name.
 const APP: &str = r#"
 name: shop
@@ -126,7 +128,7 @@ fn four_commands_on_one_server() {
     run(&server, 0, &install_deb("release"));
     assert_eq!(server.ok(AGENT_PROGRAM), "/usr/bin/wharfie\n");
     assert_eq!(server.ok("find /usr/local -name '*wharfie*'"), "");
-    server.wait_for("wharfie status", "2 containers running\nAll is well");
+    server.wait_for("wharfie status", ONE_SERVER_IS_WELL);
     assert_eq!(server.ok(CONTAINERS), containers);
 }
 
@@ -160,7 +162,7 @@ fn four_commands_for_three_servers() {
     lost.machine.heal().unwrap();
     laptop.wait_for(
         "HOME=/root wharfie status",
-        "4 containers running\nAll is well",
+        "All is well\n3 up of 3 nodes; 1 stack; 4 containers running",
     );
 
     // The laptop has the program for the other architecture.
@@ -222,13 +224,13 @@ fn the_debian_package_is_installed_upgraded_and_removed() {
     );
     run(&server, 0, &install_deb("next"));
     server.ok("cmp /root/next/wharfie /proc/$(systemctl show -p MainPID --value wharfie)/exe");
-    server.wait_for("wharfie status", "2 containers running\nAll is well");
+    server.wait_for("wharfie status", ONE_SERVER_IS_WELL);
 
     run(&server, 0, "apt-get -qq remove -y wharfie");
     server.ok("! grep -x wharfie /proc/[0-9]*/comm");
     assert_eq!(server.ok(CONTAINERS), containers);
     run(&server, 0, &install_deb("next"));
-    server.wait_for("wharfie status", "2 containers running\nAll is well");
+    server.wait_for("wharfie status", ONE_SERVER_IS_WELL);
     serves_the_page(&server);
 
     // An agent that is switched off stays so.

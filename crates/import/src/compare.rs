@@ -19,6 +19,22 @@ pub struct Inspected {
     pub image: Value,
 }
 
+impl Inspected {
+    /// Whether the labels that name the compose files come from the image. Its author would then choose what the agent runs.
+    #[must_use]
+    pub fn has_inherited_origin(&self) -> bool {
+        let (own, image) = (
+            &self.container["Config"]["Labels"],
+            &self.image["Config"]["Labels"],
+        );
+        // An image from `docker commit` names files too, but docker compose gives its containers another hash.
+        image[labels::CONFIG_FILES].is_string()
+            && [labels::CONFIG_FILES, labels::CONFIG_HASH]
+                .iter()
+                .all(|key| own[key] == image[key])
+    }
+}
+
 /// Names the attributes in which a container differs from its service. Values of variables are never named, since they
 /// may be passwords.
 pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected) -> Vec<String> {

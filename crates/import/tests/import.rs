@@ -174,6 +174,18 @@ fn a_container_that_the_agent_would_replace_is_not_adopted() {
 }
 
 #[test]
+fn an_image_cannot_name_the_files_of_a_project() {
+    let described = |hash: &str| json!({"Config": {"Labels": {labels::CONFIG_FILES: "/a.yml", labels::CONFIG_HASH: hash}}});
+    let is_inherited = |container, image| Inspected { container, image }.has_inherited_origin();
+    assert!(is_inherited(described("1"), described("1")));
+    assert!(!is_inherited(described("2"), described("1")));
+    assert!(!is_inherited(
+        described("1"),
+        json!({"Config": {"Labels": null}})
+    ));
+}
+
+#[test]
 fn the_files_of_a_project_are_found() {
     let container = |created, files: &str| Container {
         created,

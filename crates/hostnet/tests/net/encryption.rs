@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 
 use wharfie_hostnet::{
-    ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, Isolation, Isolator,
-    Overlay, Overlays, purge, purgeable,
+    ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, Endpoint, Isolation,
+    Isolator, Overlay, Overlays, purge, purgeable,
 };
 use wharfie_tunnel::{PrivateKey, Settings, Tunnel};
 
@@ -86,6 +86,10 @@ impl Drop for EncryptedHost<'_> {
 
 /// Joins a host's bridge to the overlay, with one remote container.
 fn join(host: &Host, container: &Container, mtu: u32) -> Overlays {
+    join_with(host, vec![container.endpoint()], mtu)
+}
+
+fn join_with(host: &Host, endpoints: Vec<Endpoint>, mtu: u32) -> Overlays {
     let overlay = Overlay {
         network: "demo_net".into(),
         vni: VNI,
@@ -93,7 +97,7 @@ fn join(host: &Host, container: &Container, mtu: u32) -> Overlays {
         mtu,
         port: 4789,
         local: host.address(),
-        endpoints: vec![container.endpoint()],
+        endpoints,
     };
     let mut overlays = Overlays::open(&host.space.namespace()).unwrap();
     overlays.apply(&[overlay]).unwrap();
@@ -217,7 +221,8 @@ fn devices_recover_from_an_mtu_that_is_too_small_for_ipv6() {
         });
     }
     other.apply(&desired[1]);
-    let _overlays = [join(&h1, &b, 1200), join(&h2, &a, 1200)];
+    join_with(&h1, Vec::new(), 1200);
+    let _overlays = [join(&h1, &b, 1350), join(&h2, &a, 1350)];
     wait_until("containers talk", || {
         a.space.reaches(&b.address().to_string())
     });

@@ -237,6 +237,15 @@ services:
         .says(["wiki: adopted 1 container", "are copied"]);
     assert_eq!(stack.ids(), before);
 
+    let labels = json!({"com.docker.compose.project": "theirs", "com.docker.compose.container-number": "1", "io.wharfie.owner": "ada"});
+    let theirs = json!({"Image": "busybox", "Cmd": ["true"], "Labels": labels});
+    stack
+        .host
+        .engine()
+        .start_container("theirs", &theirs)
+        .unwrap();
+    stack.fails(1, "import theirs").says(["ada has started it"]);
+
     // The stack no longer needs Portainer.
     std::fs::remove_dir_all(stack.path("volume")).unwrap();
     shell(stack, "cd stacks/wiki; wharfie up -d").says(["Nothing to do"]);

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use futures_util::future::try_join_all;
+use wharfie_access::OWNER_LABEL;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::status::counted;
-use wharfie_api::{Node, StackInfo};
+use wharfie_api::{Node, StackInfo, percent_encode};
 use wharfie_compose::Loaded;
 use wharfie_core::adoption::ADOPTION_LEVEL;
 use wharfie_core::desired::Definition;
@@ -18,7 +19,6 @@ use wharfie_import::portainer::{self, ENV_FILE, ORIGINAL};
 
 use super::files::{self, Files};
 use super::report::Report;
-use crate::commands::secret_commands;
 use crate::context::Context;
 use crate::control::{Container, Control};
 
@@ -39,7 +39,7 @@ impl Importer<'_> {
         let managed: Result<StackInfo, _> = self
             .context
             .agent()
-            .get(&format!("/v1/stacks/{name}"))
+            .get(&format!("/v1/stacks/{}", percent_encode(name)))
             .await;
         if managed.is_ok() {
             return Ok(Report {
@@ -47,9 +47,24 @@ impl Importer<'_> {
                 ..Report::default()
             });
         }
+        // That user has chosen the files in the labels, and an import would apply them with an admin's rights.
+        if let Some(owner) = own.iter().find_map(|c| c.labels.get(OWNER_LABEL)) {
+            return Err(Failure::failed(format!(
+                "{owner} has started it through Wharfie's Docker socket"
+            ))
+            .help("its owner takes it over with `wharfie up`"));
+        }
+        let inspected = self.inspect(own).await?;
+        if inspected.values().any(Inspected::has_inherited_origin) {
+            return Err(Failure::failed(
+                "a container has the labels of this project from its image: docker compose has not created it",
+            ));
+        }
         let origin = self.origin(own)?;
         if origin.files.iter().all(|file| file.exists()) {
-            return self.adopt(name, own, &with_stack_env(origin)).await;
+            return self
+                .adopt(name, own, &inspected, &with_stack_env(origin))
+                .await;
         }
         let (copies, skipped) = self.copy_from_container(name, own, &origin).await?;
         // A dry run needs the files too: they decide whether the containers can be adopted.
@@ -65,7 +80,9 @@ impl Importer<'_> {
             files: vec![directory.join("compose.yaml")],
             env_files: Vec::new(),
         };
-        let adopted = self.adopt(name, own, &in_directory(&directory)).await;
+        let adopted = self
+            .adopt(name, own, &inspected, &in_directory(&directory))
+            .await;
         if is_temporary {
             std::fs::remove_dir_all(&directory)?;
         }
@@ -188,15 +205,15 @@ impl Importer<'_> {
         &self,
         name: &str,
         own: &[&Container],
+        inspected: &BTreeMap<String, Inspected>,
         origin: &Origin,
     ) -> Result<Report, Failure> {
         let mut loaded = self.load(name, own, origin)?;
-        secret_commands::run(&mut loaded)?;
         let (control, nodes) = Control::acting(self.context).await?.use_this_host().await?;
         check_cluster(&nodes, name)?;
         control.protect(&mut loaded).await?;
         let seen = control.observe(&loaded.project).await?;
-        let adoption = compose::adopt(&loaded.project, &seen, &self.inspect(own).await?);
+        let adoption = compose::adopt(&loaded.project, &seen, inspected);
         let Adoption {
             options,
             containers,

@@ -122,7 +122,10 @@ impl Import {
 /// The containers of each project, without one-off ones.
 fn projects(containers: &[Container]) -> BTreeMap<&str, Vec<&Container>> {
     let mut projects: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-    for container in containers.iter().filter(|c| c.is_task()) {
+    for container in containers
+        .iter()
+        .filter(|c| c.is_task() && !c.project().is_empty())
+    {
         projects
             .entry(container.project())
             .or_default()

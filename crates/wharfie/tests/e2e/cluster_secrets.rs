@@ -174,6 +174,7 @@ fn secrets_change_while_containers_run() {
     );
     h3.ok("secret rollback password");
     have(&cluster, app, path, 2, FIRST);
+    have(&cluster, ("vault", "new"), path, 1, FIRST);
     h3.ok("secret history password")
         .says(["secret rollback", "secret set", "secret create"]);
 

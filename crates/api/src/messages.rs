@@ -503,7 +503,7 @@ pub struct NodePlan {
     /// Its part of the plan.
     #[schemars(with = "schema::Object")]
     pub plan: Plan,
-    /// That the node is away, if it is: it applies the change when it is back.
+    /// A notice if the node is away: it applies the change when it is back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away: Option<String>,
 }

@@ -125,15 +125,13 @@ impl Intent {
         matches!(self, Self::Up { options, .. } if !options.adopt.is_empty())
     }
 
-    /// Whether the stack gets networks that span the cluster, which replaces its containers. For an imported stack only an
-    /// `up` of all services does that: `run`, `scale` and `undo` must not replace the containers of other services.
+    /// Whether the stack gets networks that span the cluster, which replaces its containers. `run`, `scale` and `undo` must
+    /// not do that to an imported stack.
     #[must_use]
     pub fn spreads(&self, before: Option<&Stack>) -> bool {
         let is_imported = before.is_some_and(|stack| !stack.spread && !stack.adopted.is_empty());
         match self {
-            Self::Up { options, .. } => {
-                !self.adopts() && (!is_imported || options.services.is_empty())
-            }
+            Self::Up { options, .. } => !self.adopts() && options.may_spread(is_imported),
             Self::Restore { .. } => !is_imported,
             _ => false,
         }

@@ -203,6 +203,12 @@ fn full_name(name: &str) -> String {
 }
 
 impl ReportedContainer {
+    /// Whether it is a task of its service; see [`Container::is_task`].
+    #[must_use]
+    pub fn is_task(&self) -> bool {
+        !self.oneoff && self.number > 0
+    }
+
     /// Whether the main process runs. A paused container counts as running.
     #[must_use]
     pub fn is_running(&self) -> bool {

@@ -44,7 +44,7 @@ pub struct NodeSnapshot {
 impl NodeSnapshot {
     fn containers<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a ReportedContainer> {
         let all = self.report.iter().flat_map(|r| &r.containers);
-        all.filter(move |c| c.project == stack)
+        all.filter(move |c| c.project == stack && (c.oneoff || c.is_task()))
     }
 
     /// Whether containers can be started and stopped on it.
@@ -178,7 +178,7 @@ impl ClusterSnapshot {
             if !node.me && reported.saturating_sub(node.skew) <= removed {
                 continue;
             }
-            let tasks = node.containers(stack).filter(|c| !c.oneoff && c.number > 0);
+            let tasks = node.containers(stack).filter(|c| c.is_task());
             for c in tasks.filter(|c| c.is_running()) {
                 let service = running.entry(c.service.clone()).or_default();
                 service.entry(c.number).or_insert_with(|| node.id.clone());
@@ -410,9 +410,7 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
     let Some(report) = member.report else {
         return place;
     };
-    let is_task = |c: &&ReportedContainer| {
-        !c.oneoff && c.number > 0 && stored.stacks.contains_key(&c.project)
-    };
+    let is_task = |c: &&ReportedContainer| c.is_task() && stored.stacks.contains_key(&c.project);
     let others = report.containers.iter().filter(|c| !is_task(c));
     let ports = others.filter(|c| c.is_running()).flat_map(|c| &c.ports);
     let ports = ports.filter_map(|p| Some(Port::new(&p.ip, p.public?, &p.protocol)));

@@ -133,7 +133,7 @@ impl Engine {
     #[compiled_here]
     pub async fn containers(&self, project: &str, size: bool) -> Result<Vec<Container>, Error> {
         let filters = filter("label", format!("{}={project}", labels::PROJECT));
-        let mut containers = self.list(&filters, size).await?;
+        let mut containers = self.list_of_projects(&filters, size).await?;
         containers
             .sort_by(|a, b| (&a.service, a.number, &a.name).cmp(&(&b.service, b.number, &b.name)));
         Ok(containers)
@@ -162,6 +162,17 @@ impl Engine {
         let ids = ids.iter().cloned().collect();
         self.list(&HashMap::from([("id".to_owned(), ids)]), false)
             .await
+    }
+
+    /// Leaves out containers that only inherit a project's label from their image, as docker compose does.
+    async fn list_of_projects(
+        &self,
+        filters: &HashMap<String, Vec<String>>,
+        size: bool,
+    ) -> Result<Vec<Container>, Error> {
+        let mut containers = self.list(filters, size).await?;
+        containers.retain(|c| c.oneoff || c.is_task());
+        Ok(containers)
     }
 
     async fn list(
@@ -322,7 +333,7 @@ impl Engine {
     #[compiled_here]
     pub async fn project_containers(&self) -> Result<Vec<Container>, Error> {
         let filters = filter("label", labels::PROJECT.to_owned());
-        self.list(&filters, false).await
+        self.list_of_projects(&filters, false).await
     }
 }
 

@@ -305,7 +305,7 @@ impl StackManager {
         let report = self.context.nodes.report();
         let report = report.borrow();
         let mut all = report.containers.iter();
-        report.engine.is_empty() || all.any(|c| c.project == stack && !c.oneoff)
+        report.engine.is_empty() || all.any(|c| c.project == stack && c.is_task())
     }
 
     /// Handles an event of the Engine.

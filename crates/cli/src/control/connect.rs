@@ -227,7 +227,7 @@ impl Control {
             false => match self.agent.get(&format!("/v1/stacks/{stack}")).await {
                 Ok(info) => Some(info),
                 // No agent manages the stack yet.
-                Err(Failure::Failed(_) | Failure::NoAgent) => None,
+                Err(Failure::Failed(_)) => None,
                 // The Engine alone is enough for commands that only read.
                 Err(_) if !self.several() => None,
                 Err(failure) => return Err(failure),

@@ -494,8 +494,7 @@ impl Control {
         let project = &loaded.project;
         let mut options = options.clone();
         options.adopt = self.adopted.clone();
-        // As in `Intent::spreads`.
-        let spreads = self.grows && (self.adopted.is_empty() || options.services.is_empty());
+        let spreads = self.grows && options.may_spread(!self.adopted.is_empty());
         if spreads && !options.no_recreate {
             let spanning = project.networks.values().filter(|n| spans_nodes(n));
             let spanning: BTreeSet<&String> = spanning.map(|n| &n.name).collect();

@@ -72,6 +72,15 @@ pub struct UpOptions {
     pub local_tasks: Option<LocalTasks>,
 }
 
+impl UpOptions {
+    /// Whether this `up` may move a stack to networks that span the cluster. An imported stack moves only with all of its
+    /// services, since the move replaces every container.
+    #[must_use]
+    pub fn may_spread(&self, is_imported: bool) -> bool {
+        !is_imported || self.services.is_empty()
+    }
+}
+
 /// Why no plan can be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {

@@ -130,6 +130,9 @@ fn containers_of_docker_compose_keep_running() {
     );
     h1.ok("up -d");
     kept(&rest[..3]);
+    h1.ok("ps -a").never_says("loose");
+    h1.ok("down -t 0 --remove-orphans");
+    kept(&["loose"]);
 
     // In a cluster, the containers stay on their host until the next `up`.
     h2.join(h1);

@@ -47,7 +47,7 @@ impl Importer<'_> {
                 ..Report::default()
             });
         }
-        // That user has chosen the files in the labels, and an import would apply them with an admin's rights.
+        // The owner has chosen the files in the labels, and an import would apply them with an admin's rights.
         if let Some(owner) = own.iter().find_map(|c| c.labels.get(OWNER_LABEL)) {
             return Err(Failure::failed(format!(
                 "{owner} has started it through Wharfie's Docker socket"
@@ -314,7 +314,7 @@ fn check_cluster(nodes: &[Node], name: &str) -> Result<(), Failure> {
             && report
                 .containers
                 .iter()
-                .any(|c| c.project == name && !c.oneoff && c.number > 0)
+                .any(|c| c.project == name && c.is_task())
         {
             return Err(Failure::failed(format!("node {} has a project of this name too", node.name))
                 .help("names of stacks are unique in a cluster: start one of the two under another name, with -p"));

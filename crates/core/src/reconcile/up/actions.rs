@@ -92,7 +92,7 @@ impl<'a> Planner<'a> {
             .observed
             .containers
             .iter()
-            .filter(|c| c.service == service.name && c.is_task() && !is_aside(c))
+            .filter(|c| c.service == service.name && !c.oneoff && !is_aside(c))
             .map(|c| (c, outdated(c)))
             .collect();
         // If two containers have the same number, the outdated one is removed.

@@ -96,7 +96,7 @@ impl<'a> Planner<'a> {
             .observed
             .containers
             .iter()
-            .filter(|c| c.is_task() && self.project.any_service(&c.service).is_none())
+            .filter(|c| !c.oneoff && self.project.any_service(&c.service).is_none())
             .collect();
         if orphans.is_empty() {
             return;

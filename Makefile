@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages sim bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages sim bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -25,8 +25,11 @@ lint: ## check format, lints and licences
 test: ## run all checks of CI: lints, unit, property and end-to-end tests, simulation
 	@scripts/test
 
+test-long: prerequisites ## run the long tests of faults on real Engines, whose rules shorter tests check in CI
+	$(CARGO) test --locked --workspace --test e2e -- --ignored ::long_
+
 test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip packages:: --skip ::soak_
+	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip packages:: --skip ::soak_ --skip ::long_
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
 	@scripts/prerequisites api

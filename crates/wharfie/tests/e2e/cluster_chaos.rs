@@ -38,7 +38,8 @@ fn count_moves(cluster: &Cluster) -> usize {
 
 #[test]
 #[allow(clippy::disallowed_methods)] // the test needs each state for two seconds
-fn a_flapping_host_causes_no_wave_of_moves() {
+#[ignore = "make test-long: the tests of core::presence cover it"]
+fn long_a_flapping_host_causes_no_wave_of_moves() {
     let Some(cluster) = Cluster::new(3, "flaps", SIX) else {
         return;
     };
@@ -118,7 +119,8 @@ fn the_tasks_of_a_dead_engine_start_elsewhere() {
 }
 
 #[test]
-fn isolated_nodes_keep_running_and_converge_afterwards() {
+#[ignore = "make test-long: each_partition_follows_the_policy_of_its_services covers it"]
+fn long_isolated_nodes_keep_running_and_converge_afterwards() {
     let Some(cluster) = Cluster::new(3, "pieces", SIX) else {
         return;
     };
@@ -140,7 +142,8 @@ fn isolated_nodes_keep_running_and_converge_afterwards() {
 }
 
 #[test]
-fn a_power_cut_of_all_hosts_moves_no_task() {
+#[ignore = "make test-long: the tests of core::presence cover it"]
+fn long_a_power_cut_of_all_hosts_moves_no_task() {
     let Some(cluster) = Cluster::new(3, "atonce", SIX) else {
         return;
     };
@@ -243,7 +246,8 @@ services:
 ";
 
 #[test]
-fn a_tie_breaker_decides_which_half_runs_singletons() {
+#[ignore = "make test-long: the tests of core::presence cover it"]
+fn long_a_tie_breaker_decides_which_half_runs_singletons() {
     let Some(cluster) = Cluster::new(2, "halves", HALVES) else {
         return;
     };

@@ -115,7 +115,8 @@ fn stacks_survive_the_death_of_agents() {
 }
 
 #[test]
-fn both_sides_of_a_partition_go_on() {
+#[ignore = "make test-long: each_partition_follows_the_policy_of_its_services covers it"]
+fn long_both_sides_of_a_partition_go_on() {
     let Some(cluster) = Cluster::new(3, "parted", PAIR) else {
         return;
     };

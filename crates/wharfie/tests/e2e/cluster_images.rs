@@ -124,7 +124,8 @@ fn image_content(node: &Node, files: &[&str]) -> (String, String) {
 }
 
 #[test]
-fn an_image_transfer_survives_the_loss_of_a_source() {
+#[ignore = "make test-long: the tests of layers in wharfie-host cover it"]
+fn long_an_image_transfer_survives_the_loss_of_a_source() {
     const LAYER: u64 = 8_000_000;
     const FILES: [&str; 3] = ["a", "b", "c"];
     let Some(cluster) = Cluster::new(3, "halved", ONLY_ONE_HAS_IT) else {

@@ -154,7 +154,8 @@ fn wait_to_coordinate(node: &Node) {
 }
 
 #[test]
-fn no_fault_starts_an_instant_twice() {
+#[ignore = "make test-long: the simulation of jobs covers it"]
+fn long_no_fault_starts_an_instant_twice() {
     let Some(cluster) = Cluster::new(3, "promise", PROMISES) else {
         return;
     };

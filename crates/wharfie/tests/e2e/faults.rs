@@ -332,7 +332,8 @@ fn assert_complete(stack: &Stack) {
 }
 
 #[test]
-fn a_second_up_finishes_after_the_engine_was_stopped() {
+#[ignore = "make test-long: the test with a killed Engine covers it"]
+fn long_a_second_up_finishes_after_the_engine_was_stopped() {
     check_up_after_engine_loss("stopped", |engine| engine.stop());
 }
 

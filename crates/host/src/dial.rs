@@ -169,7 +169,7 @@ mod tests {
             .unwrap();
         assert_eq!(engine.address(), "node beta");
         assert!(!engine.is_here());
-        let containers = engine.containers("x", false).await.unwrap();
+        let containers = engine.all_containers(false).await.unwrap();
         assert_eq!(containers[0].name, "x");
         let raw = engine.inspect_raw("abc", false).await.unwrap();
         assert_eq!(raw["Id"], "abc");

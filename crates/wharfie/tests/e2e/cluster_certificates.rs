@@ -143,14 +143,12 @@ fn another_node_finishes_the_order_of_one_that_died() {
         Ok(())
     });
     first.kill_agent();
-    // On a busy machine two nodes may lose each other for a moment, and both order.
-    let orders = || authority.pebble.log().matches("orders in the db").count();
-    let ordered = orders();
     let roots = format!("https://{address}:15000/roots/0");
     let root = authority.machine.run("curl", ["-sSk", &roots]).unwrap();
     says_shop(second, "shop.example.org", &root);
     says_shop(third, "shop.example.org", &root);
-    assert_eq!(orders(), ordered, "{}", authority.pebble.log());
+    let orders = authority.pebble.log().matches("orders in the db").count();
+    assert_eq!(orders, 1, "{}", authority.pebble.log());
     second
         .ok("ingress explain https://shop.example.org")
         .says(["its certificate is valid until", "Pebble"]);

@@ -38,8 +38,7 @@ fn count_moves(cluster: &Cluster) -> usize {
 
 #[test]
 #[allow(clippy::disallowed_methods)] // the test needs each state for two seconds
-#[ignore = "make test-long: the tests of core::presence cover it"]
-fn long_a_flapping_host_causes_no_wave_of_moves() {
+fn a_flapping_host_causes_no_wave_of_moves() {
     let Some(cluster) = Cluster::new(3, "flaps", SIX) else {
         return;
     };
@@ -119,8 +118,7 @@ fn the_tasks_of_a_dead_engine_start_elsewhere() {
 }
 
 #[test]
-#[ignore = "make test-long: each_partition_follows_the_policy_of_its_services covers it"]
-fn long_isolated_nodes_keep_running_and_converge_afterwards() {
+fn isolated_nodes_keep_running_and_converge_afterwards() {
     let Some(cluster) = Cluster::new(3, "pieces", SIX) else {
         return;
     };

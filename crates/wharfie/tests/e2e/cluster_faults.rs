@@ -115,8 +115,7 @@ fn stacks_survive_the_death_of_agents() {
 }
 
 #[test]
-#[ignore = "make test-long: each_partition_follows_the_policy_of_its_services covers it"]
-fn long_both_sides_of_a_partition_go_on() {
+fn both_sides_of_a_partition_go_on() {
     let Some(cluster) = Cluster::new(3, "parted", PAIR) else {
         return;
     };

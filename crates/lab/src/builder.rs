@@ -137,9 +137,9 @@ mod tests {
             .map(|host| (host.machine.name.as_str(), host.engine))
             .collect();
         let expected = [
-            ("h1", EngineKind::Debian),
+            ("h1", EngineKind::Containerd28),
             ("h2", EngineKind::Sid28),
-            ("h3", EngineKind::Debian),
+            ("h3", EngineKind::Containerd28),
         ];
         assert_eq!(facts, expected);
         assert_eq!(state.hosts[1].machine.address.to_string(), "10.99.0.2");

@@ -37,7 +37,7 @@ impl Lab {
         LabBuilder::default()
     }
 
-    /// Creates a lab with one host, which runs the machine's own kind of Engine.
+    /// Creates a lab with one host, which runs the default kind of Engine.
     pub fn single() -> Result<Self> {
         Self::builder().hosts(1).start()
     }

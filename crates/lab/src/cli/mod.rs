@@ -132,6 +132,9 @@ enum EngineName {
     /// The Engine of Debian unstable, fetched once
     #[value(name = "28")]
     Sid28,
+    /// The same with the containerd image store, as new installations of Docker have it
+    #[value(name = "28-containerd")]
+    Containerd28,
 }
 
 impl From<EngineName> for EngineKind {
@@ -140,6 +143,7 @@ impl From<EngineName> for EngineKind {
             EngineName::Debian => Self::Debian,
             EngineName::Trixie26 => Self::Trixie26,
             EngineName::Sid28 => Self::Sid28,
+            EngineName::Containerd28 => Self::Containerd28,
         }
     }
 }

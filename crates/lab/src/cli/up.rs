@@ -8,13 +8,15 @@ use super::{EngineName, print};
 
 /// Create a lab. It stays until `down`
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  wharfie-lab up 3\n  wharfie-lab up 2 --engine 28 --client c1")]
+#[command(
+    after_help = "Example:\n  wharfie-lab up 3\n  wharfie-lab up 2 --engine debian --client c1"
+)]
 pub(super) struct Up {
     /// Number of hosts: h1, h2 and so on
     #[arg(default_value_t = 1)]
     hosts: usize,
     /// The hosts' Docker Engine. Repeat the option to choose one for each host
-    #[arg(long, value_enum, default_value = "debian")]
+    #[arg(long, value_enum, default_value = "28-containerd")]
     engine: Vec<EngineName>,
     /// Add a client to the LAN; may be repeated
     #[arg(long = "client", value_name = "NAME")]

@@ -14,24 +14,40 @@ use crate::tools::{self, SYSTEM_PATH};
 #[serde(rename_all = "lowercase")]
 pub enum EngineKind {
     /// The `dockerd` of this machine: 20.10 on Debian 12.
-    #[default]
     Debian,
     /// The Engine of Debian 13: 26.1. Fetched once.
     Trixie26,
     /// The Engine of Debian unstable: 28, or newer once unstable moves on. Fetched once.
     Sid28,
+    /// The same Engine with the containerd image store, as new installations of Docker have it.
+    #[default]
+    Containerd28,
 }
 
 impl EngineKind {
     /// All kinds.
-    pub const ALL: [Self; 3] = [Self::Debian, Self::Trixie26, Self::Sid28];
+    pub const ALL: [Self; 4] = [
+        Self::Debian,
+        Self::Trixie26,
+        Self::Sid28,
+        Self::Containerd28,
+    ];
 
-    /// The name on the command line: `debian`, `26` or `28`.
+    /// The name on the command line: `debian`, `26`, `28` or `28-containerd`.
     pub fn name(self) -> &'static str {
         match self {
             Self::Debian => "debian",
             Self::Trixie26 => "26",
             Self::Sid28 => "28",
+            Self::Containerd28 => "28-containerd",
+        }
+    }
+
+    /// The arguments of `dockerd` that select its image store.
+    pub(crate) fn dockerd_args(self) -> &'static [&'static str] {
+        match self {
+            Self::Containerd28 => &["--feature", "containerd-snapshotter=true"],
+            Self::Debian | Self::Trixie26 | Self::Sid28 => &[],
         }
     }
 
@@ -40,7 +56,7 @@ impl EngineKind {
         match self {
             Self::Debian => None,
             Self::Trixie26 => Some("trixie"),
-            Self::Sid28 => Some("sid"),
+            Self::Sid28 | Self::Containerd28 => Some("sid"),
         }
     }
 
@@ -58,7 +74,7 @@ impl FromStr for EngineKind {
 
     fn from_str(text: &str) -> Result<Self> {
         let Some(kind) = Self::ALL.into_iter().find(|kind| kind.name() == text) else {
-            bail!("there is no Engine {text:?}; use debian, 26 or 28");
+            bail!("there is no Engine {text:?}; use debian, 26, 28 or 28-containerd");
         };
         Ok(kind)
     }

@@ -178,6 +178,7 @@ impl Engine {
             .args(["--exec-opt", "native.cgroupdriver=cgroupfs"])
             .arg("--cgroup-parent")
             .arg(self.machine.layout().cgroup(self.machine.name()))
+            .args(self.kind.dockerd_args())
             .args(&self.args)
             .env_clear()
             .env("PATH", &installation.path)

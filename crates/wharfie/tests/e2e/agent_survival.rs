@@ -193,7 +193,7 @@ fn soak_an_agent_killed_among_parallel_requests() {
 /// Kills the agent at each request that changes something on the Engine, before and after the Engine receives
 /// it. Each time the next agent completes the operation.
 fn kill_at_each_request(compose: &str) {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let mut stack = Stack::on(host, "killed9", compose);
@@ -249,7 +249,7 @@ fn kill_at_each_request(compose: &str) {
 /// Containers keep running whatever happens to the agent, including an upgrade of its program.
 #[test]
 fn containers_outlive_agents() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(host, "outlive", STACK);
@@ -304,7 +304,7 @@ fn containers_outlive_agents() {
 
 #[test]
 fn stacks_recover_from_engine_restarts_and_outages() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(host, "engines", STACK);
@@ -331,7 +331,7 @@ fn stacks_recover_from_engine_restarts_and_outages() {
 
 #[test]
 fn a_stack_recovers_from_a_power_cut() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(host, "plugged", STACK);
@@ -359,7 +359,7 @@ fn a_stack_recovers_from_a_power_cut() {
 
 #[test]
 fn a_full_or_read_only_disk_leaves_containers_running() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let mut stack = Stack::on(host, "fulldisk", STACK);
@@ -428,7 +428,7 @@ fn big_change() -> String {
 
 #[test]
 fn settings_are_reloaded_without_a_restart() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(host, "settings", STACK);

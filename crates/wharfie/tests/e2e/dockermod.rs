@@ -31,7 +31,7 @@ const TEMPLATE: &str = r#"{
 
 /// Starts an agent that reads the `wharfie.toml` of a stack's directory.
 fn start_agent(name: &str) -> Option<(Stack, Spawned)> {
-    let stack = Stack::on(own_host(EngineKind::Debian)?, name, "services: {}");
+    let stack = Stack::on(own_host(EngineKind::default())?, name, "services: {}");
     stack.write("wharfie.toml", "log-level = \"debug\"\n");
     let mut command = stack.host.command(wharfie());
     command

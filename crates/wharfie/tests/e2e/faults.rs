@@ -261,7 +261,7 @@ fn a_taken_container_name_is_reported() {
 
 #[test]
 fn a_stopped_engine_is_reported_with_advice() {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(
@@ -346,7 +346,7 @@ fn check_up_after_engine_loss(
     name: &str,
     lose: impl FnOnce(&wharfie_lab::Engine) -> anyhow::Result<()>,
 ) {
-    let Some(host) = own_host(EngineKind::Debian) else {
+    let Some(host) = own_host(EngineKind::default()) else {
         return;
     };
     let stack = Stack::on(host, name, &slow_stack("test -f /go"));

@@ -369,7 +369,7 @@ fn containers_are_exported_and_committed() {
 
 #[test]
 fn images_are_pushed() {
-    let Some(host) = crate::engines::shared_host(wharfie_lab::EngineKind::Debian) else {
+    let Some(host) = crate::engines::shared_host(wharfie_lab::EngineKind::default()) else {
         return;
     };
     let registry = crate::registry::Registry::start(host.machine());

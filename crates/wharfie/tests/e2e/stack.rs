@@ -79,7 +79,7 @@ impl Stack {
     /// A stack on an Engine 20.10, with a single file `compose.yaml`. No other test may use the same name.
     /// `None` if labs are skipped.
     pub(crate) fn new(name: &str, compose: &str) -> Option<Self> {
-        Some(Self::on(shared_host(EngineKind::Debian)?, name, compose))
+        Some(Self::on(shared_host(EngineKind::default())?, name, compose))
     }
 
     /// The same on a given host.

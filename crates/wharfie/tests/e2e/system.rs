@@ -25,7 +25,7 @@ pub(crate) struct System {
 
 impl System {
     pub(crate) fn new() -> Option<Self> {
-        let host = own_host(EngineKind::Debian)?;
+        let host = own_host(EngineKind::default())?;
         Some(Self::on(host.machine().clone(), host))
     }
 

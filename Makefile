@@ -28,7 +28,7 @@ test: ## run all checks of CI: lints, unit, property and end-to-end tests, simul
 test-long: prerequisites ## run the long tests of faults on real Engines, whose rules shorter tests check in CI
 	$(CARGO) test --locked --workspace --test e2e -- --ignored ::long_
 
-test-engines: prerequisites ## run the applications of examples/ on a newer Engine too
+test-engines: prerequisites ## run the applications of examples/ on Engine 20.10 too
 	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip packages:: --skip ::soak_ --skip ::long_
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis

@@ -177,12 +177,13 @@ impl Agent {
         });
         let of = Arc::clone(&context);
         proxy::offer_engine(&context.nodes, move || of.engine_address());
-        images::offer(&context.nodes, images);
+        images::offer(&context.nodes, Arc::clone(&images));
         volumes::offer(&context.nodes, &agent.volumes);
         let api = http::router(Arc::clone(&agent));
         proxy::offer_agent(&context.nodes, api.clone());
         tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
         tokio::spawn(Arc::clone(&agent.jobs).run());
+        tokio::spawn(images::keep_images(images));
         tokio::spawn(Arc::clone(&secrets.identity).run());
         tokio::spawn(secrets::run(secrets));
         tokio::spawn(metrics::export_traces(Arc::clone(&context)));

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wharfie_compose::model::ImageBuild;
 use wharfie_core::heal::Trouble;
 use wharfie_core::reconcile::Refusal;
 use wharfie_core::rollout::Status;
@@ -84,6 +85,10 @@ pub struct StackInfo {
     /// Ids of imported containers and networks, each with the hash of the definition that it stands for.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted: BTreeMap<String, String>,
+    /// The builds that the stack runs, by image name. Empty from older versions.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    #[schemars(with = "BTreeMap<String, schema::Object>")]
+    pub builds: BTreeMap<String, ImageBuild>,
 }
 
 /// One entry of `GET /v1/stacks/{name}/history`, the newest first.

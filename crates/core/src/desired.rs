@@ -135,9 +135,7 @@ pub struct Stack {
     /// Stopped tasks (see [`task`]) that should stay stopped.
     #[serde(default)]
     pub halted: BTreeSet<String>,
-    /// Ids that the services' images had at the last `up`. Nodes get these images from each other.
-    /// If an image name means another image on a node by now, the node gets the image from a node
-    /// that has this id.
+    /// Ids of the project's builds, by image name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub images: BTreeMap<String, String>,
     /// Id of the node where `up` ran, which has the project's files; empty while there is only one

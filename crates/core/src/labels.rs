@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{Condition, Project, Service};
 
+use crate::observed::Image;
+
 /// Project that an object belongs to.
 pub const PROJECT: &str = "com.docker.compose.project";
 /// Service that a container belongs to.
@@ -39,6 +41,8 @@ pub const POD: &str = "io.wharfie.pod";
 pub const RUN: &str = "io.wharfie.run";
 /// The revision of the service: [`crate::shared::revision`].
 pub const REVISION: &str = "io.wharfie.revision";
+/// On containers: the [fingerprint](crate::builds::fingerprint) of the build that they run.
+pub const FINGERPRINT: &str = "io.wharfie.image";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated
 /// by spaces.
 pub const PORTS: &str = "io.wharfie.ports";
@@ -66,7 +70,7 @@ pub fn container(
     service: &Service,
     hash: &str,
     number: Option<u32>,
-    image_id: &str,
+    image: &Image,
 ) -> BTreeMap<String, String> {
     let depends_on: Vec<String> = service
         .depends_on
@@ -84,7 +88,7 @@ pub fn container(
             ),
             (REVISION, crate::shared::revision(project, service)),
             (CONFIG_HASH, hash.to_owned()),
-            (IMAGE, image_id.to_owned()),
+            (IMAGE, image.id.clone()),
             (DEPENDS_ON, depends_on.join(",")),
             (CONFIG_FILES, config_files(project)),
             (WORKING_DIR, project.working_dir.display().to_string()),
@@ -92,6 +96,12 @@ pub fn container(
         ]
         .map(|(k, v)| (k.to_owned(), v)),
     );
+    // On a node of another platform, the image stands in for the build.
+    let of_build = project.builds.get(&service.name).map(|b| &b.fingerprint);
+    let mut fingerprints = of_build.into_iter().chain([&image.fingerprint]);
+    if let Some(fingerprint) = fingerprints.find(|f| !f.is_empty()) {
+        labels.insert(FINGERPRINT.to_owned(), fingerprint.clone());
+    }
     let owner = crate::pod::owner(project, &service.name);
     if let Some(number) = number.filter(|_| owner != service.name) {
         labels.insert(POD.to_owned(), crate::desired::task(owner, number));

@@ -21,3 +21,23 @@ pub fn image(project: &Project, service: &Service) -> String {
         service.image.clone()
     }
 }
+
+/// The repository of an image name, as Engines list it: without the tag, the digest and `docker.io/library/`.
+#[must_use]
+pub fn repository(name: &str) -> &str {
+    split_image(name).0
+}
+
+/// The repository and the tag of an image name. The tag is `latest` if the name has none.
+#[must_use]
+pub fn split_image(name: &str) -> (&str, &str) {
+    let name = name.split('@').next().unwrap_or(name);
+    let name = ["docker.io/", "index.docker.io/"]
+        .iter()
+        .find_map(|hub| name.strip_prefix(hub))
+        .unwrap_or(name);
+    let name = name.strip_prefix("library/").unwrap_or(name);
+    name.rsplit_once(':')
+        .filter(|(_, tag)| !tag.contains('/'))
+        .unwrap_or((name, "latest"))
+}

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::model::ImageBuild;
 
 use crate::network::Attachment;
 
@@ -51,6 +52,9 @@ pub struct Container {
     pub config_hash: String,
     /// Id of the image that it was created from.
     pub image_id: String,
+    /// [Fingerprint](crate::builds::fingerprint) of the build that it runs; empty if it is unknown.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub fingerprint: String,
     /// Image name that it was created with.
     pub image: String,
     /// Networks by name, each with the id that the container has for it.
@@ -201,9 +205,58 @@ pub struct Volume {
 
 /// An image.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Image {
-    /// Id (`sha256:…`).
+    /// Id (`sha256:…`) on this Engine.
     pub id: String,
-    /// When the image last got its name, in seconds since 1970.
+    /// When the image last got a name, in seconds since 1970; 0 if the Engine does not know.
     pub tagged: i64,
+    /// When the image was created, in seconds since 1970.
+    pub created: i64,
+    /// Its [fingerprint](crate::builds::fingerprint); empty if it is unknown.
+    pub fingerprint: String,
+    /// Platform, such as `linux/amd64`.
+    pub platform: String,
+    /// Its references with a digest.
+    pub repo_digests: Vec<String>,
+}
+
+impl Image {
+    /// An image of which only the id is known.
+    #[must_use]
+    pub fn with_id(id: String) -> Self {
+        Self {
+            id,
+            ..Self::default()
+        }
+    }
+
+    /// Whether it is this build.
+    #[must_use]
+    pub fn is(&self, build: &ImageBuild) -> bool {
+        crate::builds::is_build(build, &self.id, &self.fingerprint)
+    }
+
+    /// Whether a container runs this image, or one with the same content.
+    #[must_use]
+    pub fn is_run_by(&self, container: &Container) -> bool {
+        self.id == container.image_id
+            || !self.fingerprint.is_empty() && self.fingerprint == container.fingerprint
+    }
+
+    /// When the image got its name, as far as its Engine knows.
+    pub(crate) fn named_at(&self) -> i64 {
+        self.tagged.max(self.created)
+    }
+}
+
+impl From<&ImageBuild> for Image {
+    fn from(build: &ImageBuild) -> Self {
+        Self {
+            created: build.created,
+            fingerprint: build.fingerprint.clone(),
+            platform: build.platform.clone(),
+            ..Self::with_id(build.id.clone())
+        }
+    }
 }

@@ -1,5 +1,6 @@
 //! A plan: operations, and the order in which they are done.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
@@ -29,13 +30,18 @@ impl Plan {
     /// Whether the plan creates containers.
     #[must_use]
     pub fn makes_containers(&self) -> bool {
-        let makes = |o: &Operation| {
-            matches!(
-                o,
-                Operation::CreateContainer { .. } | Operation::RecreateContainer { .. }
-            )
-        };
-        self.steps.iter().any(|s| makes(&s.operation))
+        !self.created_services().is_empty()
+    }
+
+    /// The services for which it creates containers.
+    #[must_use]
+    pub fn created_services(&self) -> BTreeSet<&str> {
+        let services = self.steps.iter().filter_map(|step| match &step.operation {
+            Operation::CreateContainer { service, .. }
+            | Operation::RecreateContainer { service, .. } => Some(service.as_str()),
+            _ => None,
+        });
+        services.collect()
     }
 
     /// Whether there is nothing to do.
@@ -66,6 +72,16 @@ impl Plan {
     #[must_use]
     pub fn prepares_images(&self) -> bool {
         self.steps.iter().any(|s| s.operation.is_image())
+    }
+
+    /// Names of the images that it pulls or builds.
+    #[must_use]
+    pub fn image_names(&self) -> BTreeSet<String> {
+        let names = self.steps.iter().filter_map(|step| match &step.operation {
+            Operation::PullImage { image, .. } | Operation::BuildImage { image, .. } => Some(image),
+            _ => None,
+        });
+        names.cloned().collect()
     }
 
     /// The same plan with only its operations on images.

@@ -5,8 +5,10 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use wharfie_compose::model::ImageBuild;
 
 use crate::boot::BootReport;
+use crate::builds;
 use crate::director;
 use crate::heal::Trouble;
 use crate::labels;
@@ -179,6 +181,20 @@ impl Report {
         named.or_else(|| self.images.iter().find(by_id))
     }
 
+    /// Finds a build, whatever its id and names are on this node.
+    #[must_use]
+    pub fn build(&self, build: &ImageBuild) -> Option<&ReportedImage> {
+        let mut images = self.images.iter();
+        images.find(|image| builds::is_build(build, &image.id, &image.fingerprint))
+    }
+
+    /// Whether the node keeps the image with this fingerprint for a version of a stack.
+    #[must_use]
+    pub fn keeps_image(&self, fingerprint: &str) -> bool {
+        let mut images = self.images.iter();
+        images.any(|image| image.fingerprint == fingerprint && image.is_kept())
+    }
+
     /// Whether both reports are equal except for their time.
     #[must_use]
     pub fn has_same_content(&self, other: &Self) -> bool {
@@ -188,6 +204,15 @@ impl Report {
         };
         at(self) == at(other)
     }
+}
+
+/// The fingerprints of the images in some reports, by their ids.
+pub fn fingerprints_by_id<'a>(
+    reports: impl Iterator<Item = &'a Report>,
+) -> BTreeMap<&'a str, &'a str> {
+    let images = reports.flat_map(|report| &report.images);
+    let known = images.filter(|image| !image.fingerprint.is_empty());
+    known.map(|i| (&*i.id, &*i.fingerprint)).collect()
 }
 
 /// An image's name as Engines list it: without `docker.io/library/`, and with a tag.
@@ -350,6 +375,18 @@ pub struct ReportedImage {
     pub tags: Vec<String>,
     /// Size in bytes.
     pub size: u64,
+    /// Its [fingerprint](builds::fingerprint). Empty from older versions.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub fingerprint: String,
+}
+
+impl ReportedImage {
+    /// Whether it has its [keep name](builds::keep_name).
+    #[must_use]
+    pub fn is_kept(&self) -> bool {
+        let is_own = |tag: &String| builds::is_keep_name(tag) && tag.ends_with(&self.fingerprint);
+        !self.fingerprint.is_empty() && self.tags.iter().any(is_own)
+    }
 }
 
 #[cfg(test)]
@@ -362,6 +399,7 @@ mod tests {
             id: format!("sha256:{id}"),
             tags: vec![tag.to_owned()],
             size: 1,
+            fingerprint: String::new(),
         };
         let report = Report {
             images: vec![image("cafe01", "app:latest"), image("beef02", "cafe:1")],

@@ -84,13 +84,7 @@ impl Cron {
             project: Box::default(),
             options,
         };
-        jobs::update_versions(
-            &mut stack,
-            None,
-            (&up, &BTreeMap::new()),
-            |_| Ledger::default(),
-            START,
-        );
+        jobs::update_versions(&mut stack, None, &up, |_| Ledger::default(), START);
         Self {
             scheduler: Scheduler::new(jobs::of(&stack)),
             ..Self::default()

@@ -48,10 +48,7 @@ fn running(project: &Project) -> Observed {
     let mut observed = Observed::default();
     for service in project.services.values() {
         let hash = shared::config_hash(service, |other| Some(id(other))).unwrap();
-        let image = Image {
-            id: "sha".to_owned(),
-            tagged: 0,
-        };
+        let image = Image::with_id("sha".to_owned());
         observed.images.insert(service.image.clone(), image);
         let named = service.volumes.iter();
         observed.containers.push(Container {

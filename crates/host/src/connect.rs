@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
+use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::Error;
 use crate::build::Builder;
+use crate::builds::Fingerprints;
 use crate::compiled_here;
 use crate::dial::{self, BoxedStream, Dialer};
 use crate::internal_networks::InternalNetworks;
@@ -86,6 +87,7 @@ pub struct Engine {
     dialer: Dialer,
     runtime_dir: Arc<Path>,
     pub(crate) internal_networks: Arc<InternalNetworks>,
+    pub(crate) fingerprints: Arc<Fingerprints>,
 }
 
 impl Engine {
@@ -176,11 +178,14 @@ impl Engine {
             } else {
                 Builder::BuildKit(api)
             },
-            docker: docker.with_request_modifier(crate::registry::encode_logins_for_url),
+            docker: docker.with_request_modifier(move |request| {
+                with_version(crate::registry::encode_logins_for_url(request), api)
+            }),
             dialer,
             address: address.into(),
             runtime_dir: Path::new(crate::secrets::RUNTIME_DIR).into(),
             internal_networks: Arc::default(),
+            fingerprints: Arc::default(),
         };
         if engine.api < OLDEST_API {
             let version = engine.version().await?;
@@ -273,6 +278,21 @@ impl Engine {
     }
 }
 
+/// Puts the API version before the path of a request. `bollard` 0.21 drops it when it joins the parts of the URL, and the
+/// Engine then answers in its newest version, which the client's types may not match.
+fn with_version(mut request: BollardRequest, api: ApiVersion) -> BollardRequest {
+    let mut parts = request.uri().clone().into_parts();
+    let target = parts.path_and_query.as_ref().map_or("/", |t| t.as_str());
+    if target.starts_with("/v1.") {
+        return request;
+    }
+    parts.path_and_query = format!("/v{api}{target}").parse().ok();
+    if let Ok(uri) = http::Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
+    request
+}
+
 /// The answer to a ping.
 struct Pong {
     /// Newest API version that the Engine supports.
@@ -335,6 +355,35 @@ fn api_version(answer: &str) -> Option<ClientVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn requests_name_the_negotiated_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let engine = async {
+            let mut lines = Vec::new();
+            for _ in ["ping", "list"] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut head = Vec::new();
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap());
+                }
+                let answer = "HTTP/1.1 200 OK\r\nApi-Version: 1.44\r\nContent-Length: 2\r\n\r\n[]";
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                lines.push(String::from_utf8(head).unwrap());
+            }
+            lines
+        };
+        let client = async {
+            let address = format!("unix://{}", socket.display());
+            let engine = Engine::connect(Some(&address)).await.unwrap();
+            engine.all_containers(false).await.unwrap();
+        };
+        let (requests, ()) = tokio::join!(engine, client);
+        let list = requests[1].lines().next().unwrap();
+        assert!(list.contains("/v1.44/containers/json?all=true"), "{list}");
+    }
 
     #[test]
     fn api_versions() {

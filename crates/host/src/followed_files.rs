@@ -219,7 +219,7 @@ impl Engine {
             service,
             number: 1,
             oneoff: true,
-            image_id: String::new(),
+            image: wharfie_core::Image::default(),
             others: &others,
             inherited: BTreeMap::new(),
             socket: self.socket(),

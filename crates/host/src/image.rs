@@ -1,12 +1,14 @@
 //! Pulls and removes images.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use bollard::models::ImageDeleteResponseItem;
 use bollard::query_parameters::{
-    CreateImageOptionsBuilder, PruneImagesOptionsBuilder, RemoveImageOptionsBuilder,
+    CreateImageOptionsBuilder, ListImagesOptionsBuilder, PruneImagesOptionsBuilder,
+    RemoveImageOptionsBuilder,
 };
 use futures_util::StreamExt;
+use wharfie_core::builds::is_keep_name;
 
 use crate::compiled_here;
 use crate::registry::{self, Login};
@@ -39,11 +41,18 @@ impl RemovedImages {
         }
         removed
     }
+
+    /// Adds the result of another removal.
+    pub fn add(&mut self, other: Self) {
+        self.untagged.extend(other.untagged);
+        self.deleted.extend(other.deleted);
+        self.freed += other.freed;
+    }
 }
 
 impl Engine {
-    /// Removes a name of an image. The image itself goes with its last name
-    /// (`DELETE /images/{name}`).
+    /// Removes a name of an image. The image itself goes with its last name (`DELETE /images/{name}`). A keep name does
+    /// not count as another one: the user wants the image removed.
     ///
     /// # Errors
     /// The image does not exist, or a container uses it and `force` is not set.
@@ -52,22 +61,53 @@ impl Engine {
         if !can_be_image(image) {
             return Err(Error::Local(format!("{image:?} is not an image name")));
         }
+        let remove = async |name: &str| self.remove_name(name, force, image).await;
+        let found = self.inspect_image(image).await?;
+        let tags = found.and_then(|found| found.repo_tags).unwrap_or_default();
+        let (kept, names): (Vec<_>, Vec<_>) = tags.into_iter().partition(|t| is_keep_name(t));
+        let is_other_reference = is_keep_name(image) || image.contains('@');
+        let ([kept], [name], false) = (&kept[..], &names[..], is_other_reference) else {
+            return remove(image).await;
+        };
+        // The keep name goes last, since the agent would give it again to an image that lacks it.
+        let mut removed = remove(name).await?;
+        match remove(kept).await {
+            Ok(more) => removed.add(more),
+            Err(refusal) => {
+                self.tag(kept, name).await?;
+                return Err(refusal);
+            }
+        }
+        removed.untagged.retain(|name| !is_keep_name(name));
+        Ok(removed)
+    }
+
+    /// Removes one name or id. Errors call the image `called`.
+    async fn remove_name(
+        &self,
+        name: &str,
+        force: bool,
+        called: &str,
+    ) -> Result<RemovedImages, Error> {
         let options = RemoveImageOptionsBuilder::default().force(force).build();
         let client = self.client_with_extra_timeout(600);
-        let removed = client.remove_image(image, Some(options), None).await;
-        let failed = |e| Error::from_engine(format!("cannot remove image {image}"), e);
+        let removed = client.remove_image(name, Some(options), None).await;
+        let failed = |e| Error::from_engine(format!("cannot remove image {called}"), e);
         removed.map(RemovedImages::of).map_err(failed)
     }
 
-    /// Removes unused images that have no name, and with `named` also those that have one
-    /// (`POST /images/prune`).
+    /// Removes unused images that have no name (`POST /images/prune`), and with `named` also those that have one. Images
+    /// with a keep name stay.
     ///
     /// # Errors
     /// The Engine cannot be reached or refuses.
     #[compiled_here]
     pub async fn remove_unused_images(&self, named: bool) -> Result<RemovedImages, Error> {
-        let dangling = if named { "false" } else { "true" };
-        let filters = HashMap::from([("dangling".to_owned(), vec![dangling.to_owned()])]);
+        let mut removed = match named {
+            true => self.remove_unused_named_images().await?,
+            false => RemovedImages::default(),
+        };
+        let filters = HashMap::from([("dangling".to_owned(), vec!["true".to_owned()])]);
         let options = PruneImagesOptionsBuilder::default()
             .filters(&filters)
             .build();
@@ -77,10 +117,45 @@ impl Engine {
             .await;
         let pruned = pruned.map_err(|e| Error::from_engine("cannot remove unused images", e))?;
         let freed = pruned.space_reclaimed.unwrap_or(0);
-        Ok(RemovedImages {
+        removed.add(RemovedImages {
             freed: u64::try_from(freed).unwrap_or(0),
             ..RemovedImages::of(pruned.images_deleted.unwrap_or_default())
-        })
+        });
+        Ok(removed)
+    }
+
+    /// The Engine's own pruning cannot spare images by their names.
+    async fn remove_unused_named_images(&self) -> Result<RemovedImages, Error> {
+        let options = ListImagesOptionsBuilder::default().shared_size(true);
+        let images = self.docker.list_images(Some(options.build())).await;
+        let images = images.map_err(|e| Error::from_engine("cannot list images", e))?;
+        let containers = self.all_containers(false).await?.into_iter();
+        let used: BTreeSet<String> = containers.map(|c| c.image_id).collect();
+        let mut removed = RemovedImages::default();
+        for image in images {
+            let mut names = image.repo_tags;
+            if used.contains(&image.id) || names.iter().any(|name| is_keep_name(name)) {
+                continue;
+            }
+            names.extend(image.repo_digests);
+            let deleted = removed.deleted.len();
+            for name in names.iter().filter(|name| !name.starts_with("<none>")) {
+                match self.remove_name(name, false, name).await {
+                    Ok(more) => removed.add(more),
+                    // A digest went with its tag, or a container uses the image by now.
+                    Err(Error::Refused {
+                        status: 404 | 409, ..
+                    }) => {}
+                    Err(e) => return Err(e),
+                }
+            }
+            if removed.deleted.len() > deleted {
+                // Engines before 23 report -1 as the shared size.
+                let own_size = image.size - image.shared_size.max(0);
+                removed.freed += u64::try_from(own_size).unwrap_or(0);
+            }
+        }
+        Ok(removed)
     }
 
     /// Pulls an image (`POST /images/create`). `progress` receives each status message.

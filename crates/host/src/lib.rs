@@ -8,6 +8,7 @@ mod archive;
 mod attachments;
 mod boot;
 pub mod build;
+mod builds;
 pub mod client_config;
 mod connect;
 mod container;

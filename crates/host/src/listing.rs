@@ -84,11 +84,13 @@ impl Engine {
                     id: image.id,
                     tags,
                     size: u64::try_from(image.size).unwrap_or(0),
+                    fingerprint: String::new(),
                 }
             })
             .filter(|image| !image.tags.is_empty())
             .collect();
         images.sort_by(|a, b| a.id.cmp(&b.id));
+        self.add_fingerprints(&mut images).await;
         Ok(images)
     }
 
@@ -99,13 +101,8 @@ impl Engine {
     /// The Engine cannot be reached or refuses.
     #[compiled_here]
     pub async fn image_details(&self, reference: &str) -> Result<Option<ImageDetails>, Error> {
-        let found = self.docker.inspect_image(reference).await;
-        let found =
-            found.map_err(|e| Error::from_engine(format!("cannot inspect image {reference}"), e));
-        let image = match found {
-            Ok(image) => image,
-            Err(e) if e.is_not_found() => return Ok(None),
-            Err(e) => return Err(e),
+        let Some(image) = self.inspect_image(reference).await? else {
+            return Ok(None);
         };
         let platform = [image.os, image.architecture, image.variant];
         let platform: Vec<String> = platform

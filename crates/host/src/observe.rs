@@ -80,8 +80,10 @@ impl Engine {
             self.images(scope),
         )?;
         self.find_stranded(&mut containers).await;
-        if let Scope::Up(_) = scope {
+        if let Scope::Up(project) = scope {
             self.find_replaced(&mut containers).await;
+            self.identify_containers(project, &images, &mut containers)
+                .await?;
         }
         // In its list of containers, Podman gives a network's name instead of its id.
         for (name, id) in containers.iter_mut().flat_map(|c| &mut c.networks) {
@@ -284,30 +286,6 @@ impl Engine {
             .collect())
     }
 
-    /// An image by reference; `None` if the Engine does not have it.
-    ///
-    /// # Errors
-    /// The Engine cannot be reached or refuses.
-    #[compiled_here]
-    pub async fn image(&self, reference: &str) -> Result<Option<Image>, Error> {
-        if reference.is_empty() {
-            return Ok(None);
-        }
-        match self.docker.inspect_image(reference).await {
-            Ok(image) => {
-                let tagged = image.metadata.and_then(|m| m.last_tag_time);
-                Ok(Some(Image {
-                    id: image.id.unwrap_or_default(),
-                    tagged: tagged.and_then(|t| seconds(&t)).unwrap_or(0),
-                }))
-            }
-            Err(e) => match Error::from_engine(format!("cannot inspect image {reference}"), e) {
-                e if e.is_not_found() => Ok(None),
-                e => Err(e),
-            },
-        }
-    }
-
     /// Ports that an image declares, such as `6379/tcp`.
     pub(crate) async fn exposed_ports(&self, reference: &str) -> Option<Vec<String>> {
         let image = self.docker.inspect_image(reference).await.ok()?;
@@ -372,11 +350,6 @@ pub fn summaries(containers: Vec<Container>, all: bool) -> Vec<ProjectSummary> {
         .collect()
 }
 
-/// Converts an RFC 3339 time to seconds since 1970.
-fn seconds(time: &str) -> Option<i64> {
-    Some(time.parse::<jiff::Timestamp>().ok()?.as_second())
-}
-
 /// The IPv4 and the IPv6 address of an endpoint as the Engine writes them: the assigned ones, or
 /// else the requested ones.
 pub(crate) fn stated_addresses(endpoint: &EndpointSettings) -> [Option<&String>; 2] {
@@ -432,6 +405,7 @@ fn container(summary: ContainerSummary) -> Container {
         exit_code: exit_code(&status),
         config_hash: label(labels::CONFIG_HASH),
         image_id: summary.image_id.unwrap_or_default(),
+        fingerprint: label(labels::FINGERPRINT),
         image: summary.image.unwrap_or_default(),
         addresses: endpoints
             .iter()
@@ -554,6 +528,5 @@ mod tests {
         assert_eq!(health("Up 2 minutes"), Health::None);
         assert_eq!(exit_code("Exited (137) 2 minutes ago"), Some(137));
         assert_eq!(exit_code("Up 2 minutes (healthy)"), None);
-        assert_eq!(seconds("1970-01-01T00:01:00.5Z"), Some(60));
     }
 }

@@ -300,7 +300,7 @@ impl Engine {
             others.entry(c.service.clone()).or_default().push(other);
         }
         let image = wharfie_core::names::image(one_off.project, one_off.service);
-        let image_id = self.image(&image).await?.map(|i| i.id).unwrap_or_default();
+        let image = self.image(&image).await?.unwrap_or_default();
         let names = one_off.service.networks.keys();
         let names = names.filter_map(|key| Some(&one_off.project.networks.get(key)?.name));
         let given = names.filter_map(|name| {
@@ -318,7 +318,7 @@ impl Engine {
             service: one_off.service,
             number: 1,
             oneoff: true,
-            image_id,
+            image,
             others: &others,
             inherited: std::collections::BTreeMap::new(),
             socket: self.socket(),

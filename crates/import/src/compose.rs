@@ -139,7 +139,7 @@ pub fn adopt(
     }
     for (name, id) in &adoption.tags {
         let id = id.clone();
-        seen.images.insert(name.clone(), Image { id, tagged: 0 });
+        seen.images.insert(name.clone(), Image::with_id(id));
     }
     adoption.options = UpOptions {
         services: counts.keys().map(|name| (*name).to_owned()).collect(),

@@ -54,7 +54,7 @@ impl Engine {
         for service in project.services.values() {
             let image = names::image(project, service);
             let id = image_id(&image);
-            observed.images.insert(image, Image { id, tagged: 0 });
+            observed.images.insert(image, Image::with_id(id));
         }
         let own = |v: &&wharfie_compose::model::Volume| self.volumes.contains_key(&v.name);
         let own = project.volumes.values().filter(own);

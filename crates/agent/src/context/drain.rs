@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use wharfie_core::report::ReportedContainer;
 
 use super::{ContainerEvent, Context};
 
@@ -11,19 +12,23 @@ use super::{ContainerEvent, Context};
 const DRAIN_DELAY: Duration = Duration::from_millis(100);
 
 impl Context {
-    /// Lets the other nodes stop routing to a container that is about to be stopped, if it is on an overlay
-    /// network. The future ends when they have.
+    /// Stops the routing of new connections to a container that is about to be stopped: by other nodes, by the proxy
+    /// and from LAN addresses. The future ends when all know of it.
     pub(crate) fn drain_container(&self, id: &str) -> BoxFuture<'static, ()> {
         let report = self.nodes.report();
         let report = report.borrow();
         let networks = self.cache.networks();
         let mut containers = report.containers.iter();
         let container = containers.find(|c| c.id == id || c.name == id);
-        let is_reached = container.is_some_and(|c| {
+        // The proxy and LAN addresses exist on a single host too.
+        let is_routed =
+            self.cache.ingress().settings.is_some() || self.cache.director().settings.is_some();
+        let is_reached = |c: &&ReportedContainer| {
             let mut on = c.attachments.keys();
-            c.is_running() && on.any(|n| networks.networks.contains_key(n))
-        });
-        let Some(container) = container.filter(|_| is_reached && !self.is_alone()) else {
+            let is_on_overlay = !self.is_alone() && on.any(|n| networks.networks.contains_key(n));
+            c.is_running() && (is_routed || is_on_overlay)
+        };
+        let Some(container) = container.filter(is_reached) else {
             return std::future::ready(()).boxed();
         };
         let event = ContainerEvent::Stopping(container.id.clone());

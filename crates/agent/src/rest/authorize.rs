@@ -1,6 +1,7 @@
 //! Decides whether a caller meets the [`Need`] of a route.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use axum::extract::Query;
 use axum::http::StatusCode;
@@ -14,6 +15,8 @@ use wharfie_api::{Change, Request, RolloutChange, What};
 use wharfie_compose::model::Project;
 use wharfie_core::desired::Definition;
 use wharfie_core::ingress::ambassador::read_target;
+use wharfie_core::report::Report;
+use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Intent, Stack};
 
 use super::Rest;
@@ -171,7 +174,7 @@ impl Rest {
             self.check_project(who, stack, &project)?;
             self.check_volumes(&project).await?;
         }
-        self.check_images(&request.images)?;
+        self.check_images(stack, &request.images).await?;
         match call.route.changes && intent.brings_up() {
             true => self
                 .context
@@ -241,27 +244,41 @@ impl Rest {
     }
 
     /// Nodes give an image the name that a request has for its id. Any other pair would replace an image of other stacks.
-    fn check_images(&self, images: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    async fn check_images(
+        &self,
+        stack: &str,
+        images: &BTreeMap<String, String>,
+    ) -> Result<(), Refusal> {
         let nodes = &self.context.nodes;
         let reports: Vec<_> = nodes
             .remaining()
             .iter()
             .filter_map(|node| nodes.report_of(node))
             .collect();
-        let is_known = |name: &str, id: &str| {
+        let deployed = self.context.cache.stack(stack);
+        for (name, id) in images {
+            let is_reported =
+                |report: &Arc<Report>| report.image(name).is_some_and(|i| i.id == *id);
+            let is_deployed = |entry: &StackEntry| entry.stack.images.get(name) == Some(id);
             // A name with a digest cannot be given to another image.
-            name.contains('@')
-                || reports
-                    .iter()
-                    .any(|report| report.image(name).is_some_and(|image| image.id == id))
-        };
-        match images.iter().find(|(name, id)| !is_known(name, id)) {
-            // A single node does not use the ids.
-            Some((name, id)) if !self.context.is_alone() => Err(forbidden(format!(
-                "no node has the image {id} under the name {name}: run the command again if it was just built"
-            ))),
-            _ => Ok(()),
+            if name.contains('@')
+                || reports.iter().any(is_reported)
+                || deployed.as_ref().is_some_and(is_deployed)
+            {
+                continue;
+            }
+            // The report may lack an image that was just built.
+            let here = match self.context.engine() {
+                Ok(engine) => engine.image(name).await.ok().flatten(),
+                Err(_) => None,
+            };
+            if here.is_none_or(|image| image.id != *id) {
+                return Err(forbidden(format!(
+                    "no node has the image {id} under the name {name}: run the command again if it was just built"
+                )));
+            }
         }
+        Ok(())
     }
 
     /// Checks the version that the rollback of a rollout restores.

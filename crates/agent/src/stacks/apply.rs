@@ -3,13 +3,14 @@
 //! changes of containers go through it. `plan` and `--dry-run` only prepare, once for each node. Moves of volumes make
 //! their own plans.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use wharfie_api::Fault;
 use wharfie_api::failure::Failure;
 use wharfie_compose::model::Project;
-use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, names};
+use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, labels, names, shared};
 use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
@@ -180,8 +181,22 @@ impl StackManager {
             expect_images(project, &mut prepared.seen);
             return Ok(false);
         }
-        let fetched = self.images.fetch_for(project, target.local, &prepared.seen);
-        let fetched = fetched.await.map_err(|f| Unprepared::Blocked(f.into()))?;
+        let seen = &prepared.seen;
+        let is_here = |name: &&str| target.local.is_none_or(|l| l.here(name).next().is_some());
+        let services = project.services.keys().map(String::as_str).filter(is_here);
+        let services: Vec<&str> = services.collect();
+        let blocked = |failure: Failure| Unprepared::Blocked(failure.into());
+        if target.images == FetchImages::First {
+            // A request fails as a whole. Repairs go on with the other services.
+            let changing = services.iter().filter(|s| !is_deployed(project, s, seen));
+            let changing: Vec<&str> = changing.copied().collect();
+            let missing = self.images.provide_builds(project, &changing, seen).await;
+            if let Some(failure) = missing.into_values().next() {
+                return Err(blocked(failure));
+            }
+        }
+        let fetched = self.images.fetch_missing(project, &services, seen);
+        let fetched = fetched.await.map_err(blocked)?;
         if fetched {
             let seen = observe(&prepared.engine, target.stack, Some(project), target.extent);
             prepared.seen = seen.await.map_err(|e| Unprepared::Engine(e.into()))?;
@@ -205,6 +220,13 @@ impl StackManager {
             drains,
             cancel,
         } = execution;
+        let missing_builds = match project {
+            Some(project) => {
+                self.provide_builds(project, plan, seen, cancel.clone())
+                    .await
+            }
+            None => BTreeMap::new(),
+        };
         let elsewhere = self.containers_elsewhere(stack);
         let addresses = self.networks.address_assigner(project);
         let start = self.networks.quarantined_starter(engine, project);
@@ -224,6 +246,7 @@ impl StackManager {
             contents: Some(&contents),
             tokens: Some(&tokens),
             start: Some(&start),
+            missing_builds,
         };
         let mut traced = TracedPlan::begin(&self.context.tracer, stack, plan, progress);
         let done = engine.execute(&context, plan, &traced).await;
@@ -231,6 +254,25 @@ impl StackManager {
             traced.span.fail(&error.to_string());
         }
         done
+    }
+
+    /// Provides the builds for the containers that a plan creates. Returns why one is missing, by service.
+    async fn provide_builds(
+        &self,
+        project: &Project,
+        plan: &Plan,
+        seen: &Observed,
+        cancel: Option<watch::Receiver<bool>>,
+    ) -> BTreeMap<String, String> {
+        let services: Vec<&str> = plan.created_services().into_iter().collect();
+        let cancelled = async { cancel?.wait_for(|c| *c).await.ok().map(drop) };
+        tokio::select! {
+            missing = self.images.provide_builds(project, &services, seen) => {
+                missing.into_iter().map(|(service, why)| (service, why.text())).collect()
+            }
+            // The plan starts no step then. The next transfer continues with the received data.
+            Some(()) = cancelled => BTreeMap::new(),
+        }
     }
 
     /// Returns a function that finds a container of another node by its name, as last reported.
@@ -251,6 +293,15 @@ impl StackManager {
     }
 }
 
+/// Whether a service has a container at its revision.
+fn is_deployed(project: &Project, service: &str, seen: &Observed) -> bool {
+    let revision = project
+        .any_service(service)
+        .map(|s| shared::revision(project, s));
+    let mut tasks = seen.containers.iter().filter(|c| c.is_task());
+    tasks.any(|c| c.service == service && c.labels.get(labels::REVISION) == revision.as_ref())
+}
+
 /// Adds the images that the node would fetch before planning.
 fn expect_images(project: &Project, seen: &mut Observed) {
     for service in project.services.values() {
@@ -258,7 +309,7 @@ fn expect_images(project: &Project, seen: &mut Observed) {
         let build = project.builds.get(&service.name);
         let known = seen.images.entry(image).or_default();
         if let Some(build) = build {
-            known.id.clone_from(&build.id);
+            *known = build.into();
         }
     }
 }

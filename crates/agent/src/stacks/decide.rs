@@ -1,14 +1,12 @@
 //! Decides what a request changes, before anything is written.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Request};
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
 use wharfie_core::ingress::{self, ambassador};
 use wharfie_core::intent::Change;
-use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds, names};
+use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds};
 
 use super::StackManager;
 use super::apply::{extent, observe};
@@ -47,14 +45,18 @@ impl StackManager {
             .project()
             .or_else(|| before.map(|stack| stack.project.clone()));
         if let (Intent::Up { project: sent, .. }, Some(project)) = (&mut intent, &mut project) {
-            let none = BTreeMap::new();
-            let ids = match self.context.is_alone() {
-                true => &none,
-                false => &request.images,
-            };
             let before = before.map(|stack| &stack.project);
-            project.builds = builds::resolve(before, project, ids, self.context.all_know_builds());
+            let found = self
+                .images
+                .identify_request(before, project, &request.images);
+            let found = found.await;
+            project.builds =
+                builds::resolve(before, project, &found, self.context.all_know_builds());
             sent.set_builds(project.builds.clone());
+        }
+        if let Intent::Restore { stack } = &intent {
+            let checked = self.images.check_restorable(before, stack);
+            checked.await.map_err(one)?;
         }
         let seen = self.observe_here(name, &intent, project.as_ref()).await;
         let seen = seen.map_err(|fault| vec![fault])?;
@@ -75,20 +77,12 @@ impl StackManager {
         for (network, _) in objects.networks.iter().filter(|(_, n)| n.stack != name) {
             all.networks.entry(network.clone()).or_default();
         }
-        let (on, images) = (request.on, request.images);
         let adjust = |stack: &mut Stack| {
-            self.set_home(stack, before, on.as_deref());
+            self.set_home(stack, before, request.on.as_deref());
             let ledger = |job: &str| self.stored_ledger(job);
-            wharfie_core::jobs::update_versions(stack, before, (&intent, &images), ledger, now());
-            if self.context.is_alone() {
-                return;
-            }
-            stack.images.extend(images);
-            stack.spread |= spread;
-            let project = &stack.project;
-            let used = project.services.values().map(|s| names::image(project, s));
-            let used: BTreeSet<String> = used.collect();
-            stack.images.retain(|name, _| used.contains(name));
+            wharfie_core::jobs::update_versions(stack, before, &intent, ledger, now());
+            stack.images = builds::ids_by_name(&stack.project);
+            stack.spread |= spread && !self.context.is_alone();
         };
         let of = (project.as_ref(), &all);
         let requested = state

@@ -24,6 +24,7 @@ pub(super) const BEFORE_ROLLOUT: &str = "before-rollout";
 /// Notes for versions that have the same state as the one before them, in another form.
 pub(super) const ENCRYPT: &str = "encrypt";
 pub(super) const ROTATE_KEYS: &str = "rotate-keys";
+pub(super) const IDENTIFY_IMAGES: &str = "identify-images";
 
 /// `GET /v1/stacks/{name}/history`.
 pub(super) async fn history(
@@ -108,7 +109,7 @@ impl StackManager {
         for mut version in history {
             let stack = version.record.value.take().map(read).transpose()?;
             // The same state in another form: it takes the place of the version before it.
-            if [ENCRYPT, ROTATE_KEYS].contains(&version.record.note.as_str()) {
+            if [ENCRYPT, ROTATE_KEYS, IDENTIFY_IMAGES].contains(&version.record.note.as_str()) {
                 same_state = same_state.or(stack);
                 continue;
             }

@@ -5,6 +5,7 @@
 
 mod apply;
 mod before_rollout;
+mod builds;
 mod decide;
 mod fan_out;
 mod history;

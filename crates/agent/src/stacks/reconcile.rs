@@ -386,6 +386,7 @@ impl StackManager {
             node: String::new(),
             home: stack.home.clone(),
             adopted: std::collections::BTreeMap::new(),
+            builds: std::collections::BTreeMap::new(),
         });
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
             self.context.notify.revisions.send_replace(());

@@ -215,6 +215,11 @@ impl StackManager {
             return Err(one(failure.help("nothing was changed")));
         }
         self.check_replicated(request.replicated).map_err(one)?;
+        if matches!(&request.what, What::Intent(intent) if matches!(**intent, Intent::Up { .. })) {
+            self.identify_builds(&worker, &mut state)
+                .await
+                .map_err(one)?;
+        }
         let (parallel, replicated) = (request.parallel, request.replicated);
         let mut decided = self.decide(&state, request).await?;
         let word = note.unwrap_or(decided.intent.word());

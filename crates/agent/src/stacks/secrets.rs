@@ -57,7 +57,7 @@ impl StackManager {
     }
 
     /// Writes another form of a stack, which changes nothing for its containers.
-    async fn replace_stack(
+    pub(super) async fn replace_stack(
         &self,
         worker: &StackWorker,
         state: &mut StackState,

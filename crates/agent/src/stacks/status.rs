@@ -171,6 +171,7 @@ fn describe(
             .join(","),
         home: most.map_or_else(|| entry.stack.home.clone(), |n| n.id.clone()),
         adopted: entry.stack.adopted.0.clone(),
+        builds: wharfie_core::builds::by_name(&entry.stack.project),
     })
 }
 

@@ -1,6 +1,6 @@
 //! `wharfie image`: the images of all nodes.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
@@ -10,6 +10,8 @@ use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
+use wharfie_core::builds::is_keep_name;
+use wharfie_core::report::fingerprints_by_id;
 
 use crate::context::Context;
 use crate::output::progress::{Progress, State};
@@ -130,28 +132,58 @@ const REFRESH_TIMEOUT: Duration = Duration::from_secs(3);
 /// An image and the nodes that have it.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Row {
-    names: Vec<String>,
+    /// Its names on any node, without the keep name.
+    names: BTreeSet<String>,
+    /// Its id on the first of the nodes.
     id: String,
+    fingerprint: String,
     size: u64,
+    /// Whether a node keeps it for a version of a stack.
+    kept: bool,
     nodes: Vec<String>,
 }
 
-/// The images of all nodes that answer, by name. An image with different names on different nodes
-/// has a row for each set of names.
+/// The images of all nodes that answer, by name. An image has one row, whatever its ids and names are on the nodes.
 fn rows(nodes: &[Node]) -> Vec<Row> {
-    let mut rows: BTreeMap<(Vec<String>, String), Row> = BTreeMap::new();
+    let fingerprints = fingerprints_by_id(nodes.iter().filter_map(|n| n.report.as_ref()));
+    let mut rows: BTreeMap<&str, Row> = BTreeMap::new();
     for node in nodes.iter().filter(|n| n.may_answer()) {
         for image in node.report.iter().flat_map(|r| &r.images) {
-            let mut names = image.tags.clone();
-            names.sort();
-            let row = rows.entry((names.clone(), image.id.clone())).or_default();
-            row.names = names;
-            row.id.clone_from(&image.id);
-            row.size = image.size;
-            row.nodes.push(node.name.clone());
+            let fingerprint = fingerprints.get(image.id.as_str()).copied();
+            let row = rows
+                .entry(fingerprint.unwrap_or(&image.id))
+                .or_insert_with(|| Row {
+                    id: image.id.clone(),
+                    fingerprint: fingerprint.unwrap_or_default().to_owned(),
+                    size: image.size,
+                    ..Row::default()
+                });
+            let names = image.tags.iter().filter(|tag| !is_keep_name(tag));
+            row.names.extend(names.cloned());
+            row.kept |= image.is_kept();
+            if row.nodes.last() != Some(&node.name) {
+                row.nodes.push(node.name.clone());
+            }
         }
     }
-    rows.into_values().collect()
+    let mut rows: Vec<Row> = rows.into_values().collect();
+    rows.sort_by(|a, b| (a.names.is_empty(), &a.names).cmp(&(b.names.is_empty(), &b.names)));
+    rows
+}
+
+/// How a node knows the image with a name or id. An id may be that of another node.
+fn reference_on(node: &Node, nodes: &[Node], called: &str) -> Option<String> {
+    if has_image(node, called) {
+        return Some(called.to_owned());
+    }
+    let digits = called.strip_prefix("sha256:").unwrap_or(called);
+    let mut images = nodes
+        .iter()
+        .filter_map(|n| n.report.as_ref()?.image(called));
+    let meant = images.find(|i| i.id.starts_with(&format!("sha256:{digits}")))?;
+    let mut own = node.report.as_ref()?.images.iter();
+    let own = own.find(|i| !i.fingerprint.is_empty() && i.fingerprint == meant.fingerprint)?;
+    Some(own.id.clone())
 }
 
 /// Warns about nodes that are not reachable.
@@ -169,17 +201,20 @@ impl Ls {
             return Ok(output::lines(rows.iter().map(|r| &r.id))?);
         }
         if self.format == Listing::Json {
-            let list = rows
-                .into_iter()
-                .map(|r| json!({ "ID": r.id, "Names": r.names, "Size": r.size, "Nodes": r.nodes }));
+            let list = rows.into_iter().map(|r| {
+                json!({
+                    "ID": r.id, "Names": r.names, "Size": r.size, "Nodes": r.nodes,
+                    "Fingerprint": r.fingerprint, "Kept": r.kept,
+                })
+            });
             return Ok(output::json(&Value::Array(list.collect()))?);
         }
         let mut table = Table::new(12, ["IMAGE", "ID", "SIZE", "NODES"]);
         for row in rows {
             let id = row.id.strip_prefix("sha256:").unwrap_or(&row.id);
             let name = match row.names.is_empty() {
-                true => "<none>".to_owned(),
-                false => row.names.join(", "),
+                true => "<kept for undo>".to_owned(),
+                false => Vec::from_iter(row.names).join(", "),
             };
             table.row([
                 name,
@@ -354,14 +389,15 @@ impl Rm {
         if self.nodes.is_empty() {
             warn_about_unreachable(nodes);
         }
-        let on_these = select_nodes(nodes, &self.nodes, |n| has_image(n, &self.image))?;
+        let reference = |node: &Node| reference_on(node, nodes, &self.image);
+        let on_these = select_nodes(nodes, &self.nodes, |n| reference(n).is_some())?;
         if on_these.is_empty() {
             return Err(Failure::failed(format!("no node has {}", self.image))
                 .help("`wharfie image ls` lists the images"));
         }
         let image = self.image.clone();
-        let wanted = RemoveImage {
-            image: self.image.clone(),
+        let wanted = |node: &Node| RemoveImage {
+            image: reference(node).unwrap_or_else(|| self.image.clone()),
             force: self.force,
         };
         let said = format!("remove image {image}");
@@ -373,19 +409,19 @@ impl Prune {
     async fn run(&self, context: &Context, agent: &Client, nodes: &[Node]) -> Result<(), Failure> {
         warn_about_unreachable(nodes);
         let on_these = select_nodes(nodes, &[], |_| true)?;
-        let wanted = PruneImages { named: self.all };
+        let wanted = |_: &Node| PruneImages { named: self.all };
         let said = "remove unused images";
         remove_images(context, agent, on_these, "prune", &wanted, said).await
     }
 }
 
 /// Removes images from several nodes, and prints what was removed.
-async fn remove_images(
+async fn remove_images<T: serde::Serialize + Sync>(
     context: &Context,
     agent: &Client,
     nodes: Vec<&Node>,
     how: &str,
-    wanted: &(impl serde::Serialize + Sync),
+    wanted: &(impl Fn(&Node) -> T + Sync),
     said: &str,
 ) -> Result<(), Failure> {
     if context.dry_run() {
@@ -395,7 +431,7 @@ async fn remove_images(
     }
     let asked = nodes.into_iter().map(|node| async {
         let path = format!("/v1/images/{how}{}", node_query(node));
-        let removed: Result<ImagesRemoved, Failure> = agent.post_json(&path, wanted).await;
+        let removed: Result<ImagesRemoved, Failure> = agent.post_json(&path, &wanted(node)).await;
         (node.name.clone(), removed)
     });
     let mut results = Vec::new();
@@ -433,6 +469,8 @@ mod tests {
             id: format!("sha256:{id}"),
             tags: tags.iter().map(|t| (*t).to_owned()).collect(),
             size: 5,
+            // Ids that begin alike stand for the same content.
+            fingerprint: id[..1].to_owned(),
         };
         Node {
             id: format!("{name}-id"),
@@ -458,16 +496,22 @@ mod tests {
         away.state = NodeState::Down;
         let nodes = [
             node("n1", &[("bb", &["b:1"]), ("aa", &["a:1", "a:0"])]),
-            node("n2", &[("aa", &["a:0", "a:1"]), ("cc", &["a:2"])]),
+            node(
+                "n2",
+                &[("ab", &["a:1", "wharfie.invalid/kept:a"]), ("cc", &["a:2"])],
+            ),
             away,
         ];
         let rows = rows(&nodes);
         let told: Vec<(String, String)> = rows
             .iter()
-            .map(|r| (r.names.join(","), r.nodes.join(",")))
+            .map(|r| (Vec::from_iter(r.names.clone()).join(","), r.nodes.join(",")))
             .collect();
         let told: Vec<(&str, &str)> = told.iter().map(|(a, b)| (&**a, &**b)).collect();
         assert_eq!(told, [("a:0,a:1", "n1,n2"), ("a:2", "n2"), ("b:1", "n1")]);
+        let on_n2 = |called| reference_on(&nodes[1], &nodes, called);
+        assert_eq!(on_n2("aa").as_deref(), Some("sha256:ab"));
+        assert_eq!(on_n2("a:0"), None);
     }
 
     #[test]

@@ -1,84 +1,121 @@
-//! Copies images from other nodes, so that they need not be pulled from a registry.
+//! Copies images from other nodes, so that they need not be on the stack's main node or in a registry.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
-use wharfie_api::failure::Failure;
 use wharfie_api::{FetchImage, Node};
-use wharfie_core::reconcile::UpOptions;
-use wharfie_core::{Operation, Plan};
+use wharfie_compose::model::Project;
+use wharfie_core::reconcile::{UpOptions, selection};
+use wharfie_core::{Image, names};
 
-use super::image::{fetch_image, has_image, node_query};
+use super::image::{fetch_image, node_query};
 use crate::control::{Control, Observed};
 use crate::output::progress::Progress;
 use crate::output::warn;
 
-/// Makes the stack's main node fetch the images that a plan would pull, if other nodes have them.
-/// Returns whether it fetched any. With `pull_policy: always` images come from the registry.
-pub(super) async fn take_from_others(
+/// An image that other nodes have.
+struct Offered {
+    id: String,
+    /// Names of the nodes.
+    from: Vec<String>,
+}
+
+/// Makes the stack's main node fetch the images that it lacks, if other nodes have them. Returns whether it fetched
+/// any. A dry run only adds them to `seen`.
+pub(super) async fn take(
     control: &Control,
-    seen: &Observed,
+    project: &Project,
+    seen: &mut Observed,
     options: &UpOptions,
-    plan: &Plan,
     progress: &Progress,
-) -> Result<bool, Failure> {
-    let nodes = control.nodes();
-    let Some(home) = nodes.iter().find(|n| control.is_home(n)) else {
-        return Ok(false);
+) -> bool {
+    if control.dry_run() {
+        assume(control, project, seen, options).await;
+        return false;
+    }
+    let Some(home) = control.nodes().iter().find(|n| control.is_home(n)) else {
+        return false;
     };
-    if options.pull.as_deref() == Some("always") {
-        return Ok(false);
-    }
-    let mut wanted: Vec<(&str, Vec<String>)> = plan
-        .steps
-        .iter()
-        .filter_map(|step| match &step.operation {
-            // A plan pulls an existing image only to get the registry's version.
-            Operation::PullImage { image, .. } if !seen.images.contains_key(image) => {
-                Some(image.as_str())
-            }
-            _ => None,
-        })
-        .map(|image| (image, owners(nodes, home, image)))
-        .collect();
-    for (image, from) in wanted.iter_mut().filter(|(_, from)| from.is_empty()) {
-        // An image that was just built on this node may not be in its report yet.
-        let me = nodes.iter().find(|n| n.me);
-        if let (Some(me), Some(_)) = (me, control.own_image(image).await) {
-            from.push(me.name.clone());
-        }
-    }
-    wanted.retain(|(_, from)| !from.is_empty());
     let path = format!("/v1/images/fetch{}", node_query(home));
-    let work = join_all(wanted.into_iter().map(|(image, from)| {
+    let offered = offered(control, project, seen, options).await;
+    let work = join_all(offered.into_iter().map(|(image, Offered { from, .. })| {
         let path = path.as_str();
         async move {
-            let request = FetchImage {
-                image: image.to_owned(),
-                from,
-            };
             let subject = format!("Image {image}");
-            (
-                image,
-                fetch_image(control.agent(), path, &request, &subject, progress).await,
-            )
+            let request = FetchImage { image, from };
+            let took = fetch_image(control.agent(), path, &request, &subject, progress).await;
+            (request.image, took)
         }
     }));
     let mut any = false;
     for (image, took) in progress.during(work).await {
         match took {
             Ok(()) => any = true,
-            // The plan then pulls it from a registry.
+            // The plan then pulls it from a registry, or says why it cannot.
             Err(failure) => warn(&format!(
-                "image {image} cannot be copied from another node and is pulled instead: {}",
+                "image {image} cannot be copied from another node: {}",
                 failure.text()
             )),
         }
     }
-    Ok(any)
+    any
 }
 
-/// Names of the other reachable nodes that have an image.
-fn owners(nodes: &[Node], home: &Node, image: &str) -> Vec<String> {
-    let others = nodes.iter().filter(|n| n.id != home.id && n.may_answer());
-    let having = others.filter(|n| has_image(n, image));
-    having.map(|n| n.name.clone()).collect()
+/// Adds the images that [`take`] would fetch.
+pub(super) async fn assume(
+    control: &Control,
+    project: &Project,
+    seen: &mut Observed,
+    options: &UpOptions,
+) {
+    for (name, offered) in offered(control, project, seen, options).await {
+        seen.images.insert(name, Image::with_id(offered.id));
+    }
+}
+
+/// The images of the selected services that the main node lacks and other nodes have, by name. Those that the command
+/// builds or must pull are left out.
+async fn offered(
+    control: &Control,
+    project: &Project,
+    seen: &Observed,
+    options: &UpOptions,
+) -> BTreeMap<String, Offered> {
+    let mut offered = BTreeMap::new();
+    if !control.several() || options.pull.as_deref() == Some("always") {
+        return offered;
+    }
+    let selected = selection(project, &options.services, options.no_deps).unwrap_or_default();
+    let (mut wanted, mut built) = (BTreeSet::new(), BTreeSet::new());
+    for service in selected.values().filter(|s| s.provider.is_none()) {
+        match service.build.is_some() && !options.no_build {
+            true => built.insert(names::image(project, service)),
+            false => wanted.insert(names::image(project, service)),
+        };
+    }
+    for name in wanted.difference(&built) {
+        if !seen.images.contains_key(name)
+            && let Some(image) = find(control, name).await
+        {
+            offered.insert(name.clone(), image);
+        }
+    }
+    offered
+}
+
+/// This node's image of a name, or else that of the other reachable nodes.
+async fn find(control: &Control, name: &str) -> Option<Offered> {
+    let nodes = control.nodes().iter();
+    if let Some(own) = control.own_image(name).await {
+        let from = nodes.filter(|n| n.me).map(|n| n.name.clone()).collect();
+        return Some(Offered { id: own.id, from });
+    }
+    let others = nodes.filter(|n| !control.is_home(n) && n.may_answer());
+    let has = |node: &Node| {
+        let image = node.report.as_ref()?.image(name)?;
+        Some((image.id.clone(), node.name.clone()))
+    };
+    let (ids, from): (Vec<String>, Vec<String>) = others.filter_map(has).unzip();
+    let id = ids.into_iter().next()?;
+    Some(Offered { id, from })
 }

@@ -1,11 +1,14 @@
 //! `wharfie plan`.
 
+use std::collections::BTreeSet;
+
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
 use wharfie_core::Intent;
 use wharfie_core::desired::Definition;
 
+use super::images_of_others;
 use super::providers;
 use super::shape::{self, UpShape};
 use crate::context::Context;
@@ -42,20 +45,23 @@ impl Plan {
             Control::connect_for(context, &loaded.project.name, self.up.shape.on.as_deref())
                 .await?;
         control.protect(&mut loaded).await?;
-        let seen = control.observe(&loaded.project).await?;
-        let mut plan = control.plan_up(&loaded, &seen, &self.up.up_options(&self.services))?;
+        let options = self.up.up_options(&self.services);
+        let mut seen = control
+            .observe_for_up(&loaded.project, &BTreeSet::new())
+            .await?;
+        images_of_others::assume(&control, &loaded.project, &mut seen, &options).await;
+        let mut plan = control.plan_up(&loaded, &seen, &options)?;
         wharfie_core::unused_resources::create(&loaded.project, &seen, &mut plan);
         plan.notices.iter().for_each(|n| warn(n));
         control.check(&loaded, &plan)?;
         control.check_labels(&loaded, true).await;
         super::job::describe_plan(&loaded.project);
-        let options = self.up.up_options(&self.services);
         let name = &loaded.project.name;
         let intent = Intent::Up {
             project: Box::new(Definition::from(&loaded.project)),
             options: options.clone(),
         };
-        let control = control.prepared(&seen).await;
+        let control = control.prepared(&seen);
         let plan = control.plan_request(name, &intent, Some(&loaded), &plan);
         let plan = plan.await?;
         let placement = match control.several() {

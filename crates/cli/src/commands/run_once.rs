@@ -195,6 +195,9 @@ impl Run {
         execution.quiet_pull |= quiet;
         execution.quiet_build |= quiet;
         let mut seen = control.observe(project).await?;
+        if super::images_of_others::take(control, project, &mut seen, &options, &progress).await {
+            seen = control.observe(project).await?;
+        }
         // Plan as if the service had no container, so that the plan contains everything it needs.
         let plan_for = |seen: &Observed, options: &UpOptions| {
             let mut seen = seen.clone();

@@ -1,6 +1,6 @@
 //! Options that `up`, `create`, `plan` and `run` share: what the plan is to look like.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
 use wharfie_api::failure::Failure;
@@ -203,14 +203,12 @@ pub(crate) async fn prepare(
     execution: &Execution,
     progress: &Progress,
 ) -> Result<Ready, Failure> {
-    let mut seen = control.observe(&loaded.project).await?;
-    let mut plan = control.plan_up(loaded, &seen, options)?;
-    if !control.dry_run()
-        && images_of_others::take_from_others(control, &seen, options, &plan, progress).await?
-    {
-        seen = control.observe(&loaded.project).await?;
-        plan = control.plan_up(loaded, &seen, options)?;
+    let project = &loaded.project;
+    let mut seen = control.observe_for_up(project, &BTreeSet::new()).await?;
+    if images_of_others::take(control, project, &mut seen, options, progress).await {
+        seen = control.observe_for_up(project, &BTreeSet::new()).await?;
     }
+    let mut plan = control.plan_up(loaded, &seen, options)?;
     wharfie_core::unused_resources::create(&loaded.project, &seen, &mut plan);
     let silent = loaded
         .project
@@ -231,7 +229,9 @@ pub(crate) async fn prepare(
     control
         .execute(Some(&loaded.project), &seen, &images, execution, progress)
         .await?;
-    let seen = control.observe(&loaded.project).await?;
+    let seen = control
+        .observe_for_up(project, &images.image_names())
+        .await?;
     let options = UpOptions {
         images_done: true,
         ..options.clone()

@@ -262,7 +262,7 @@ async fn bring_up(
         options: options.clone(),
     };
     let name = &loaded.project.name;
-    let control = control.prepared(&ready.seen).await;
+    let control = control.prepared(&ready.seen);
     control
         .act(name, intent, Some(loaded), &ready.plan, progress)
         .await?;

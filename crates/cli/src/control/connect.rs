@@ -164,6 +164,7 @@ impl Control {
             on: None,
             grows: false,
             adopted: Adopted::default(),
+            builds: BTreeMap::new(),
             replicated: None,
             prepared: BTreeMap::new(),
             agent,
@@ -258,6 +259,10 @@ impl Control {
             ))
             .help("take it down first with `wharfie down`; its volumes stay on the node that they are on"));
         }
+        self.builds = managed
+            .as_ref()
+            .map(|info| info.builds.clone())
+            .unwrap_or_default();
         self.grows = managed.as_ref().is_some_and(|info| info.stays.is_some());
         let main_node = managed.as_ref().map(|info| info.home.as_str());
         let main_node = main_node.and_then(|id| nodes.iter().find(|n| n.id == id));

@@ -6,6 +6,7 @@ mod connect;
 mod container;
 mod direct;
 mod dry_run;
+mod images;
 mod labels;
 mod places;
 mod protect;
@@ -20,7 +21,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use wharfie_compose::model::{Project, Service};
+use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_compose::{Faults, Loaded};
 use wharfie_core::adoption::Adopted;
 use wharfie_core::network::spans_nodes;
@@ -30,7 +31,6 @@ use wharfie_host::{Engine, ExecuteContext, Scope};
 
 pub(crate) use wharfie_api::Client;
 
-use wharfie_core::Image;
 pub(crate) use wharfie_core::{Container, Observed, State};
 pub(crate) use wharfie_host::{
     BuildFlags, ContainerEvent, ExecOptions, LogOptions, OneOff, Output, ProjectSummary, Session,
@@ -43,7 +43,6 @@ use wharfie_api::{Durable, Explained, Fault, Message as Told, Node, Request, Sta
 use places::Places;
 use report::Reporter;
 
-use crate::commands::image::look;
 use crate::output::progress::{self, Progress};
 use crate::output::{self, warn};
 
@@ -64,6 +63,8 @@ pub(crate) struct Control {
     grows: bool,
     /// Containers and networks that the stack has taken over from docker compose.
     adopted: Adopted,
+    /// The builds that the stack runs, by image name.
+    builds: BTreeMap<String, ImageBuild>,
     /// Number of nodes on which a change must be durable.
     replicated: Option<usize>,
     /// Ids of the images that a change uses, by name.
@@ -91,47 +92,6 @@ impl Control {
     pub(crate) fn replicated(mut self, nodes: Option<usize>) -> Self {
         self.replicated = nodes;
         self
-    }
-
-    /// Selects the observed images for the next change. If this node and the stack's main node have different images of
-    /// the same name, the one that was tagged later wins, since the user may have built it on this node.
-    pub(crate) async fn prepared(&self, seen: &Observed) -> Self {
-        let mut prepared = BTreeMap::new();
-        for (name, there) in seen.images.iter().filter(|(_, i)| !i.id.is_empty()) {
-            let own = self
-                .own_image(name)
-                .await
-                .filter(|own| own.tagged > there.tagged);
-            prepared.insert(
-                name.clone(),
-                own.map_or_else(|| there.id.clone(), |own| own.id),
-            );
-        }
-        Self {
-            prepared,
-            ..self.clone()
-        }
-    }
-
-    /// This node's image of a name, if another node is the stack's main node.
-    pub(crate) async fn own_image(&self, name: &str) -> Option<Image> {
-        let places = self.places.as_ref()?;
-        let me = places.nodes().iter().find(|n| n.me)?;
-        let own = places.own().filter(|_| !self.is_home(me))?;
-        own.image(name).await.ok().flatten()
-    }
-
-    /// Tells the nodes about images that were just pulled or built. Engines do not send events for all of them.
-    async fn tell_of_images(&self) {
-        let home = self
-            .nodes()
-            .iter()
-            .find(|n| self.is_home(n) || (self.on.is_none() && n.me));
-        let Some(home) = home else {
-            return;
-        };
-        // Agents of the first release do not know this request. They notice the image within half a minute.
-        let _: Result<(), Failure> = self.agent.post_json(&look(home), &()).await;
     }
 
     /// The nodes, if there are several.
@@ -376,7 +336,16 @@ impl Control {
 
     /// Observes a project, with its images and its external networks and volumes.
     pub(crate) async fn observe(&self, project: &Project) -> Result<Observed, Failure> {
-        let mut seen = self.engine.observe(Scope::Up(project)).await?;
+        let seen = self.engine.observe(Scope::Up(project)).await?;
+        self.add_cluster(seen, project).await
+    }
+
+    /// Adds what the other nodes have of a project to the observation of the main node.
+    async fn add_cluster(
+        &self,
+        mut seen: Observed,
+        project: &Project,
+    ) -> Result<Observed, Failure> {
         if self.several() {
             self.add_others(&mut seen, project).await?;
             // Nodes create overlay networks when a container needs them.
@@ -406,7 +375,8 @@ impl Control {
             container.networks.values_mut().for_each(String::clear);
             let service = project.any_service(&container.service);
             let image = service.map(|s| wharfie_core::names::image(project, s));
-            if let Some(image) = image.and_then(|image| seen.images.get(&image)) {
+            let image = image.and_then(|image| seen.images.get(&image));
+            if let Some(image) = image.filter(|_| container.fingerprint.is_empty()) {
                 container.image_id.clone_from(&image.id);
             }
             seen.containers.push(container);
@@ -572,6 +542,7 @@ impl Control {
             contents: None,
             tokens: None,
             start: None,
+            missing_builds: BTreeMap::new(),
         };
         let reporter = Reporter::new(plan.clone(), execution, progress);
         let outcome = self.engine.execute(&context, plan, &reporter);

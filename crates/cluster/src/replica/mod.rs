@@ -324,6 +324,12 @@ impl Replica {
         self.lock().index.live().cloned().collect()
     }
 
+    /// The keys of the objects that were deleted within [`TOMBSTONE_TTL_MS`].
+    #[must_use]
+    pub fn deleted_keys(&self) -> Vec<Key> {
+        self.lock().index.deleted().cloned().collect()
+    }
+
     /// Removes all objects of some kinds, and all deletions, without a trace in the map. Only for a
     /// node that is about to join a cluster: no other node has seen them.
     ///

@@ -94,6 +94,11 @@ impl Index {
         all.filter(|(_, entry)| !entry.deleted).map(|(key, _)| key)
     }
 
+    /// The deleted objects whose deletion has not expired.
+    pub(super) fn deleted(&self) -> impl Iterator<Item = &Key> {
+        self.live_deletions.iter().map(|(_, key)| key)
+    }
+
     /// Inserts an object, or replaces its version.
     pub(super) fn insert(&mut self, key: Key, entry: Entry) {
         self.remove(&key);

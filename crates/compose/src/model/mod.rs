@@ -88,11 +88,26 @@ pub struct Project {
 /// The image that a service's image name currently refers to. Each build or pull may change it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImageBuild {
-    /// Image id (`sha256:…`).
+    /// Image id (`sha256:…`) on the Engine where `up` found it. Other Engines may have another id for it.
     pub id: String,
     /// Whether it replaced an earlier image of the same name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub anew: bool,
+    /// Digest of its content, the same on all Engines. Empty from older versions, like the following fields.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub fingerprint: String,
+    /// Platform, such as `linux/amd64`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub platform: String,
+    /// The reference by which a registry may have exactly this image: `NAME@sha256:…`.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub repo_digest: String,
+    /// When the image was created, in seconds since 1970.
+    #[serde(default)]
+    pub created: i64,
+    /// When `up` selected it, in seconds since 1970.
+    #[serde(default)]
+    pub since: i64,
 }
 
 impl Serialize for Project {

@@ -324,8 +324,7 @@ fn with_images_that_cannot_be_had(stack: &Stack, seen: &Observed) -> Observed {
         let Some(service) = stack.project.any_service(name) else {
             continue;
         };
-        let never = matches!(service.pull_policy.as_str(), "never" | "build");
-        if service.build.is_some() || never {
+        if !crate::builds::may_pull(service) {
             let image = names::image(&stack.project, service);
             seen.images.entry(image).or_default();
         }

@@ -9,7 +9,7 @@ use wharfie_compose::model::{Project, Service};
 use super::{Ledger, RunState};
 use crate::heal::Millis;
 use crate::reconcile::Refusal;
-use crate::{Intent, Stack, builds, extension, names, shared};
+use crate::{Intent, Stack, builds, extension, shared};
 
 /// The schedule or revision that a job has, and since when. Earlier instants are not due.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,11 +24,11 @@ pub struct JobVersion {
     pub since: Millis,
 }
 
-/// Sets the versions of a stack's jobs after a request. `images` has ids by name, and `ledger` finds a job's ledger.
+/// Sets the versions of a stack's jobs after a request. `ledger` finds a job's ledger.
 pub fn update_versions(
     stack: &mut Stack,
     before: Option<&Stack>,
-    (intent, images): (&Intent, &BTreeMap<String, String>),
+    intent: &Intent,
     ledger: impl Fn(&str) -> Ledger,
     now: Millis,
 ) {
@@ -61,10 +61,8 @@ pub fn update_versions(
                 builds::split_revision(&shared::revision(project, service))
                     .0
                     .clone_into(&mut new.of);
-                new.image = images
-                    .get(&names::image(project, service))
-                    .cloned()
-                    .unwrap_or_default();
+                let build = project.builds.get(&service.name);
+                new.image = build.map(|b| b.id.clone()).unwrap_or_default();
                 new.since = ledger.free_instant(now);
                 old.filter(|old| {
                     let is_same_image =

@@ -47,9 +47,7 @@ impl Model {
         match operation {
             Operation::PullImage { image, .. } | Operation::BuildImage { image, .. } => {
                 let id = self.id();
-                self.seen
-                    .images
-                    .insert(image.clone(), Image { id, tagged: 0 });
+                self.seen.images.insert(image.clone(), Image::with_id(id));
             }
             Operation::CreateNetwork { network, name } => {
                 let hash = network_hash(&project.networks[network]);
@@ -263,10 +261,7 @@ pub fn images(project: &Project) -> Observed {
     let images = project.services.values().map(|s| {
         (
             names::image(project, s),
-            Image {
-                id: format!("sha-{}", s.name),
-                tagged: 0,
-            },
+            Image::with_id(format!("sha-{}", s.name)),
         )
     });
     Observed {

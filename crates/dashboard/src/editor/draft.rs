@@ -53,13 +53,7 @@ fn assume_cluster(project: &Project, nodes: &[Node]) -> Observed {
             .iter()
             .find_map(|node| node.report.as_ref()?.image(&name))
         {
-            seen.images.insert(
-                name,
-                Image {
-                    id: image.id.clone(),
-                    tagged: 0,
-                },
-            );
+            seen.images.insert(name, Image::with_id(image.id.clone()));
         }
     }
     seen.networks.extend(
@@ -179,8 +173,10 @@ impl Draft {
             images: seen
                 .images
                 .into_iter()
-                .filter(|(name, _)| !pinned.contains_key(name))
-                .map(|(name, image)| (name, image.id))
+                .map(|(name, image)| {
+                    let id = pinned.get(&name).cloned().unwrap_or(image.id);
+                    (name, id)
+                })
                 .collect(),
             pulls: plan.images_only(),
             loaded,

@@ -5,6 +5,7 @@ use axum::response::Response;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use wharfie_access::{Action, Object};
+use wharfie_core::builds;
 
 use crate::call::Call;
 use crate::check::shape::is_unset;
@@ -32,22 +33,7 @@ fn named_at(image: &Value) -> Option<Timestamp> {
 
 /// Whether two images run the same. Their ids differ between kinds of Engines, and if each node built its own.
 fn is_same(one: &Value, other: &Value) -> bool {
-    let same_setting = |key: &&str| {
-        let (a, b) = (&one["Config"][key], &other["Config"][key]);
-        a == b || (is_unset(a) && is_unset(b))
-    };
-    let settings = [
-        "Cmd",
-        "Entrypoint",
-        "Env",
-        "ExposedPorts",
-        "Healthcheck",
-        "Labels",
-        "User",
-        "Volumes",
-        "WorkingDir",
-    ];
-    one["RootFS"]["Layers"] == other["RootFS"]["Layers"] && settings.iter().all(same_setting)
+    builds::fingerprint(one) == builds::fingerprint(other)
 }
 
 impl<'n> Copies<'n> {
@@ -105,6 +91,11 @@ impl<'n> Copies<'n> {
 pub(crate) async fn require_own_name(call: &Call<'_>, name: &str) -> Result<()> {
     if call.is_admin() || name.is_empty() {
         return Ok(());
+    }
+    if builds::is_keep_name(name) {
+        return Err(Error::admins_only(&format!(
+            "{name} keeps an image that a stack may need for `undo`"
+        )));
     }
     let cluster = &call.gateway.cluster;
     let is_foreign = |stack: &str| call.check(Action::Change, Object::Stack(stack)).is_err();

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use serde_json::{Value, json};
 use wharfie_access::Action;
+use wharfie_core::report::fingerprints_by_id;
 
 use crate::call::Call;
 use crate::check::redact;
@@ -176,11 +177,14 @@ pub(crate) async fn images(call: &Call<'_>) -> Result<Response> {
             }
         }
     };
-    let mut images = merge(
-        gather(call, None).await?,
-        |image| text(&image["Id"]).to_owned(),
-        add_names,
-    );
+    // With the containerd store, each node has another id for an image.
+    let reports = call.nodes.iter().filter_map(|node| node.report.as_deref());
+    let fingerprints = fingerprints_by_id(reports);
+    let identity = |image: &Value| {
+        let id = text(&image["Id"]);
+        fingerprints.get(id).copied().unwrap_or(id).to_owned()
+    };
+    let mut images = merge(gather(call, None).await?, identity, add_names);
     images.sort_by_key(|image| std::cmp::Reverse(image["Created"].as_i64()));
     Ok(json_response(StatusCode::OK, &images.into()))
 }

@@ -7,7 +7,7 @@ use bollard::models::{ContainerCreateResponse, NetworkConnectRequest};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainerOptionsBuilder};
 use wharfie_compose::model::{Condition, Project, Service};
 use wharfie_core::identity::Grant;
-use wharfie_core::labels;
+use wharfie_core::{Image, builds, labels};
 
 use super::Executor;
 use crate::followed_files::{FileOwner, token_file};
@@ -37,6 +37,31 @@ pub(super) struct RecreateOptions {
 }
 
 impl Executor<'_> {
+    /// The image for a new container of a service, and the reference that leads to it. If the service names a build, no
+    /// other image of its name will do.
+    async fn find_image(
+        &self,
+        project: &Project,
+        service: &Service,
+    ) -> Result<(String, Image), Error> {
+        let name = wharfie_core::names::image(project, service);
+        if let Some(build) = project.builds.get(&service.name) {
+            if let Some(found) = self.engine.find_build(&name, build).await? {
+                return Ok(found);
+            }
+            if let Some(why) = self.context.missing_builds.get(&service.name) {
+                return Err(Error::Local(why.clone()));
+            }
+            if !builds::may_substitute(build, &self.engine.platform().await?) {
+                return Err(Error::Local(builds::describe_missing(&name, build)));
+            }
+        } else if let Some(image) = self.context.seen.images.get(&name) {
+            return Ok((name, image.clone()));
+        }
+        let image = self.engine.image(&name).await?;
+        Ok((name, image.unwrap_or_default()))
+    }
+
     /// The anonymous volumes of an old container that the compose file or the image still declares.
     async fn inheritable_volumes(
         &self,
@@ -51,7 +76,7 @@ impl Executor<'_> {
         if volumes.keys().all(|target| declared(target)) {
             return Ok(volumes);
         }
-        let image = wharfie_core::names::image(project, service);
+        let (image, _) = self.find_image(project, service).await?;
         let by_image = self.engine.image_volumes(&image).await?;
         let taken = |target: &str| {
             let tmpfs = service.tmpfs.iter().filter_map(|t| t.split(':').next());
@@ -100,24 +125,7 @@ impl Executor<'_> {
         let project = self.project()?;
         let service = self.known_service(service)?;
         let others = self.shareable_containers(project, (&service.name, number));
-        let image = wharfie_core::names::image(project, service);
-        let named = match self.context.seen.images.get(&image) {
-            Some(image) => image.id.clone(),
-            None => self
-                .engine
-                .image(&image)
-                .await?
-                .map(|i| i.id)
-                .unwrap_or_default(),
-        };
-        // The image's name may refer to another image by now. An Engine with another image store
-        // has a different id for the same image.
-        let build = project.builds.get(&service.name).map(|b| &b.id);
-        let build = match build.filter(|id| **id != named) {
-            Some(id) => self.engine.image(id).await?.map(|i| i.id),
-            None => None,
-        };
-        let image_id = build.clone().unwrap_or(named);
+        let (reference, image) = self.find_image(project, service).await?;
         let (replaces, inherited) = match former {
             Some(former) => (Some(former.id), former.volumes),
             None => (None, BTreeMap::new()),
@@ -128,7 +136,7 @@ impl Executor<'_> {
             service,
             number,
             oneoff: service.labels.contains_key(labels::RUN),
-            image_id,
+            image,
             others: &others,
             inherited,
             socket: self.engine.socket(),
@@ -146,9 +154,7 @@ impl Executor<'_> {
                 .get_or_insert_default()
                 .restart_policy = translate::no_restart();
         }
-        if build.is_some() {
-            request.body.image = build;
-        }
+        request.body.image = Some(reference);
         let grant = Grant::new(project, service, (!spec.oneoff).then_some(number), name);
         let token = grant.map(|grant| token_file(&grant, self.context.tokens));
         let has_token = token.is_some();

@@ -71,6 +71,8 @@ pub struct ExecuteContext<'a> {
     pub tokens: Option<&'a TokenIssuer>,
     /// Starts the containers that need more than a plain start.
     pub start: Option<&'a ContainerStarter>,
+    /// Why the agent could not provide the builds of some services, by service.
+    pub missing_builds: BTreeMap<String, String>,
 }
 
 /// Stops new connections to a container, given by id or name, and waits until it may be stopped.
@@ -286,13 +288,7 @@ impl Executor<'_> {
                 let result = engine.docker.remove_volume(name, Some(options)).await;
                 result.map_err(|e| Error::from_engine(format!("cannot remove volume {name}"), e))
             }
-            Operation::RemoveImage { image } => {
-                let options = None::<bollard::query_parameters::RemoveImageOptions>;
-                let result = engine.docker.remove_image(image, options, None).await;
-                result
-                    .map(drop)
-                    .map_err(|e| Error::from_engine(format!("cannot remove image {image}"), e))
-            }
+            Operation::RemoveImage { image } => engine.remove_image(image, false).await.map(drop),
             Operation::CreateContainer {
                 service,
                 number,

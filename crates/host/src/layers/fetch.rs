@@ -9,10 +9,11 @@ use futures_util::future::{BoxFuture, Shared};
 use futures_util::{FutureExt, future};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use wharfie_core::builds::runs_on;
 
 use super::gather::{ImageFile, Peer, fetch_missing, staged_file};
 use super::load::ImageArchive;
-use super::local_images::{ImageName, runs_on};
+use super::local_images::ImageName;
 use super::receive::{PeerError, describe};
 use super::split::count_present_layers;
 use super::staging::{Staging, remove_leftovers};

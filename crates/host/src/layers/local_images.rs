@@ -5,6 +5,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 
 use super::Digest;
 use super::split::estimate_layer_sizes;
+use crate::builds::platform;
 use crate::image::can_be_image;
 use crate::{Engine, Error};
 
@@ -100,31 +101,10 @@ impl Engine {
             .any(|pair| matches!(&pair[..], [key, value] if key == "driver-type" && value.contains("snapshotter"))))
     }
 
-    /// Platform of this Engine's containers.
-    pub(super) async fn platform(&self) -> Result<String, Error> {
-        let version = self.version().await?;
-        Ok(platform(&version.os, &version.arch))
-    }
-
     /// Tags an image with a name.
     pub(super) async fn tag_image(&self, id: &Digest, name: &ImageName) -> Result<(), Error> {
         self.tag(&id.to_string(), &name.to_string()).await
     }
-}
-
-/// The platform of an image; empty if it is unknown.
-fn platform(os: &str, architecture: &str) -> String {
-    match architecture {
-        "" => String::new(),
-        _ => format!("{os}/{architecture}"),
-    }
-}
-
-/// Whether images for one platform run on another. 64-bit processors also run images for their
-/// 32-bit variant.
-pub(super) fn runs_on(image: &str, node: &str) -> bool {
-    let smaller = [("linux/386", "linux/amd64"), ("linux/arm", "linux/arm64")];
-    image.is_empty() || node.is_empty() || image == node || smaller.contains(&(image, node))
 }
 
 /// A name for tagging an image.

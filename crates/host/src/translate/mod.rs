@@ -38,8 +38,8 @@ pub struct ContainerSpec<'a> {
     pub number: u32,
     /// Whether it is a one-off container.
     pub oneoff: bool,
-    /// Id of its image.
-    pub image_id: String,
+    /// The image.
+    pub image: wharfie_core::Image,
     /// Existing containers by service, in the order of their numbers. Namespaces, links and
     /// `volumes_from` refer to them.
     pub others: &'a BTreeMap<String, Vec<ContainerRef>>,
@@ -116,7 +116,7 @@ pub fn request(spec: &ContainerSpec, name: &str, api: ApiVersion) -> Request {
         service,
         &hash,
         (!spec.oneoff).then_some(spec.number),
-        &spec.image_id,
+        &spec.image,
     );
     if clusters {
         let of = publish::ingress_ports(service);

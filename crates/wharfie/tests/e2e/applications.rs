@@ -12,14 +12,14 @@ use crate::engines::shared_host;
 use crate::stack::{CommandOutput, Stack, text, wait_until};
 
 #[test]
+#[ignore = "make test-engines: three_tiers_on_20_10 covers the Engine"]
 fn os_and_db_on_20_10() {
     os_and_db(EngineKind::Debian);
 }
 
 #[test]
-#[ignore = "make test-engines: three_tiers_on_28 covers the Engine"]
 fn os_and_db_on_28() {
-    os_and_db(EngineKind::Sid28);
+    os_and_db(EngineKind::Containerd28);
 }
 
 #[test]
@@ -29,18 +29,18 @@ fn three_tiers_on_20_10() {
 
 #[test]
 fn three_tiers_on_28() {
-    three_tiers(EngineKind::Sid28);
+    three_tiers(EngineKind::Containerd28);
 }
 
 #[test]
+#[ignore = "make test-engines: three_tiers_on_20_10 covers the Engine"]
 fn one_front_on_20_10() {
     one_front(EngineKind::Debian);
 }
 
 #[test]
-#[ignore = "make test-engines: three_tiers_on_28 covers the Engine"]
 fn one_front_on_28() {
-    one_front(EngineKind::Sid28);
+    one_front(EngineKind::Containerd28);
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn volumes_from_on_20_10() {
 
 #[test]
 fn volumes_from_on_28() {
-    volumes_from(EngineKind::Sid28);
+    volumes_from(EngineKind::Containerd28);
 }
 
 /// A stack with a copy of an example, under a project name of its own.

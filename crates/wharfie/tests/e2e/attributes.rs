@@ -18,7 +18,7 @@ fn secrets_are_in_memory() {
 
 #[test]
 fn secrets_are_in_memory_on_28() {
-    check_secrets_in_memory(EngineKind::Sid28, "inmemory28");
+    check_secrets_in_memory(EngineKind::Containerd28, "inmemory28");
 }
 
 fn check_secrets_in_memory(kind: EngineKind, name: &str) {
@@ -124,7 +124,7 @@ fn volumes_of_every_type_are_mounted() {
 
 #[test]
 fn volumes_of_every_type_are_mounted_on_28() {
-    check_volumes(EngineKind::Sid28, "vtypes28");
+    check_volumes(EngineKind::Containerd28, "vtypes28");
 }
 
 fn check_volumes(kind: EngineKind, name: &str) {
@@ -206,7 +206,7 @@ services:
     command: sleep 1000
     $MORE
 ";
-    for kind in [EngineKind::Debian, EngineKind::Sid28] {
+    for kind in [EngineKind::Debian, EngineKind::Containerd28] {
         let Some(host) = shared_host(kind) else {
             return;
         };

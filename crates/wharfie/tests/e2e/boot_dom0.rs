@@ -81,7 +81,7 @@ fn a_failing_hook_and_a_failing_dom0_leave_the_host_working() {
 #[test]
 #[ignore = "make test-boot"]
 fn dom0_pauses_longer_after_each_crash_and_finishes_once_per_boot() {
-    let lab = Lab::builder().hosts(1).engine(EngineKind::Sid28);
+    let lab = Lab::builder().hosts(1).engine(EngineKind::Containerd28);
     let Some(cluster) = Cluster::with_lab(lab, "shop", "") else {
         return;
     };

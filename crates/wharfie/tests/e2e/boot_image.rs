@@ -31,7 +31,7 @@ secrets:
 fn the_image_runs_as_the_agent_and_as_dom0() {
     let lab = wharfie_lab::Lab::builder()
         .hosts(2)
-        .engine(EngineKind::Sid28);
+        .engine(EngineKind::Containerd28);
     let Some(cluster) = Cluster::with_lab(lab, "shop", "") else {
         return;
     };

@@ -30,7 +30,7 @@ fn build_steps_get_secrets_ssh_agents_and_caches() {
 
 #[test]
 fn build_steps_get_secrets_ssh_agents_and_caches_on_28() {
-    check_build_mounts(EngineKind::Sid28);
+    check_build_mounts(EngineKind::Containerd28);
 }
 
 fn check_build_mounts(kind: EngineKind) {
@@ -136,7 +136,7 @@ RUN echo said before; exit 7
 FROM base AS secretive
 RUN --mount=type=secret,id=nowhere,required=true true
 ";
-    let Some(mut stack) = stack(EngineKind::Sid28, "bkfails", compose, dockerfile) else {
+    let Some(mut stack) = stack(EngineKind::Containerd28, "bkfails", compose, dockerfile) else {
         return;
     };
     stack.env("TARGET", "broken");
@@ -186,7 +186,7 @@ services:
 COPY --from=lib /made /made
 COPY --from=img /bin/busybox /other
 ";
-    let Some(stack) = stack(EngineKind::Sid28, "bkcontexts", compose, dockerfile) else {
+    let Some(stack) = stack(EngineKind::Containerd28, "bkcontexts", compose, dockerfile) else {
         return;
     };
     stack.write("files/sub/a", "a");
@@ -321,7 +321,7 @@ fn proxy_grpc(mut client: UnixStream, engine: &Path) -> std::io::Result<()> {
 fn an_engine_with_grpc_on_its_socket_builds_images() {
     let compose = "services: {web: {build: {context: ., secrets: [s]}, command: sleep 1000}}\nsecrets: {s: {file: ./s}}\n";
     let dockerfile = "COPY file /\nRUN --mount=type=secret,id=s cat /file /run/secrets/s\n";
-    let Some(stack) = stack(EngineKind::Sid28, "modern", compose, dockerfile) else {
+    let Some(stack) = stack(EngineKind::Containerd28, "modern", compose, dockerfile) else {
         return;
     };
     stack.write("file", "of the context\n");

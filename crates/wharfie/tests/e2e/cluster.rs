@@ -70,12 +70,11 @@ impl Cluster {
 
     /// Starts hosts with another version of the program, and joins them to one cluster.
     pub(crate) fn with_program(
-        hosts: usize,
+        lab: LabBuilder,
         name: &str,
         compose: &str,
         program: &str,
     ) -> Option<Self> {
-        let lab = Lab::builder().hosts(hosts);
         Self::start_program(lab, name, compose, program)?.join()
     }
 

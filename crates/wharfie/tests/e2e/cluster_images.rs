@@ -113,14 +113,12 @@ fn received_bytes(node: &Node) -> u64 {
     count.unwrap().parse().unwrap()
 }
 
-/// The id of the image, and the digests of its files as a container sees them.
-fn image_content(node: &Node, files: &[&str]) -> (String, String) {
-    let engine = node.host.engine();
-    let image = engine.api("GET", "/images/only/one:1/json", None).unwrap();
+/// The digests of the image's files, as a container sees them.
+fn image_content(node: &Node, files: &[&str]) -> String {
     let command: Vec<&str> = ["sha256sum"].iter().chain(files).copied().collect();
-    let ran = engine.run("only/one:1", &command).unwrap();
+    let ran = node.host.engine().run("only/one:1", &command).unwrap();
     assert_eq!(ran.status, 0, "{}", ran.output);
-    (text(&image["Id"]), ran.output)
+    ran.output
 }
 
 #[test]
@@ -200,48 +198,4 @@ fn long_an_image_transfer_survives_the_loss_of_a_source() {
         "{transferred} after {kept}"
     );
     assert_eq!(image_content(h3, &FILES), right);
-}
-
-const EVERYWHERE: &str = "
-services:
-  web: {image: 'only/one:1', init: true, command: sleep 1000, deploy: {replicas: 2}}
-";
-
-/// The images that the containers of both nodes run.
-fn running_images(nodes: [&Node; 2]) -> Vec<String> {
-    let of = |node: &Node| {
-        let all = node.containers().into_iter();
-        all.map(|c| text(&c["ImageID"])).collect::<Vec<_>>()
-    };
-    nodes.into_iter().flat_map(of).collect()
-}
-
-/// Whichever node has an image, and however often its name is reused, `up` brings the current one to all
-/// nodes.
-#[test]
-fn up_brings_a_rebuilt_image_to_all_nodes() {
-    let Some(cluster) = Cluster::new(2, "builds", EVERYWHERE) else {
-        return;
-    };
-    let both = [1, 2].map(|n| cluster.node(n));
-    let [h1, h2] = both;
-    let id = |node: &Node| image_content(node, &["note"]).0;
-    make_image(h1, &["note"], 1_000);
-    h1.ok("up -d");
-    let first = id(h1);
-    assert_eq!(running_images(both), [&*first, &*first]);
-
-    make_image(h1, &["note"], 1_000);
-    let second = id(h1);
-    assert_ne!(first, second);
-    h1.ok("up -d");
-    assert_eq!(running_images(both), [&*second, &*second]);
-    assert_eq!(id(h2), second);
-    h2.ok("history builds")
-        .says(["web image only/one:1 rebuilt"]);
-    h2.ok("status").says(["All is well"]);
-
-    // The former image has no name any more.
-    h2.ok("undo builds");
-    assert_eq!(running_images(both), [&*first, &*first]);
 }

@@ -120,7 +120,7 @@ fn ipv6_service_addresses_follow_their_tasks() {
 /// This Engine filters IPv6 as well.
 #[test]
 fn ipv6_service_addresses_follow_their_tasks_on_28() {
-    check_both_families(EngineKind::Sid28);
+    check_both_families(EngineKind::Containerd28);
 }
 
 /// Checks TCP, UDP, pings and names with both families, and the loss of a host.

@@ -13,7 +13,7 @@ use crate::stack::wait_until;
 fn mixed_cluster(compose: &str) -> Option<Cluster> {
     let lab = Lab::builder()
         .hosts(3)
-        .engine(EngineKind::Sid28)
+        .engine(EngineKind::Containerd28)
         .engine_of(2, EngineKind::Debian);
     Cluster::with_lab(lab, "shop", compose)
 }
@@ -24,7 +24,11 @@ fn api_docker_28_controls_all_hosts() {
     let Some(cluster) = mixed_cluster("") else {
         return;
     };
-    let program = EngineKind::Sid28.installation().unwrap().docker.unwrap();
+    let program = EngineKind::Containerd28
+        .installation()
+        .unwrap()
+        .docker
+        .unwrap();
     let docker = Docker::on(cluster.node(1), &program.to_string_lossy());
     everyday_commands(&cluster, &docker);
     assert_eq!(
@@ -63,7 +67,11 @@ fn api_docker_compose_and_pythons_sdk_work() {
     let Some(cluster) = mixed_cluster(PROJECT) else {
         return;
     };
-    let program = EngineKind::Sid28.installation().unwrap().compose.unwrap();
+    let program = EngineKind::Containerd28
+        .installation()
+        .unwrap()
+        .compose
+        .unwrap();
     let root = Docker::on(cluster.node(1), &program.to_string_lossy());
     root.node
         .write("web/Dockerfile", "FROM busybox\nLABEL built=yes\n");

@@ -112,8 +112,8 @@ fn answering_nodes(replies: &[Value]) -> BTreeSet<String> {
 
 #[test]
 fn requests_of_the_readme_get_the_replies_of_the_readme() {
-    // One node has a newer Engine.
-    let builder = Lab::builder().hosts(3).engine_of(3, EngineKind::Sid28);
+    // One node has an older Engine.
+    let builder = Lab::builder().hosts(3).engine_of(3, EngineKind::Debian);
     let Some(cluster) = Cluster::with_lab(builder, "readme", "services: {}") else {
         return;
     };

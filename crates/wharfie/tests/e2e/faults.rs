@@ -216,9 +216,10 @@ services:
     image: busybox
     credential_spec: {file: spec.json}
 ";
-    let Some(stack) = Stack::new("refused", compose) else {
+    let Some(host) = shared_host(EngineKind::Debian) else {
         return;
     };
+    let stack = Stack::on(host, "refused", compose);
     stack
         .fails(1, "up -d")
         .says(["compose.yaml:6:5", "credential_spec"]);
@@ -238,7 +239,11 @@ services:
         .fails(1, "up -d")
         .says(["compose.yaml:7:", "start_interval", "Engine 25", "20.10"]);
     assert!(stack.names().is_empty());
-    let newer = Stack::on(shared_host(EngineKind::Sid28).unwrap(), "refused", compose);
+    let newer = Stack::on(
+        shared_host(EngineKind::Containerd28).unwrap(),
+        "refused",
+        compose,
+    );
     newer.ok("up -d --wait");
 }
 

@@ -14,7 +14,7 @@ fn secrets_and_configs_are_files() {
 
 #[test]
 fn secrets_and_configs_are_files_on_28() {
-    check_secrets_and_configs(EngineKind::Sid28);
+    check_secrets_and_configs(EngineKind::Containerd28);
 }
 
 fn check_secrets_and_configs(kind: EngineKind) {

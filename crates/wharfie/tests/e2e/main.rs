@@ -16,6 +16,7 @@ mod boot_init;
 mod boot_order;
 mod browser;
 mod buildkit;
+mod builds;
 mod cluster;
 mod cluster_certificates;
 mod cluster_chaos;

@@ -7,7 +7,7 @@ use wharfie_lab::Lab;
 use crate::engines::{SharedHost, start_hosts};
 use crate::stack::{CommandOutput, text, wait_until};
 use crate::system::System;
-use crate::upgrade::released;
+use crate::upgrade::first_release;
 
 /// The lab's Engines are outside the hosts' roots and process namespaces, so containers have no networks and no secrets.
 const APP: &str = "
@@ -301,7 +301,7 @@ fn hosts_that_cannot_be_added_stay_as_they_are() {
 #[test]
 #[ignore = "make test-nodes"]
 fn the_released_version_is_upgraded_and_comes_back() {
-    let (Some(released), Some(servers)) = (released(), Servers::new(3)) else {
+    let (Some(released), Some(servers)) = (first_release(), Servers::new(3)) else {
         return;
     };
     let old = servers.bring(released, "released");

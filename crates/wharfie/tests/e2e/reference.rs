@@ -16,12 +16,12 @@ fn compose_and_wharfie_manage_the_same_stack() {
 
 #[test]
 fn compose_and_wharfie_manage_the_same_stack_on_28() {
-    check_both_programs(EngineKind::Sid28);
+    check_both_programs(EngineKind::Containerd28);
 }
 
 /// The path of the reference, if this machine has one.
 pub(crate) fn reference() -> Option<String> {
-    let plugin = || EngineKind::Sid28.installation().ok()?.compose;
+    let plugin = || EngineKind::Containerd28.installation().ok()?.compose;
     let found = std::env::var_os("WHARFIE_REFERENCE")
         .map(PathBuf::from)
         .or_else(plugin);

@@ -76,7 +76,7 @@ pub(crate) fn ask_agent(socket: &Path, method: &str, path: &str) -> Result<Value
 }
 
 impl Stack {
-    /// A stack on an Engine 20.10, with a single file `compose.yaml`. No other test may use the same name.
+    /// A stack on the lab's default Engine, with a single file `compose.yaml`. No other test may use the same name.
     /// `None` if labs are skipped.
     pub(crate) fn new(name: &str, compose: &str) -> Option<Self> {
         Some(Self::on(shared_host(EngineKind::default())?, name, compose))

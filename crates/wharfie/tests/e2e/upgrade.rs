@@ -1,5 +1,6 @@
 //! Upgrades from the released program: its store opens whole, and both versions work in one cluster while the nodes
-//! are upgraded one by one. The program is `../shared/released/*.xz` beside the checkout, or `WHARFIE_RELEASED`.
+//! are upgraded one by one. The programs are in `../shared/released` beside the checkout, or in `WHARFIE_RELEASED` and
+//! `WHARFIE_FIRST_RELEASE`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
 use serde_json::Value;
-use wharfie_lab::Machine;
+use wharfie_lab::{EngineKind, Lab, LabBuilder, Machine};
 
 use crate::cluster::{Cluster, Node};
 use crate::cluster_secrets::files_with;
@@ -19,44 +20,49 @@ use crate::cluster_spread::running_tasks;
 use crate::echo::{ask_http, http_echo_service};
 use crate::stack::{text, wait_until, wharfie};
 
-/// The released program. Without it the tests say so and pass, except in CI.
+/// The latest release. Without it the tests say so and pass, except in CI.
 pub(crate) fn released() -> Option<&'static str> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let program = PROGRAM.get_or_init(|| {
-        if let Some(path) = std::env::var_os("WHARFIE_RELEASED") {
-            return Some(path.into());
-        }
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
-        let files = std::fs::read_dir(&folder).into_iter().flatten().flatten();
-        let packed = files
-            .map(|f| f.path())
-            .find(|f| f.extension().is_some_and(|e| e == "xz"));
-        let Some(packed) = packed else {
-            let what = format!(
-                "skipped: no released program in {}; set WHARFIE_RELEASED",
-                folder.display()
-            );
-            assert!(std::env::var_os("CI").is_none(), "{what}");
-            eprintln!("{what}");
-            return None;
-        };
-        let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(packed.file_stem().unwrap());
-        if !program.exists() {
-            let partial = program.with_extension("partial");
-            let unpacked = Command::new("sh")
-                .args(["-c", "xz -dc \"$1\" >\"$2\" && chmod 755 \"$2\"", "sh"])
-                .args([&packed, &partial])
-                .status();
-            assert!(
-                unpacked.unwrap().success(),
-                "{} cannot be unpacked",
-                packed.display()
-            );
-            std::fs::rename(&partial, &program).unwrap();
-        }
-        Some(program)
-    });
+    let program = PROGRAM.get_or_init(|| unpack("WHARFIE_RELEASED", "ecb4499c/wharfie.xz"));
     program.as_ref()?.to_str()
+}
+
+/// The first release, which knows no secrets, jobs and users.
+pub(crate) fn first_release() -> Option<&'static str> {
+    static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let program = PROGRAM.get_or_init(|| unpack("WHARFIE_FIRST_RELEASE", "wharfie-3d7bf83.xz"));
+    program.as_ref()?.to_str()
+}
+
+/// The program that a variable names, or else an unpacked file of the released programs.
+fn unpack(variable: &str, file: &str) -> Option<PathBuf> {
+    if let Some(path) = std::env::var_os(variable) {
+        return Some(path.into());
+    }
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../shared/released");
+    let packed = folder.join(file);
+    if !packed.exists() {
+        let what = format!("skipped: there is no {}; set {variable}", packed.display());
+        assert!(std::env::var_os("CI").is_none(), "{what}");
+        eprintln!("{what}");
+        return None;
+    }
+    let name = file.trim_end_matches(".xz").replace('/', "-");
+    let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+    if !program.exists() {
+        let partial = program.with_extension("partial");
+        let unpacked = Command::new("sh")
+            .args(["-c", "xz -dc \"$1\" >\"$2\" && chmod 755 \"$2\"", "sh"])
+            .args([&packed, &partial])
+            .status();
+        assert!(
+            unpacked.unwrap().success(),
+            "{} cannot be unpacked",
+            packed.display()
+        );
+        std::fs::rename(&partial, &program).unwrap();
+    }
+    Some(program)
 }
 
 const APP: &str = r#"
@@ -128,19 +134,52 @@ fn history(node: &Node) -> Vec<(String, Value)> {
         .collect()
 }
 
-#[test]
-fn nodes_are_upgraded_one_by_one() {
-    let Some(released) = released() else {
-        return;
-    };
-    let Some(mut cluster) = Cluster::with_program(3, "upgraded", APP, released) else {
-        return;
-    };
+/// Starts three nodes of a released program, with the stack and a published port.
+fn start_released(lab: LabBuilder, program: &str) -> Option<Cluster> {
+    let cluster = Cluster::with_program(lab.hosts(3), "upgraded", APP, program)?;
     for node in cluster.nodes() {
         node.write(".env", "NOTE=swordfish-old-4711");
     }
     start_front(&cluster);
     works(&cluster, cluster.node(1), "1", 3);
+    Some(cluster)
+}
+
+#[test]
+fn nodes_are_upgraded_one_by_one() {
+    let lab = Lab::builder().engine_of(2, EngineKind::Debian);
+    let Some(mut cluster) = released().and_then(|program| start_released(lab, program)) else {
+        return;
+    };
+    // Two nodes of the released version and one of this, then the other way round.
+    upgrade_during_rollout(&mut cluster, 3, "2-old", 2);
+    works(&cluster, cluster.node(3), "2-new", 4);
+    roll_out_in_partition(&cluster, 3, 1, "partition");
+    cluster.upgrade(2, wharfie());
+    works(&cluster, cluster.node(1), "3-old", 4);
+    works(&cluster, cluster.node(2), "3-new", 3);
+
+    // The last one takes over its store: nothing changes, and nothing is forgotten.
+    let ids = |cluster: &Cluster| Vec::from_iter(cluster.nodes().iter().map(|n| n.ids()));
+    let before = (history(cluster.node(1)), ids(&cluster));
+    assert!(before.0.len() >= 5, "{before:?}");
+    cluster.upgrade(1, wharfie());
+    let h1 = cluster.node(1);
+    h1.write("compose.yaml", &of_version("3-new"));
+    h1.ok("up -d");
+    assert_eq!((history(h1), ids(&cluster)), before);
+    h1.ok("exec -T data cat /note").says(["swordfish-old-4711"]);
+    h1.ok("undo");
+    runs(&cluster, 4, "3-old");
+}
+
+#[test]
+#[ignore = "make test-long: CI upgrades from the latest release"]
+fn long_nodes_of_the_first_release_are_upgraded_one_by_one() {
+    let lab = Lab::builder().engine(EngineKind::Debian);
+    let Some(mut cluster) = first_release().and_then(|program| start_released(lab, program)) else {
+        return;
+    };
 
     // Two nodes of the released version and one of this, then the other way round.
     for (step, upgraded) in [3, 2].into_iter().enumerate() {
@@ -287,17 +326,10 @@ fn roll_out_in_partition(cluster: &Cluster, alone: usize, other: usize, version:
 
 /// Each node is upgraded under traffic and during a rollout. Between two nodes, the versions are partitioned.
 fn soak(order: [usize; 3]) {
-    let Some(released) = released() else {
+    let Some(mut cluster) = released().and_then(|program| start_released(Lab::builder(), program))
+    else {
         return;
     };
-    let Some(mut cluster) = Cluster::with_program(3, "upgraded", APP, released) else {
-        return;
-    };
-    for node in cluster.nodes() {
-        node.write(".env", "NOTE=note");
-    }
-    start_front(&cluster);
-    works(&cluster, cluster.node(1), "1", 3);
     for (step, number) in order.into_iter().enumerate() {
         upgrade_during_rollout(&mut cluster, number, &format!("rollout-{step}"), 4);
         if let Some(alone) = [order[0], order[2]].get(step) {

@@ -229,7 +229,7 @@ impl Importer<'_> {
                 self.engine.tag(id, image).await?;
             }
         }
-        let control = control.prepared(&seen).await;
+        let control = control.prepared(&seen);
         // In a cluster the placement may move a task. Without its image, a dry run cannot be planned.
         if nodes.len() > 1 && (tags.is_empty() || !control.dry_run()) {
             let plan = control

@@ -323,6 +323,12 @@ impl<'a> Planner<'a> {
         is_other_build: bool,
     ) -> bool {
         let build = self.project.builds.get(&service.name);
+        let fingerprint = build.map_or("", |b| &b.fingerprint);
+        if !fingerprint.is_empty() && !container.fingerprint.is_empty() {
+            // A rollout waits for containers with the new revision.
+            let is_outdated = is_other_build && container.labels.contains_key(labels::REVISION);
+            return is_outdated || container.fingerprint != fingerprint;
+        }
         if build.is_some_and(|b| b.id == container.image_id) {
             return false;
         }
@@ -335,7 +341,7 @@ impl<'a> Planner<'a> {
             .images
             .get(&names::image(self.project, service));
         let kept = self.options.keep_images || build.is_some_and(|b| b.anew);
-        !kept && image.is_some_and(|i| i.id != container.image_id)
+        !kept && image.is_some_and(|i| !i.is_run_by(container))
     }
 
     pub(super) fn wrong_network(&self, service: &Service, container: &Container) -> Option<String> {

@@ -166,6 +166,10 @@ impl<'a> Planner<'a> {
             if service.provider.is_some() || !is_job && self.local_numbers(service)?.is_empty() {
                 continue;
             }
+            // The agent provides exactly this build, whatever the name means on its node.
+            if self.project.builds.contains_key(*name) {
+                continue;
+            }
             let built = by_image.get(&names::image(self.project, service));
             if let (Some(step), None) = (built, &service.build) {
                 steps.insert(*name, *step);

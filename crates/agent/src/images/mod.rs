@@ -1,4 +1,8 @@
-//! Images: sent to other nodes, fetched from them, and removed.
+//! Images: identified, sent to other nodes, fetched from them, kept for `undo`, and removed.
+
+mod identify;
+mod keep;
+mod provide;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,11 +16,9 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::UnboundedSender;
-use tracing::warn;
 use wharfie_api::failure::Failure;
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
-use wharfie_compose::model::Project;
-use wharfie_core::{LocalTasks, Observed};
+use wharfie_core::report::Report;
 use wharfie_host::layers::{Fetcher, Server, Source, Status};
 use wharfie_host::{BoxedStream, Engine, RemovedImages};
 
@@ -26,6 +28,8 @@ use crate::context::Context;
 use crate::forward::{TargetNode, read_or_forward};
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::nodes::{ConnectionHandler, Nodes};
+
+pub(crate) use keep::keep_images;
 
 /// Name of the service that provides image layers.
 pub(crate) const LAYER_SERVICE: &str = "layers";
@@ -37,8 +41,8 @@ pub(crate) struct ImageManager {
     context: Arc<Context>,
     /// For the current Engine. A newer one may use another version of the API.
     transfer: Mutex<Option<ImageTransfer>>,
-    /// Ids of builds that were fetched, by image name.
-    fetched_builds: Mutex<BTreeMap<String, String>>,
+    /// Ids of the fetched builds that have no fingerprint, by image name. This Engine may have other ids for them.
+    fetched_ids: Mutex<BTreeMap<String, String>>,
 }
 
 #[derive(Clone)]
@@ -53,8 +57,13 @@ impl ImageManager {
         Self {
             context,
             transfer: Mutex::default(),
-            fetched_builds: Mutex::default(),
+            fetched_ids: Mutex::default(),
         }
+    }
+
+    /// The last report of this node.
+    fn report(&self) -> Arc<Report> {
+        Arc::clone(&self.context.nodes.report().borrow())
     }
 
     /// The image transfer for the current Engine.
@@ -75,145 +84,6 @@ impl ImageManager {
         };
         Ok(transfer.insert(new).clone())
     }
-}
-
-impl ImageManager {
-    /// Fetches an image from other nodes. With an `id`, fetches that build only. Returns false if no node has
-    /// it.
-    ///
-    /// # Errors
-    /// The image cannot be fetched, or the Engine is not available.
-    async fn fetch_from_nodes(&self, image: &str, id: Option<&str>) -> Result<bool, Failure> {
-        let transfer = self.transfer()?;
-        let nodes = &self.context.nodes;
-        let request = FetchImage {
-            image: image.to_owned(),
-            from: nodes_reporting(nodes, image, id),
-        };
-        // Nodes report a new build with a short delay. If no node reports the image, all are asked.
-        let sources = sources(nodes, &request)?;
-        if sources.is_empty() {
-            return Ok(false);
-        }
-        let fetched = match id {
-            Some(id) => transfer.fetcher.fetch_build(image, id, sources).await,
-            None => transfer.fetcher.fetch(image, sources, &mut |_| {}).await,
-        };
-        match fetched {
-            Ok(_) => {}
-            Err(e) if e.is_not_found() => return Ok(false),
-            Err(e) => return Err(e.into()),
-        }
-        if let Some(id) = id {
-            // Engines of different kinds give the same image different ids, so the id cannot show that this
-            // build is here.
-            let mut fetched = self
-                .fetched_builds
-                .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            fetched.insert(image.to_owned(), id.to_owned());
-        }
-        Ok(true)
-    }
-
-    /// Whether this build has not been fetched yet.
-    fn is_new_build(&self, image: &str, id: &str) -> bool {
-        let fetched = self
-            .fetched_builds
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        fetched.get(image).map(String::as_str) != Some(id)
-    }
-
-    /// Makes an image available for new tasks, by fetching it from other nodes if necessary. `named` is the
-    /// id that its name has on this node. Returns whether an image was fetched. A missing image may also come
-    /// from a registry.
-    async fn ensure_image(
-        &self,
-        image: &str,
-        id: Option<&str>,
-        named: Option<&str>,
-    ) -> Result<bool, Failure> {
-        let Some(named) = named else {
-            let fetched = match id {
-                Some(id) => self.fetch_from_nodes(image, Some(id)).await?,
-                None => false,
-            };
-            return Ok(fetched || self.fetch_from_nodes(image, None).await?);
-        };
-        let Some(id) = id.filter(|id| *id != named && self.is_new_build(image, id)) else {
-            return Ok(false);
-        };
-        let engine = self.context.engine().map_err(Failure::from)?;
-        if engine.image(id).await?.is_some() {
-            return Ok(false);
-        }
-        let fetched = self.fetch_from_nodes(image, Some(id)).await?;
-        if !fetched {
-            // The node with that build is gone, or the build is for another platform. The local image is used
-            // instead.
-            warn!(
-                image,
-                meant = id,
-                "no reachable node has the build that `up` used, so the local image with the same name is used"
-            );
-        }
-        Ok(fetched)
-    }
-}
-
-impl ImageManager {
-    /// Fetches the images of the local tasks that this node lacks, or has in another version, from other
-    /// nodes. Returns whether any was fetched.
-    ///
-    /// # Errors
-    /// An image cannot be fetched, and it cannot come from a registry either.
-    pub(crate) async fn fetch_for(
-        &self,
-        project: &Project,
-        local: Option<&LocalTasks>,
-        observed: &Observed,
-    ) -> Result<bool, Failure> {
-        if self.context.is_alone() {
-            return Ok(false);
-        }
-        let is_here = |name: &String| local.is_none_or(|s| s.here(name).next().is_some());
-        let services = project.services.keys().filter(|name| is_here(name));
-        let services = services.filter_map(|name| project.any_service(name));
-        let mut required: BTreeMap<(String, Option<&str>), bool> = BTreeMap::new();
-        for service in services.filter(|s| s.provider.is_none()) {
-            let id = project.builds.get(&service.name).map(|b| b.id.as_str());
-            let built = required.entry((wharfie_core::names::image(project, service), id));
-            *built.or_default() |= service.build.is_some();
-        }
-        let mut any = false;
-        for ((image, id), built) in required {
-            let named = observed.images.get(&image).map(|i| i.id.as_str());
-            let named = named.filter(|id| !id.is_empty());
-            match self.ensure_image(&image, id, named).await {
-                Ok(fetched) => any |= fetched,
-                Err(failure) if named.is_none() && !built => warn!(
-                    image,
-                    "cannot fetch the image from other nodes, a registry may have it: {}",
-                    failure.text()
-                ),
-                Err(failure) => return Err(failure),
-            }
-        }
-        Ok(any)
-    }
-}
-
-/// Ids of the other nodes that report an image, or with an `id` that build.
-fn nodes_reporting(nodes: &Nodes, image: &str, id: Option<&str>) -> Vec<String> {
-    let others = nodes.members().into_iter();
-    let others = others.filter(|n| !n.me && n.may_answer());
-    let having = others.filter(|n| {
-        let report = nodes.report_of(n);
-        let found = report.as_ref().and_then(|r| r.image(id.unwrap_or(image)));
-        found.is_some()
-    });
-    having.map(|n| n.id).collect()
 }
 
 /// Offers the images of this node to the others.
@@ -262,12 +132,10 @@ impl Source for NodeSource {
 /// of date. If no node reports the image, all nodes are asked.
 fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Source>>, Failure> {
     let chosen = if request.from.is_empty() {
-        let others = nodes
-            .with_reports()
-            .into_iter()
-            .filter(|n| !n.me && n.may_answer());
+        let others = nodes.members().into_iter();
+        let others = others.filter(|n| !n.me && n.may_answer());
         let has = |node: &Node| {
-            let report = node.report.as_ref();
+            let report = nodes.report_of(node);
             report.is_some_and(|r| r.image(&request.image).is_some())
         };
         let (having, not): (Vec<Node>, Vec<Node>) = others.partition(has);
@@ -397,7 +265,7 @@ async fn remove(
     answer(work.await)
 }
 
-/// Removes images that no container uses.
+/// Removes images that no container uses and no version of a stack needs.
 async fn prune(
     State(manager): State<Arc<ImageManager>>,
     Query(target): Query<TargetNode>,
@@ -409,7 +277,11 @@ async fn prune(
     };
     let work = async {
         let engine = manager.transfer()?.engine;
-        Ok(engine.remove_unused_images(body.named).await?)
+        let images = engine.all_images().await?;
+        manager.protect(&images).await?;
+        let mut removed = manager.release(manager.surplus(&images).await?).await;
+        removed.add(engine.remove_unused_images(body.named).await?);
+        Ok(removed)
     };
     answer(work.await)
 }

@@ -1,0 +1,125 @@
+//! Keeps the images that versions of stacks name, and releases them when the history drops those versions.
+//!
+//! An image is kept by a second name ([`wharfie_core::builds::keep_name`]). Without one, the containerd store deletes an
+//! image as soon as a rebuild takes its name, and `docker image prune` does with either store.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tracing::{debug, warn};
+use wharfie_api::failure::Failure;
+use wharfie_compose::model::ImageBuild;
+use wharfie_core::builds::Needed;
+use wharfie_core::report::ReportedImage;
+use wharfie_host::RemovedImages;
+
+use super::ImageManager;
+use crate::context::with_replica;
+use crate::kinds::STACK;
+
+/// Interval of the search for images that no version needs. An image is released if two searches in a row find it, so
+/// that a store which is still being filled loses nothing.
+const RELEASE_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Keeps and releases images as long as the agent runs.
+pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
+    let mut revisions = manager.context.notify.revisions.subscribe();
+    let mut reports = manager.context.nodes.report();
+    let start = tokio::time::Instant::now() + RELEASE_INTERVAL;
+    let mut searches = tokio::time::interval_at(start, RELEASE_INTERVAL);
+    searches.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut surplus = BTreeSet::new();
+    loop {
+        let report = manager.report();
+        if let Err(failure) = manager.protect(&report.images).await {
+            warn!("cannot keep an image for `undo`: {}", failure.text());
+        }
+        let new_images = async {
+            reports
+                .wait_for(|r| r.images != report.images)
+                .await
+                .is_ok()
+        };
+        tokio::select! {
+            Ok(()) = revisions.changed() => {}
+            true = new_images => {}
+            _ = searches.tick() => {
+                let earlier = std::mem::take(&mut surplus);
+                match manager.surplus(&report.images).await {
+                    Ok(found) => surplus = found,
+                    Err(failure) => warn!("cannot look for unused images: {}", failure.text()),
+                }
+                manager.release(&surplus & &earlier).await;
+            }
+        }
+    }
+}
+
+impl ImageManager {
+    /// The builds of the current stacks and their rollouts.
+    fn needed_now(&self) -> Needed {
+        let (mut needed, report) = (Needed::default(), self.report());
+        for entry in self.context.cache.stacks().values() {
+            needed.add_stack(&entry.stack, &entry.assignments, &report);
+        }
+        needed
+    }
+
+    /// Keeps the images of the current stacks. Every version in a history was the current one before.
+    pub(super) async fn protect(&self, images: &[ReportedImage]) -> Result<(), Failure> {
+        let Ok(engine) = self.context.engine() else {
+            return Ok(());
+        };
+        for image in self.needed_now().unprotected(images) {
+            match engine.keep_image(&image.id, &image.fingerprint).await {
+                // The image was removed after it was listed.
+                Err(e) if e.is_not_found() => {}
+                kept => kept?,
+            }
+        }
+        Ok(())
+    }
+
+    /// The keep names among `images` that no version of a stack needs. A stack that was taken down counts as long as
+    /// its deletion is replicated.
+    pub(super) async fn surplus(
+        &self,
+        images: &[ReportedImage],
+    ) -> Result<BTreeSet<String>, Failure> {
+        let mut needed = self.needed_now();
+        if needed.surplus(images).is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let needed = with_replica(&self.context.replica, move |replica| {
+            let keys = replica.keys().into_iter().chain(replica.deleted_keys());
+            for key in keys.filter(|key| key.kind == STACK) {
+                let versions = replica.history(STACK, &key.name)?.into_iter();
+                for stack in versions.filter_map(|version| version.record.value) {
+                    // Only the builds are parsed: a history has many versions.
+                    let builds = &stack["project"]["builds"];
+                    let builds = BTreeMap::<String, ImageBuild>::deserialize(builds);
+                    builds.iter().flatten().for_each(|(_, b)| needed.add(b));
+                }
+            }
+            Ok(needed)
+        });
+        Ok(needed.await?.surplus(images))
+    }
+
+    /// Removes keep names. The Engine deletes an image that has no other name, and refuses while a container uses it.
+    pub(super) async fn release(&self, names: BTreeSet<String>) -> RemovedImages {
+        let mut removed = RemovedImages::default();
+        let Ok(engine) = self.context.engine() else {
+            return removed;
+        };
+        for name in names {
+            match engine.remove_image(&name, false).await {
+                Ok(more) => removed.add(more),
+                Err(e) => debug!("{e}"),
+            }
+        }
+        removed
+    }
+}

@@ -1,0 +1,272 @@
+//! Brings the images of tasks to this node.
+
+use std::collections::BTreeMap;
+use std::sync::PoisonError;
+
+use futures_util::future::join_all;
+use tracing::warn;
+use wharfie_api::FetchImage;
+use wharfie_api::failure::Failure;
+use wharfie_compose::model::{ImageBuild, Project, Service};
+use wharfie_core::{Image, Observed, builds, names};
+use wharfie_host::Engine;
+
+use super::{ImageManager, sources};
+
+/// A build that a service needs on this node.
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    name: &'a str,
+    build: &'a ImageBuild,
+    service: &'a Service,
+    /// Whether the stack has this build now. Earlier builds do not take the name.
+    is_current: bool,
+}
+
+impl ImageManager {
+    /// Makes sure that the Engine has the builds of some services, and keeps them. `seen` is a recent observation.
+    /// Returns why a build is not available, by service. Services without a build are left out.
+    pub(crate) async fn provide_builds(
+        &self,
+        project: &Project,
+        services: &[&str],
+        seen: &Observed,
+    ) -> BTreeMap<String, Failure> {
+        let mut users: BTreeMap<(String, &str), Vec<&Service>> = BTreeMap::new();
+        for service in services.iter().filter_map(|name| project.any_service(name)) {
+            let Some(build) = project.builds.get(&service.name) else {
+                continue;
+            };
+            let name = names::image(project, service);
+            let is_here = seen.images.get(&name).is_some_and(|image| image.is(build));
+            if !is_here || !self.report().keeps_image(&build.fingerprint) {
+                users.entry((name, &build.id)).or_default().push(service);
+            }
+        }
+        let stack = self.context.cache.stack(&project.name);
+        let provide = async |name: &str, services: &[&Service]| {
+            // A registry is asked only if all services of the image allow it.
+            let service = *services.iter().min_by_key(|s| builds::may_pull(s))?;
+            let build = project.builds.get(&service.name)?;
+            let current = stack.as_ref().map(|entry| &entry.stack.project.builds);
+            let current = current.and_then(|builds| builds.get(&service.name));
+            let wanted = Wanted {
+                name,
+                build,
+                service,
+                is_current: current.is_none_or(|c| c.id == build.id || c.since < build.since),
+            };
+            self.provide_build(wanted).await.err()
+        };
+        let mut work = Vec::new();
+        for ((name, _), services) in &users {
+            work.push(provide(name, services));
+        }
+        let mut unavailable = BTreeMap::new();
+        for (services, failure) in users.values().zip(join_all(work).await) {
+            if let Some(failure) = failure {
+                let each = services.iter();
+                unavailable.extend(each.map(|s| (s.name.clone(), failure.copy_for_report())));
+            }
+        }
+        unavailable
+    }
+
+    async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), Failure> {
+        let Wanted { name, build, .. } = wanted;
+        let engine = self.context.engine().map_err(Failure::from)?;
+        if let Some(image) = self.find_here(&engine, name, build).await? {
+            return Ok(engine.keep_image(&image.id, &image.fingerprint).await?);
+        }
+        let platform = engine.platform().await?;
+        if build.fingerprint.is_empty() {
+            self.fetch_by_id(name, &build.id).await?;
+        }
+        if builds::may_substitute(build, &platform) {
+            return self.provide_by_name(&engine, wanted).await;
+        }
+        let mut reasons = Vec::new();
+        let mut image = self.fetch_build(&engine, wanted, &mut reasons).await?;
+        if image.is_none() && builds::may_pull(wanted.service) {
+            image = pull_build(&engine, wanted, &mut reasons).await?;
+        }
+        let Some(image) = image else {
+            return Err(unavailable(name, build, &reasons));
+        };
+        engine.keep_image(&image.id, &image.fingerprint).await?;
+        if wanted.is_current && builds::is_tag(name, build) {
+            engine.tag(&image.id, name).await?;
+        }
+        Ok(())
+    }
+
+    /// Finds a build on this node, also under a name that no stack uses.
+    async fn find_here(
+        &self,
+        engine: &Engine,
+        name: &str,
+        build: &ImageBuild,
+    ) -> Result<Option<Image>, Failure> {
+        if let Some((_, image)) = engine.find_build(name, build).await? {
+            return Ok(Some(image));
+        }
+        let reported = self.report().build(build).map(|image| image.id.clone());
+        Ok(engine.image(&reported.unwrap_or_default()).await?)
+    }
+
+    /// Copies a build from other nodes. Each of them may know it by another id. `reasons` gets the errors.
+    async fn fetch_build(
+        &self,
+        engine: &Engine,
+        Wanted { name, build, .. }: Wanted<'_>,
+        reasons: &mut Vec<String>,
+    ) -> Result<Option<Image>, Failure> {
+        let mut references = builds::references(build);
+        let copies = self.copies_elsewhere(build);
+        for copy in &copies {
+            if !references.contains(&copy.id) {
+                references.push(copy.id.clone());
+            }
+        }
+        // All nodes are asked for a reference that none reports, so those come last.
+        references.sort_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
+        let keep_name = builds::keep_name(&build.fingerprint);
+        for reference in references {
+            match self.fetch_as(&keep_name, &reference).await {
+                Ok(false) => {}
+                Ok(true) => match engine.find_build(name, build).await? {
+                    Some((_, image)) => return Ok(Some(image)),
+                    None => reasons.push(format!("{reference} has other content on other nodes")),
+                },
+                Err(failure) => reasons.push(failure.text().replace(&keep_name, name)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Copies a build that an older agent stored without a fingerprint, and gives it the name.
+    async fn fetch_by_id(&self, name: &str, id: &str) -> Result<(), Failure> {
+        let fetched = || {
+            self.fetched_ids
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        if fetched().get(name).is_some_and(|fetched| fetched == id) {
+            return Ok(());
+        }
+        if self.fetch_as(name, id).await? {
+            fetched().insert(name.to_owned(), id.to_owned());
+        } else {
+            warn!(
+                image = name,
+                meant = id,
+                "no reachable node has the build that `up` used, so the image with the same name is used"
+            );
+        }
+        Ok(())
+    }
+
+    /// Makes sure that some image has the name.
+    async fn provide_by_name(&self, engine: &Engine, wanted: Wanted<'_>) -> Result<(), Failure> {
+        let Wanted { name, service, .. } = wanted;
+        if engine.image(name).await?.is_some() {
+            return Ok(());
+        }
+        match self.fetch_as(name, name).await {
+            Ok(true) => Ok(()),
+            _ if builds::may_pull(service) => {
+                Ok(engine.pull(name, &service.platform, &mut |_| {}).await?)
+            }
+            Ok(false) => Err(unavailable(name, wanted.build, &[])),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Copies the image with a name or id from other nodes, and gives it `name`. Returns false if no node has it.
+    async fn fetch_as(&self, name: &str, reference: &str) -> Result<bool, Failure> {
+        let request = FetchImage {
+            image: reference.to_owned(),
+            from: Vec::new(),
+        };
+        let sources = sources(&self.context.nodes, &request)?;
+        if sources.is_empty() {
+            return Ok(false);
+        }
+        let fetcher = self.transfer()?.fetcher;
+        match fetcher.fetch_build(name, reference, sources).await {
+            Ok(_) => Ok(true),
+            Err(e) if e.is_not_found() => Ok(false),
+            Err(e) => Err(e.into()),
+        }
+    }
+
+    /// Copies the missing images of services that have no build, because their request named none. Returns whether
+    /// any was copied. The plan pulls the others.
+    ///
+    /// # Errors
+    /// An image cannot be copied, and it cannot come from a registry either.
+    pub(crate) async fn fetch_missing(
+        &self,
+        project: &Project,
+        services: &[&str],
+        seen: &Observed,
+    ) -> Result<bool, Failure> {
+        let mut missing: BTreeMap<String, bool> = BTreeMap::new();
+        for service in services.iter().filter_map(|name| project.any_service(name)) {
+            let name = names::image(project, service);
+            let has_image = project.builds.contains_key(&service.name)
+                || seen.images.get(&name).is_some_and(|i| !i.id.is_empty());
+            if !has_image && service.provider.is_none() {
+                *missing.entry(name).or_default() |= service.build.is_some();
+            }
+        }
+        let mut any = false;
+        for (image, is_built) in missing {
+            match self.fetch_as(&image, &image).await {
+                Ok(fetched) => any |= fetched,
+                Err(failure) if is_built => return Err(failure),
+                Err(failure) => warn!(
+                    image,
+                    "cannot fetch the image from other nodes, a registry may have it: {}",
+                    failure.text()
+                ),
+            }
+        }
+        Ok(any)
+    }
+}
+
+/// Pulls a build by its digest. Without one it pulls the name, but never in place of an image that has it. `reasons`
+/// gets the errors.
+async fn pull_build(
+    engine: &Engine,
+    wanted: Wanted<'_>,
+    reasons: &mut Vec<String>,
+) -> Result<Option<Image>, Failure> {
+    let Wanted { name, build, .. } = wanted;
+    let by_digest = Some(build.repo_digest.as_str()).filter(|d| !d.is_empty() && *d != name);
+    let by_name = engine.image(name).await?.is_none().then_some(name);
+    for reference in by_digest.into_iter().chain(by_name) {
+        let platform = &wanted.service.platform;
+        if let Err(e) = engine.pull(reference, platform, &mut |_| {}).await {
+            reasons.push(e.to_string());
+            continue;
+        }
+        match engine.image(reference).await?.filter(|i| i.is(build)) {
+            Some(image) => return Ok(Some(image)),
+            None => reasons.push(format!("the registry has another build as {reference}")),
+        }
+    }
+    Ok(None)
+}
+
+/// The error for a build that this node cannot get. It reports the last of the `reasons`.
+pub(super) fn unavailable(name: &str, build: &ImageBuild, reasons: &[String]) -> Failure {
+    let reason = reasons
+        .last()
+        .map(|r| format!(" ({r})"))
+        .unwrap_or_default();
+    Failure::failed(format!("{}{reason}", builds::describe_missing(name, build))).help(
+        "start a node that has it, or deploy a new build with `wharfie up --build` or `wharfie up --pull always`",
+    )
+}

@@ -1,0 +1,106 @@
+//! Selects the images of an `up` among those of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use wharfie_api::failure::Failure;
+use wharfie_compose::model::{ImageBuild, Project};
+use wharfie_core::builds::{self, Candidates, Choice};
+use wharfie_core::report::Report;
+use wharfie_core::{Image, Observed, names};
+use wharfie_host::Scope;
+
+use super::Control;
+use crate::commands::image::look;
+use crate::output::warn;
+
+impl Control {
+    /// Observes a project for `up`: each name has the image that `up` is to use, which may be on another node. `fresh`
+    /// are the names that this command has built or pulled on the main node.
+    pub(crate) async fn observe_for_up(
+        &self,
+        project: &Project,
+        fresh: &BTreeSet<String>,
+    ) -> Result<Observed, Failure> {
+        let mut seen = self.engine.observe(Scope::Up(project)).await?;
+        if self.several() {
+            let services = project.services.values();
+            let services = services.chain(project.disabled_services.values());
+            let names: BTreeSet<String> = services.map(|s| names::image(project, s)).collect();
+            for name in names.difference(fresh) {
+                self.choose_image(name, &mut seen.images).await;
+            }
+        }
+        self.add_cluster(seen, project).await
+    }
+
+    async fn choose_image(&self, name: &str, images: &mut BTreeMap<String, Image>) {
+        let (main, own) = (images.get(name), self.own_image(name).await);
+        // Without any image, a build that no node has any more is pulled or built again.
+        let is_held = |build: &ImageBuild| self.reports().any(|r| r.build(build).is_some());
+        let current = self.builds.get(name);
+        let current = current.filter(|build| main.is_some() || own.is_some() || is_held(build));
+        let candidates = Candidates {
+            main,
+            own: own.as_ref(),
+            current,
+        };
+        let was_deployed = |fingerprint: &str| self.reports().any(|r| r.keeps_image(fingerprint));
+        let chosen = match builds::choose(candidates, was_deployed) {
+            // The main node copies the first image of a name, and the command shows the progress.
+            Some(Choice::Image(_)) if main.is_none() && current.is_none() => return,
+            Some(Choice::Image(image)) => image.clone(),
+            Some(Choice::Current(build)) => {
+                let is_other = |i: &&Image| !i.is(build) && i.platform == build.platform;
+                let is_main = self.nodes().iter().any(|n| n.me && self.is_home(n));
+                let here = if is_main { main } else { own.as_ref() };
+                if here.filter(is_other).is_some() {
+                    warn(&format!(
+                        "image {name} on this node is not newer than the deployed one, which stays: to deploy it, give it another tag and name that in the compose file"
+                    ));
+                }
+                Image {
+                    tagged: main.map_or(build.since, |image| image.tagged),
+                    ..Image::from(build)
+                }
+            }
+            None => return,
+        };
+        images.insert(name.to_owned(), chosen);
+    }
+
+    /// The reports of the nodes that may answer.
+    fn reports(&self) -> impl Iterator<Item = &Report> {
+        let reachable = self.nodes().iter().filter(|n| n.me || n.may_answer());
+        reachable.filter_map(|node| node.report.as_ref())
+    }
+
+    /// Makes the next change use the observed images.
+    pub(crate) fn prepared(&self, seen: &Observed) -> Self {
+        let known = seen.images.iter().filter(|(_, image)| !image.id.is_empty());
+        Self {
+            prepared: known.map(|(n, i)| (n.clone(), i.id.clone())).collect(),
+            ..self.clone()
+        }
+    }
+
+    /// This node's image of a name, if another node is the stack's main node.
+    pub(crate) async fn own_image(&self, name: &str) -> Option<Image> {
+        let places = self.places.as_ref()?;
+        let me = places.nodes().iter().find(|n| n.me)?;
+        let own = places.own().filter(|_| !self.is_home(me))?;
+        own.image(name).await.ok().flatten()
+    }
+
+    /// Tells the nodes about images that were just pulled or built. Engines do not send events for all of them.
+    pub(super) async fn tell_of_images(&self) {
+        let home = self
+            .nodes()
+            .iter()
+            .find(|n| self.is_home(n) || (self.on.is_none() && n.me));
+        let Some(home) = home else {
+            return;
+        };
+        // Agents of the first release do not know this request. They notice the image within half a minute.
+        let _: Result<(), Failure> = self.agent.post_json(&look(home), &()).await;
+    }
+}

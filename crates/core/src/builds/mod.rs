@@ -1,0 +1,212 @@
+//! Which image each service is created from. A rebuilt image keeps its name but gets another id.
+
+mod choose;
+mod identity;
+mod keep;
+
+use std::collections::BTreeMap;
+
+use wharfie_compose::model::{ImageBuild, Project, Service};
+
+pub use choose::{Candidates, Choice, choose};
+pub use identity::{fingerprint, is_keep_name, keep_name, runs_on};
+pub use keep::Needed;
+
+use crate::names;
+use crate::observed::Image;
+
+/// Number of digits of an image id in a revision.
+const ID_DIGITS: usize = 8;
+/// Number of digits of an image id in a message.
+const SHOWN_DIGITS: usize = 12;
+
+/// Describes an Engine's image as the build that a name has from `now` on, in seconds since 1970.
+#[must_use]
+pub fn build_of(name: &str, image: &Image, now: i64) -> ImageBuild {
+    let repository = names::repository(name);
+    let mut digests = image.repo_digests.iter();
+    let repo_digest = digests.find(|digest| names::repository(digest) == repository);
+    ImageBuild {
+        id: image.id.clone(),
+        anew: false,
+        fingerprint: image.fingerprint.clone(),
+        platform: image.platform.clone(),
+        repo_digest: repo_digest.cloned().unwrap_or_default(),
+        created: image.created,
+        since: now,
+    }
+}
+
+/// Returns the image that each service uses after an `up`. `found` has the current builds by image name.
+/// With `track_rebuilds`, a service gets another revision if its image name now has other content.
+#[must_use]
+pub fn resolve(
+    before: Option<&Project>,
+    project: &Project,
+    found: &BTreeMap<String, ImageBuild>,
+    track_rebuilds: bool,
+) -> BTreeMap<String, ImageBuild> {
+    let services = project.services.iter().chain(&project.disabled_services);
+    let each = services.filter_map(|(name, service)| {
+        let image = names::image(project, service);
+        let old = before.and_then(|before| {
+            let same = names::image(before, before.any_service(name)?) == image;
+            before.builds.get(name).filter(|_| same)
+        });
+        let build = match (found.get(&image), old) {
+            (None, old) => old?.clone(),
+            (Some(new), Some(old)) if is_build(old, &new.id, &new.fingerprint) => old.clone(),
+            (Some(new), old) => ImageBuild {
+                anew: track_rebuilds && old.is_some(),
+                ..new.clone()
+            },
+        };
+        Some((name.clone(), build))
+    });
+    each.collect()
+}
+
+/// Whether the image with this id and fingerprint is a build. Ids decide only if a fingerprint is unknown.
+pub(crate) fn is_build(build: &ImageBuild, id: &str, fingerprint: &str) -> bool {
+    match build.fingerprint.is_empty() || fingerprint.is_empty() {
+        true => build.id == id,
+        false => build.fingerprint == fingerprint,
+    }
+}
+
+/// The builds of a project by image name. If services of one name have different builds, it is the latest.
+#[must_use]
+pub fn by_name(project: &Project) -> BTreeMap<String, ImageBuild> {
+    let mut builds: Vec<_> = project.builds.iter().collect();
+    builds.sort_by_key(|(_, build)| build.since);
+    let named = builds.into_iter().filter_map(|(service, build)| {
+        let name = names::image(project, project.any_service(service)?);
+        Some((name, build.clone()))
+    });
+    named.collect()
+}
+
+/// The ids of [`by_name`].
+#[must_use]
+pub fn ids_by_name(project: &Project) -> BTreeMap<String, String> {
+    let builds = by_name(project).into_iter();
+    builds.map(|(name, build)| (name, build.id)).collect()
+}
+
+/// The references by which an Engine may know a build, apart from its image name.
+#[must_use]
+pub fn references(build: &ImageBuild) -> Vec<String> {
+    let kept = (!build.fingerprint.is_empty()).then(|| keep_name(&build.fingerprint));
+    kept.into_iter().chain([build.id.clone()]).collect()
+}
+
+/// Whether a node may use whichever image has the name, if it lacks a build. That is so if the build is for another
+/// platform, or cannot be recognised because an older agent stored it.
+#[must_use]
+pub fn may_substitute(build: &ImageBuild, node_platform: &str) -> bool {
+    build.fingerprint.is_empty() || !runs_on(&build.platform, node_platform)
+}
+
+/// Whether an agent may ask a registry for the image of a service.
+#[must_use]
+pub fn may_pull(service: &Service) -> bool {
+    service.build.is_none() && !matches!(service.pull_policy.as_str(), "never" | "build")
+}
+
+/// Whether the image name of a build can be given to an image: it is neither an id nor has it a digest.
+#[must_use]
+pub fn is_tag(name: &str, build: &ImageBuild) -> bool {
+    !name.contains('@') && !digits(&build.id).starts_with(digits(name))
+}
+
+/// Says that a build is not available.
+#[must_use]
+pub fn describe_missing(name: &str, build: &ImageBuild) -> String {
+    let id = digits(&build.id);
+    let id = id.get(..SHOWN_DIGITS).unwrap_or(id);
+    format!("no reachable node has build {id} of image {name}")
+}
+
+fn digits(id: &str) -> &str {
+    id.strip_prefix("sha256:").unwrap_or(id)
+}
+
+/// The end of a service's revision that identifies a rebuilt image; empty for the first image of a
+/// name.
+pub(crate) fn revision_suffix(project: &Project, service: &Service) -> String {
+    let build = project.builds.get(&service.name).filter(|b| b.anew);
+    build.map_or_else(String::new, |build| {
+        let id = digits(&build.id);
+        format!("-{}", id.get(..ID_DIGITS).unwrap_or(id))
+    })
+}
+
+/// Splits a revision into the hash of the service's definition and the id of a rebuilt image.
+pub(crate) fn split_revision(revision: &str) -> (&str, &str) {
+    revision.split_once('-').unwrap_or((revision, ""))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn project(image: &str) -> Project {
+        let text = format!(r#"{{"name": "shop", "services": {{"web": {{"image": "{image}"}}}}}}"#);
+        let mut project: Project = serde_json::from_str(&text).unwrap();
+        let named = project.services.iter_mut();
+        named.for_each(|(name, service)| service.name.clone_from(name));
+        project
+    }
+
+    fn found(name: &str, id: &str, fingerprint: &str) -> BTreeMap<String, ImageBuild> {
+        let image = Image {
+            id: format!("sha256:{id}"),
+            fingerprint: fingerprint.to_owned(),
+            ..Image::default()
+        };
+        BTreeMap::from([(name.to_owned(), build_of(name, &image, 0))])
+    }
+
+    #[test]
+    fn another_id_for_the_same_content_changes_nothing() {
+        let mut first = project("web:1");
+        first.builds = resolve(None, &first, &found("web:1", "aa", "same"), true);
+        let again = resolve(Some(&first), &first, &found("web:1", "bb", "same"), true);
+        assert_eq!(again, first.builds);
+    }
+
+    #[test]
+    fn a_build_has_the_digest_of_its_own_repository() {
+        let image = Image {
+            repo_digests: vec!["other@sha256:1".to_owned(), "redis@sha256:2".to_owned()],
+            ..Image::default()
+        };
+        let digest = |name| build_of(name, &image, 0).repo_digest;
+        assert_eq!(digest("docker.io/library/redis:7"), "redis@sha256:2");
+        assert_eq!(digest("host:5000/redis"), "");
+    }
+
+    #[test]
+    fn a_rebuilt_image_changes_the_revision() {
+        let ids = |id: &str| found("web:1", id, id);
+        let mut first = project("web:1");
+        first.builds = resolve(None, &first, &ids("aaaaaaaaaa"), true);
+        let revision = |p: &Project| crate::shared::revision(p, &p.services["web"]);
+        assert_eq!(revision(&first), revision(&project("web:1")));
+        let mut second = project("web:1");
+        second.builds = resolve(Some(&first), &second, &ids("bbbbbbbbbb"), true);
+        assert_eq!(revision(&second), revision(&first) + "-bbbbbbbb");
+        // No id is known, or the same one is given again.
+        for known in [BTreeMap::new(), ids("bbbbbbbbbb")] {
+            assert_eq!(resolve(Some(&second), &second, &known, true), second.builds);
+        }
+        // Another name always means another image.
+        let other = found("web:2", "cc", "cc");
+        let third = resolve(Some(&second), &project("web:2"), &other, true);
+        assert!(!third["web"].anew);
+        // Nodes of the first release do not track rebuilt images.
+        let mixed = resolve(Some(&first), &first, &ids("bbbbbbbbbb"), false);
+        assert!(!mixed["web"].anew);
+        assert_eq!(mixed["web"].id, "sha256:bbbbbbbbbb");
+    }
+}

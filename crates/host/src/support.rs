@@ -255,13 +255,11 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
         .values()
         .filter(|s| wharfie_compose::job::is_job(s));
     let mut containers: Vec<&str> = jobs.map(|s| s.name.as_str()).collect();
-    let mut builds: Vec<&str> = Vec::new();
     let mut networks: Vec<&str> = Vec::new();
     for step in &plan.steps {
         match &step.operation {
             Operation::CreateContainer { service, .. }
             | Operation::RecreateContainer { service, .. } => containers.push(service),
-            Operation::BuildImage { service, .. } => builds.push(service),
             Operation::CreateNetwork { network, .. } => networks.push(network),
             _ => {}
         }
@@ -358,17 +356,9 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
             }
         }
     }
-    for name in builds {
-        let Some(build) = project.any_service(name).and_then(|s| s.build.as_ref()) else {
-            continue;
-        };
-        let unsupported = crate::build::unsupported(name, build, builder);
-        findings.refused.extend(
-            unsupported
-                .into_iter()
-                .map(|(path, reason)| Finding { path, reason }),
-        );
-    }
+    findings
+        .refused
+        .extend(check_builds(project, plan, builder).refused);
     for key in networks {
         let Some(network) = project.networks.get(key) else {
             continue;
@@ -389,6 +379,27 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
     findings.refused.dedup();
     findings.notices.sort_by(|a, b| a.path.cmp(&b.path));
     findings.notices.dedup();
+    findings
+}
+
+/// Checks only the builds of a plan.
+#[must_use]
+pub fn check_builds(project: &Project, plan: &Plan, builder: Builder) -> Findings {
+    let mut findings = Findings::default();
+    for step in &plan.steps {
+        let Operation::BuildImage { service: name, .. } = &step.operation else {
+            continue;
+        };
+        let Some(build) = project.any_service(name).and_then(|s| s.build.as_ref()) else {
+            continue;
+        };
+        let unsupported = crate::build::unsupported(name, build, builder);
+        findings.refused.extend(
+            unsupported
+                .into_iter()
+                .map(|(path, reason)| Finding { path, reason }),
+        );
+    }
     findings
 }
 

@@ -108,7 +108,7 @@ impl Build {
             return Ok(());
         }
         let control = Control::connect_for(context, &project.name, None).await?;
-        control.check(&loaded, &plan)?;
+        control.check_builds(&loaded, &plan)?;
         let seen = control.observe(project).await?;
         let execution = Execution {
             build: BuildFlags {

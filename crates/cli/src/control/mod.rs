@@ -27,7 +27,7 @@ use wharfie_core::adoption::Adopted;
 use wharfie_core::network::spans_nodes;
 use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Intent, Plan};
-use wharfie_host::{Engine, ExecuteContext, Scope};
+use wharfie_host::{Engine, ExecuteContext, Scope, support};
 
 pub(crate) use wharfie_api::Client;
 
@@ -316,22 +316,14 @@ impl Control {
     /// Fails if the Engine does not support what a plan creates. Warns about attributes that it treats differently.
     pub(crate) fn check(&self, loaded: &Loaded, plan: &Plan) -> Result<(), Failure> {
         let (api, builder) = (self.engine().api(), self.engine().builder());
-        let findings = wharfie_host::support::check(&loaded.project, plan, api, builder);
-        for finding in &findings.notices {
-            let place = loaded
-                .locate(&finding.path)
-                .map(|l| format!("{l}: "))
-                .unwrap_or_default();
-            warn(&format!("{place}{}: {}", finding.path, finding.reason));
-        }
-        let mut faults = Faults::default();
-        for finding in &findings.refused {
-            faults.push(loaded.fault_at(
-                &finding.path,
-                format!("{}: {}", finding.path, finding.reason),
-            ));
-        }
-        faults.into_result().map_err(Failure::Refused)
+        let findings = support::check(&loaded.project, plan, api, builder);
+        report_findings(loaded, &findings)
+    }
+
+    /// The same for a plan that only builds images.
+    pub(crate) fn check_builds(&self, loaded: &Loaded, plan: &Plan) -> Result<(), Failure> {
+        let findings = support::check_builds(&loaded.project, plan, self.engine().builder());
+        report_findings(loaded, &findings)
     }
 
     /// Observes a project, with its images and its external networks and volumes.
@@ -602,6 +594,25 @@ impl Control {
         };
         stream::once(begin).flatten().boxed()
     }
+}
+
+/// Prints the notices, and fails with the refused attributes.
+fn report_findings(loaded: &Loaded, findings: &support::Findings) -> Result<(), Failure> {
+    for finding in &findings.notices {
+        let place = loaded
+            .locate(&finding.path)
+            .map(|l| format!("{l}: "))
+            .unwrap_or_default();
+        warn(&format!("{place}{}: {}", finding.path, finding.reason));
+    }
+    let mut faults = Faults::default();
+    for finding in &findings.refused {
+        faults.push(loaded.fault_at(
+            &finding.path,
+            format!("{}: {}", finding.path, finding.reason),
+        ));
+    }
+    faults.into_result().map_err(Failure::Refused)
 }
 
 /// Adds the location in the compose file to a fault, if it has one.

@@ -104,7 +104,12 @@ fn a_build_is_the_same_on_nodes_with_both_stores() {
 /// Gives a node its own image `only/here:1`.
 fn build_on(node: &Node, version: &str) {
     write_version(node, version);
-    let image = "services: {image: {build: ., image: 'only/here:1'}}";
+    // A build needs none of the secrets that the job's containers get.
+    let image = "
+services:
+  image: {build: ., image: 'only/here:1', secrets: [absent], x-wharfie: {schedule: '@yearly'}}
+secrets: {absent: {external: true}}
+";
     node.write("image.yaml", image);
     let engine = node.host.docker_host();
     node.ok(["-H", &engine, "-f", "image.yaml", "build"]);

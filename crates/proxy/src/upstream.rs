@@ -20,7 +20,12 @@ use crate::reader::Reader;
 /// Time that a task has to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// After this time without data the kernel checks whether the task is still there.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+const KEEPALIVE_TIME: Duration = Duration::from_secs(20);
+/// Pause between such checks.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
+/// Time in which the host of a task must acknowledge data or a check. A lost host sends no reset, and the kernel would
+/// retransmit a request for 15 minutes.
+const HOST_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long an unused connection is kept. Many servers close theirs after 60 s.
 pub(crate) const IDLE_LIFETIME: Duration = Duration::from_secs(50);
 /// After this time a connection is only used for requests that may be repeated: Node.js closes connections after 5 s, and
@@ -39,6 +44,19 @@ pub(crate) struct Connection {
     pub(crate) writer: OwnedWriteHalf,
     /// Whether it served a request before.
     pub(crate) reused: bool,
+    allows_pauses: bool,
+}
+
+impl Connection {
+    /// Lets the task stop reading for any time. The kernel applies [`HOST_TIMEOUT`] to a full receive window as well
+    /// (tcp(7), `TCP_USER_TIMEOUT`).
+    pub(crate) fn allow_pauses(&mut self, allowed: bool) {
+        if std::mem::replace(&mut self.allows_pauses, allowed) != allowed {
+            let timeout = (!allowed).then_some(HOST_TIMEOUT);
+            // This fails only for a connection that has ended.
+            let _ = socket2::SockRef::from(self.writer.as_ref()).set_tcp_user_timeout(timeout);
+        }
+    }
 }
 
 /// The PROXY header that begins a connection.
@@ -137,8 +155,12 @@ async fn open(address: SocketAddr, header: Option<ProxyHeader>) -> io::Result<Tc
     let mut stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
     stream.set_nodelay(true)?;
     // Otherwise connections to a task that vanished would stay for ever.
-    let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE_TIME);
-    socket2::SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+    let keepalive = socket2::TcpKeepalive::new()
+        .with_time(KEEPALIVE_TIME)
+        .with_interval(KEEPALIVE_INTERVAL);
+    let socket = socket2::SockRef::from(&stream);
+    socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_user_timeout(Some(HOST_TIMEOUT))?;
     if let Some(ProxyHeader { version, ends }) = header {
         let (from, to) = ends.unwrap_or((stream.local_addr()?, address));
         let version = match version {
@@ -160,6 +182,7 @@ pub(crate) async fn connect(
         reader: Reader::new(reader),
         writer,
         reused: false,
+        allows_pauses: false,
     })
 }
 
@@ -175,6 +198,7 @@ pub(crate) async fn http2(
     {
         return Ok(ready);
     }
+    // HTTP/2 has windows of its own, so a task keeps reading from the connection while a request waits.
     let stream = open(address, header).await?;
     let mut builder = h2::client::Builder::new();
     builder

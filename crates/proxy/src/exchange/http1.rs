@@ -17,6 +17,9 @@ use crate::upstream::{self, ProxyHeader, SURE_LIFETIME};
 /// their connections need no registration with epoll.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
+/// A body of this size fits into the receive buffer of a task that does not read.
+const SMALL_BODY_BYTES: u64 = 16 << 10;
+
 /// Results of the two directions of a request.
 enum Received {
     /// The response: status, size of its body, and whether the connection can be used again.
@@ -64,6 +67,11 @@ impl Request<'_> {
                     Err(error) => return Attempt::Failed(error, true),
                 },
             };
+            let is_small = matches!(
+                self.head.length,
+                Length::None | Length::Known(..=SMALL_BODY_BYTES)
+            );
+            connection.allow_pauses(!is_small || self.head.upgrade.is_some());
             let chunked = matches!(self.head.length, Length::Chunked | Length::UntilClose);
             let mut sink = Http1Sink::new(&mut connection.writer, self.http1_head(), chunked);
             let upload = UploadEnd::new(self.head.length);

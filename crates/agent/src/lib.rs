@@ -189,6 +189,7 @@ impl Agent {
         tokio::spawn(metrics::record_history(Arc::clone(&agent.metrics)));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
+        tokio::spawn(network::probe_peers(Arc::clone(&networks)));
         tokio::spawn(network::track_underlay(Arc::clone(&networks)));
         tokio::spawn(zone::reconcile(Arc::clone(&zone)));
         tokio::spawn(lan::reconcile(Arc::clone(&lan)));

@@ -1,6 +1,7 @@
 //! The state of a cluster in a few lines, for `wharfie status` and the dashboard.
 
 use wharfie_core::desired::service_of;
+use wharfie_core::report::NetworkFault;
 
 use crate::failure::Failure;
 use crate::{Client, Node, NodeState, StackInfo};
@@ -96,6 +97,21 @@ impl Status {
         )
     }
 
+    /// Pairs of nodes that are up, but whose probes get no answer. A problem that both report is listed once.
+    fn broken_paths(&self) -> Vec<(&Node, &NetworkFault)> {
+        let up = || self.nodes.iter().filter(|n| n.state == NodeState::Up);
+        let mut paths: Vec<(&Node, &NetworkFault)> = Vec::new();
+        for node in up() {
+            for fault in node.report.iter().flat_map(|r| &r.network_faults) {
+                let is_path = !fault.peer.is_empty() && up().any(|n| n.id == fault.peer);
+                if is_path && paths.iter().all(|(_, known)| known.what != fault.what) {
+                    paths.push((node, fault));
+                }
+            }
+        }
+        paths
+    }
+
     /// All problems at a time in milliseconds since 1970, those of nodes first.
     #[must_use]
     pub fn problems(&self, now: i64) -> Vec<Problem> {
@@ -106,6 +122,13 @@ impl Status {
             for (text, fix) in problems_of(node) {
                 add(Subject::Node(node.name.clone()), text, fix);
             }
+        }
+        for (node, fault) in self.broken_paths() {
+            add(
+                Subject::Node(node.name.clone()),
+                fault.what.clone(),
+                fault.fix.clone(),
+            );
         }
         for text in &self.overwritten {
             let fix = "check which change is the right one, and repeat it if it is the lost one";
@@ -243,6 +266,7 @@ fn problems_of(node: &Node) -> Vec<(String, String)> {
     // The last report of an unreachable node is outdated.
     let report = node.report.as_ref().filter(|_| node.may_answer());
     let faults = report.into_iter().flat_map(|r| &r.network_faults);
+    let faults = faults.filter(|f| f.peer.is_empty());
     problems.extend(faults.map(|f| (format!("node {name}: {}", f.what), doctor())));
     if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
         let text = format!(

@@ -162,6 +162,12 @@ pub struct NetworkFault {
     pub between: bool,
     /// Description in one sentence.
     pub what: String,
+    /// Id of the other node, if the problem is that probes between the two get no answer.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub peer: String,
+    /// What to do about it; empty if `what` says so.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub fix: String,
 }
 
 impl Report {

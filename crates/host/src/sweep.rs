@@ -119,6 +119,12 @@ async fn purge_namespace(
             purged.docker_user_rules
         ));
     }
+    if purged.firewall_rules > 0 {
+        let count = purged.firewall_rules;
+        report
+            .removed
+            .push(format!("{count} rules in the firewall of {of}"));
+    }
     if purged.neighbours > 0 {
         report
             .removed

@@ -6,14 +6,22 @@
 //! (<https://docs.docker.com/engine/network/packet-filtering-firewalls/>). There we accept
 //! connections to our bridges whose destination was translated, and connections to any bridge that
 //! the [`Redirector`](super::Redirector) marked. The user's rules in that chain come first.
+//!
+//! Docker's nftables back end (Engine 29) has no such chain. It drops the same connections in a table
+//! of its own, so there our rules go to the beginning of its base chain. The user's rules are in
+//! other tables then, and still apply.
 
 use wharfie_core::network::BRIDGE_PREFIX;
 
+use super::host_firewall::has_legacy_filter;
 use super::lan::{MARK, MARK_MASK};
 use super::nft::{Expr, Family, ForeignRule, Rule, TableId, Verdict};
 use super::{Error, Namespace};
 
 const CHAIN: &str = "DOCKER-USER";
+/// The table of the nftables back end, and its base chain for forwarded packets.
+const NFTABLES_TABLE: &str = "docker-bridges";
+const NFTABLES_CHAIN: &str = "filter-FORWARD";
 
 /// Size of `struct xt_conntrack_mtinfo3` (`linux/netfilter/xt_conntrack.h`), rounded up to 8 bytes,
 /// and the offsets of two of its fields.
@@ -35,33 +43,43 @@ const REDIRECTED: &str = "led on by the cluster";
 /// A rule in `DOCKER-USER`, for IPv4 and IPv6. The rules for published ports and for LAN addresses
 /// are managed separately.
 pub struct DockerUserRule {
-    v4: ForeignRule,
-    v6: ForeignRule,
-    rule: Rule,
+    /// The places for IPv4 and IPv6 with the rule for each: those of iptables, then those of nftables.
+    places: [([ForeignRule; 2], Rule); 2],
     namespace: Namespace,
 }
 
 impl DockerUserRule {
     /// The rule for published ports: accepts connections to our bridges.
     pub fn open(host: &Namespace) -> Result<Self, Error> {
-        Self::with(host, published(), PUBLISHED)
+        let native = Rule::new()
+            .out_interface(&format!("{BRIDGE_PREFIX}*"))
+            .has_dnat();
+        Self::with(host, (published(), native), PUBLISHED)
     }
 
     /// The rule for LAN addresses: accepts connections that the [`Redirector`](super::Redirector)
     /// redirects, whichever bridges the containers are on.
     pub fn for_redirected(host: &Namespace) -> Result<Self, Error> {
-        Self::with(host, redirected(), REDIRECTED)
+        let native = Rule::new().connection_mark(MARK_MASK, MARK);
+        Self::with(host, (redirected(), native), REDIRECTED)
     }
 
-    fn with(host: &Namespace, rule: Rule, note: &'static str) -> Result<Self, Error> {
-        let table = |family| TableId {
-            family,
-            name: "filter",
+    fn with(
+        host: &Namespace,
+        (compatible, native): (Rule, Rule),
+        note: &'static str,
+    ) -> Result<Self, Error> {
+        let open = |name, chain| -> Result<[ForeignRule; 2], Error> {
+            let open = |family| ForeignRule::open(host, TableId { family, name }, chain, note);
+            Ok([open(Family::Ip)?, open(Family::Ip6)?])
         };
+        let accept = |rule: Rule| rule.counter().verdict(Verdict::Accept).note(note);
+        let of_nftables = open(NFTABLES_TABLE, NFTABLES_CHAIN)?.map(ForeignRule::first);
         Ok(Self {
-            v4: ForeignRule::open(host, table(Family::Ip), CHAIN, note)?,
-            v6: ForeignRule::open(host, table(Family::Ip6), CHAIN, note)?,
-            rule: rule.counter().verdict(Verdict::Accept).note(note),
+            places: [
+                (open("filter", CHAIN)?, accept(compatible)),
+                (of_nftables, accept(native)),
+            ],
             namespace: host.clone(),
         })
     }
@@ -70,20 +88,13 @@ impl DockerUserRule {
     /// Returns whether packets get through. They may not if the legacy iptables filters them, which
     /// we cannot tell.
     pub fn set_enabled(&mut self, enabled: bool) -> Result<bool, Error> {
-        let desired = enabled.then_some(&self.rule);
-        let v4 = self.v4.set(desired)?;
-        self.v6.set(desired)?;
-        Ok(v4 || !self.has_legacy_filter())
-    }
-
-    /// Whether the legacy iptables (`ip_tables`, not `nf_tables`) has a filter table.
-    fn has_legacy_filter(&self) -> bool {
-        let names = self
-            .namespace
-            .enter("read the names of iptables tables", || {
-                std::fs::read_to_string("/proc/thread-self/net/ip_tables_names")
-            });
-        names.is_ok_and(|names| names.lines().any(|line| line == "filter"))
+        let mut has_chain = false;
+        for ([v4, v6], rule) in &mut self.places {
+            let desired = enabled.then_some(&*rule);
+            has_chain |= v4.set(desired)?;
+            v6.set(desired)?;
+        }
+        Ok(has_chain || !has_legacy_filter(&self.namespace))
     }
 }
 
@@ -126,7 +137,9 @@ fn all(namespace: &Namespace) -> Result<[DockerUserRule; 2], Error> {
 pub(crate) fn count_ours(namespace: &Namespace) -> Result<usize, Error> {
     let mut count = 0;
     for mut rule in all(namespace)? {
-        count += rule.v4.count()? + rule.v6.count()?;
+        for place in rule.places.iter_mut().flat_map(|(places, _)| places) {
+            count += place.count()?;
+        }
     }
     Ok(count)
 }

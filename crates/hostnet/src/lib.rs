@@ -15,6 +15,7 @@ mod encryption;
 mod error;
 mod firewall;
 mod hold;
+mod host_firewall;
 mod isolation;
 mod lan;
 mod listeners;
@@ -44,6 +45,7 @@ pub use encryption::{ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypte
 pub use error::Error;
 pub use firewall::{Action, ContainerFirewall, Direction, Firewall, FirewallRule, Hits};
 pub use hold::{Hold, hold_connections};
+pub use host_firewall::{ClosedFirewall, HostFirewall};
 pub use isolation::{IsolatedNetwork, Isolation, Isolator};
 pub use lan::{
     Conflicts, LanAddress, LanAddresses, LanChanges, LanDevice, OwnAddress, Redirected,
@@ -57,8 +59,9 @@ pub use mtu::link_mtu;
 pub use netns::Namespace;
 pub use nflog::{NflogPacket, NflogReader};
 pub use overlay::{
-    BypassRules, BypassedOverlay, Endpoint, LinkMonitor, Overlay, OverlayChanges, Overlays,
-    VXLAN_PORT, VethPair, overlay_device_name, veth_pairs,
+    BypassRules, BypassedOverlay, Endpoint, LinkMonitor, Overlay, OverlayChanges, OverlayProbe,
+    Overlays, VXLAN_PORT, VethPair, enable_hairpin, overlay_device_name, probe_overlays,
+    veth_pairs,
 };
 pub use protocol::Protocol;
 pub use published::{Published, Publisher, Publishing};

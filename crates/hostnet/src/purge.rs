@@ -2,7 +2,10 @@
 
 use std::net::IpAddr;
 
-use super::{Error, LanAddresses, Namespace, docker_user, encryption, nft, overlay, reply_routes};
+use super::{
+    Error, LanAddresses, Namespace, docker_user, encryption, host_firewall, nft, overlay,
+    reply_routes,
+};
 
 /// What [`purge`] removed, or would remove.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -13,8 +16,10 @@ pub struct Purged {
     pub tables: Vec<String>,
     /// The number of routing rules and routes.
     pub routes: usize,
-    /// The number of rules in Docker's chain `DOCKER-USER`.
+    /// The number of rules in Docker's chains.
     pub docker_user_rules: usize,
+    /// The number of rules in the chains of the host's firewall.
+    pub firewall_rules: usize,
     /// The number of neighbour and forwarding entries.
     pub neighbours: usize,
     /// Service addresses on the LAN.
@@ -30,6 +35,7 @@ pub fn purgeable(namespace: &Namespace) -> Result<Purged, Error> {
         devices,
         neighbours,
         docker_user_rules: docker_user::count_ours(namespace)?,
+        firewall_rules: host_firewall::count_ours(namespace)?,
         addresses: LanAddresses::open(namespace)?.all()?,
         routes: routes + reply_routes::count_ours(namespace)?,
         tables: nft::list_ours(namespace)?,
@@ -39,6 +45,7 @@ pub fn purgeable(namespace: &Namespace) -> Result<Purged, Error> {
 /// Removes everything with our mark from a namespace of the host or a container, and nothing else.
 pub fn purge(namespace: &Namespace) -> Result<Purged, Error> {
     let docker_user_rules = docker_user::remove_all(namespace)?;
+    let firewall_rules = host_firewall::remove_all(namespace)?;
     // Addresses go before the rules that handle packets for them.
     let addresses = LanAddresses::open(namespace)?.remove_all()?;
     let (mut devices, neighbours) = overlay::remove_all(namespace)?;
@@ -48,6 +55,7 @@ pub fn purge(namespace: &Namespace) -> Result<Purged, Error> {
         devices,
         neighbours,
         docker_user_rules,
+        firewall_rules,
         addresses,
         routes: routes + reply_routes::remove_all(namespace)?,
         tables: nft::remove_ours(namespace)?,

@@ -100,6 +100,14 @@ impl Change {
         }
     }
 
+    /// Like [`Self::modify`] for a bridge port, but does nothing if it no longer exists.
+    pub(crate) fn modify_if_device_exists(message: RouteNetlinkMessage) -> Self {
+        Self {
+            tolerated: &[Errno::NODEV, Errno::OPNOTSUPP],
+            ..Self::modify(message)
+        }
+    }
+
     /// Removes an object if it exists.
     pub(crate) fn remove(message: RouteNetlinkMessage) -> Self {
         let tolerated = &[

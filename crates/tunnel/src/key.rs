@@ -10,6 +10,9 @@ use boringtun::x25519;
 pub struct PublicKey(pub [u8; 32]);
 
 /// A private key. Its `Debug` output hides the value.
+///
+/// It is always clamped (RFC 7748, section 5). The kernel stores keys in that form, so a key that is
+/// read from a device equals the one that was written.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PrivateKey([u8; 32]);
 
@@ -34,7 +37,7 @@ impl PrivateKey {
             Ok(bytes.len()),
             "the kernel provides random numbers"
         );
-        Self(bytes)
+        Self::from_bytes(bytes)
     }
 
     /// Computes the public key.
@@ -55,7 +58,9 @@ impl PrivateKey {
 
     /// Restores a key from its raw bytes.
     #[must_use]
-    pub fn from_bytes(bytes: [u8; 32]) -> Self {
+    pub fn from_bytes(mut bytes: [u8; 32]) -> Self {
+        bytes[0] &= 0b1111_1000;
+        bytes[31] = bytes[31] & 0b0111_1111 | 0b0100_0000;
         Self(bytes)
     }
 
@@ -96,7 +101,7 @@ impl FromStr for PrivateKey {
     type Err = InvalidKey;
 
     fn from_str(text: &str) -> Result<Self, InvalidKey> {
-        unhex(text).map(Self)
+        unhex(text).map(Self::from_bytes)
     }
 }
 
@@ -125,6 +130,15 @@ fn unhex(text: &str) -> Result<[u8; 32], InvalidKey> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn private_keys_are_clamped_as_the_kernel_stores_them() {
+        let ones: PrivateKey = "ff".repeat(32).parse().unwrap();
+        assert_eq!(ones.reveal(), format!("f8{}7f", "ff".repeat(30)));
+        assert_eq!(PrivateKey::from_bytes([0; 32]).bytes()[31], 0x40);
+        let key = PrivateKey::generate();
+        assert_eq!(PrivateKey::from_bytes(*key.bytes()), key);
+    }
 
     #[test]
     fn public_keys_match_the_rfc() {

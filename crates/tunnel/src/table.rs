@@ -86,7 +86,7 @@ impl Table {
         // up from a random start is enough.
         let random = PrivateKey::generate();
         let next_index =
-            u32::from_le_bytes([random.bytes()[0], random.bytes()[1], random.bytes()[2], 0]);
+            u32::from_le_bytes([random.bytes()[1], random.bytes()[2], random.bytes()[3], 0]);
         Self {
             identity: None,
             port: 0,
@@ -150,7 +150,8 @@ impl Table {
             self.port = port;
         }
         let key = set.private_key.as_ref();
-        if let Some(key) = key.filter(|key| self.identity.as_ref().map(|i| &i.key) != Some(key)) {
+        let new_key = key.filter(|key| self.identity.as_ref().map(|i| &i.key) != Some(key));
+        if let Some(key) = new_key {
             self.set_identity(key);
         }
         if set.replace_peers {
@@ -167,7 +168,7 @@ impl Table {
         let new = self
             .peers
             .iter()
-            .filter(|(key, _)| !known.contains(key) || set.private_key.is_some());
+            .filter(|(key, _)| !known.contains(key) || new_key.is_some());
         let ready =
             |peer: &Peer| peer.keepalive.load(Ordering::Relaxed) > 0 && peer.endpoint().is_some();
         new.filter(|(_, (peer, _))| ready(peer))

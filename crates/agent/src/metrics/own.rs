@@ -209,6 +209,15 @@ impl MetricsManager {
         for (name, node) in &nodes {
             family.add(&[("node", name)], self.context.cache.is_drained(&node.id));
         }
+        let help = "1 if the node's probes of the container network get no answer from the peer.";
+        let mut family = text.gauge("wharfie_cluster_path_broken", help);
+        for (name, node) in &nodes {
+            for fault in report(node).into_iter().flat_map(|r| &r.network_faults) {
+                if let Some((peer, _)) = nodes.iter().find(|(_, n)| n.id == fault.peer) {
+                    family.add(&[("node", name), ("peer", peer)], true);
+                }
+            }
+        }
         let tasks = tasks(&snapshot, view);
         let rows = tasks.iter();
         let rows =

@@ -9,7 +9,9 @@ use std::time::Duration;
 
 use tracing::info;
 use wharfie_api::settings::Settings;
-use wharfie_core::network::encrypt::{self, Demand, Encryption, Plan, Reason, RotationStep};
+use wharfie_core::network::encrypt::{
+    self, Demand, Encryption, Plan, Postponement, Reason, RotationStep,
+};
 use wharfie_core::network::{self, Node};
 use wharfie_hostnet::{
     self as net, ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Namespace,
@@ -35,6 +37,12 @@ struct NodeKeys {
     next: Option<(PrivateKey, i64)>,
     /// When the current key came into use.
     since: i64,
+    /// The key that the other nodes are told. It follows `key` once the device has that: before, they would
+    /// refuse what the device still sends under the old one.
+    reported: PublicKey,
+    postponement: Postponement,
+    /// The peers that a previous agent configured, as long as their nodes have not reported.
+    inherited: Vec<EncryptedPeer>,
 }
 
 /// Settings of the encryption device.
@@ -68,14 +76,18 @@ impl Keys {
     fn lock(&self, settings: &Settings) -> MutexGuard<'_, Option<NodeKeys>> {
         let mut keys = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if keys.is_none() {
-            let device_key = Namespace::here()
+            let running = Namespace::here()
                 .and_then(|host| Encrypter::open(&host, &tunnel_socket(settings), VERSION))
                 .ok()
-                .and_then(|encrypter| encrypter.key());
+                .and_then(|encrypter| encrypter.running());
+            let (key, inherited) = running.unwrap_or_else(|| (PrivateKey::generate(), Vec::new()));
             *keys = Some(NodeKeys {
-                key: device_key.unwrap_or_else(PrivateKey::generate),
+                reported: key.public(),
+                key,
                 next: None,
                 since: now(),
+                postponement: Postponement::default(),
+                inherited,
             });
         }
         keys
@@ -97,14 +109,16 @@ impl NetworkManager {
             return reported;
         }
         if let Some(keys) = &*self.keys.lock(&settings) {
-            reported.key = Some(keys.key.public().to_string());
-            reported.next = keys.next.as_ref().map(|(key, _)| key.public().to_string());
+            let pending = Some(keys.key.public()).filter(|key| *key != keys.reported);
+            let next = keys.next.as_ref().map(|(key, _)| key.public());
+            reported.key = Some(keys.reported.to_string());
+            reported.next = pending.or(next).map(|key| key.to_string());
         }
         reported
     }
 
     /// Announces or activates a new key if it is time for that. Returns the time until the next step.
-    pub(super) fn rotate_keys(&self) -> Duration {
+    pub(super) fn rotate_keys(&self, state: &NetworkState, plans: &PeerPlans) -> Duration {
         let settings = self.context.settings.borrow().clone();
         let mut keys = self.keys.lock(&settings);
         let Some(keys) = keys.as_mut() else {
@@ -112,7 +126,20 @@ impl NetworkManager {
         };
         let announced = keys.next.as_ref().map(|(_, at)| *at);
         let lifetime = settings.network.key_lifetime;
-        let (step, left) = encrypt::rotation_step(keys.since, lifetime, announced, now());
+        let peers = state
+            .nodes()
+            .filter_map(|node| match &plans.get(&node.address?)?.plan {
+                Plan::Encrypted { next, .. } if node.id != state.me => {
+                    Some((node.id.as_str(), node.live && node.heard, next.is_some()))
+                }
+                _ => None,
+            });
+        keys.postponement.observe(&state.me, peers, now());
+        let postponed = keys.postponement.left(keys.since, lifetime, now());
+        let (step, left) = match encrypt::rotation_step(keys.since, lifetime, announced, now()) {
+            (RotationStep::Switch, _) if postponed > 0 => (RotationStep::Stay, postponed),
+            due => due,
+        };
         match (step, keys.next.take()) {
             (RotationStep::Stay, next) => {
                 keys.next = next;
@@ -129,6 +156,43 @@ impl NetworkManager {
         Duration::ZERO
     }
 
+    /// Tells the other nodes the key that the device now has.
+    pub(super) fn report_key(&self, device: &DeviceSettings) {
+        let mut keys = self.keys.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = device.key.public();
+        if let Some(keys) = keys.as_mut().filter(|keys| keys.reported != key) {
+            keys.reported = key;
+            self.context.notify.report();
+        }
+    }
+
+    /// Decides how this node sends packets to each other node. Sessions of a previous agent continue with
+    /// nodes that have not reported yet.
+    pub(super) fn plan_peers(&self, state: &NetworkState) -> PeerPlans {
+        let mut plans = plan_peers(state);
+        let settings = self.context.settings.borrow().clone();
+        let mut keys = self.keys.lock(&settings);
+        let Some(keys) = keys.as_mut() else {
+            return plans;
+        };
+        let unheard = state.unheard_addresses();
+        keys.inherited
+            .retain(|peer| unheard.contains(&peer.address));
+        for peer in &keys.inherited {
+            if let Some(known) = plans
+                .get_mut(&peer.address)
+                .filter(|p| p.plan != Plan::Clear)
+            {
+                known.plan = Plan::Encrypted {
+                    key: peer.key.to_string(),
+                    next: None,
+                    port: peer.endpoint.port(),
+                };
+            }
+        }
+        plans
+    }
+
     /// The settings of the encryption device.
     pub(super) fn encryption_device(&self) -> Option<DeviceSettings> {
         let settings = self.context.settings.borrow().clone();
@@ -142,8 +206,8 @@ impl NetworkManager {
     }
 }
 
-/// Decides how this node sends packets to each other node.
-pub(super) fn plan_peers(state: &NetworkState) -> PeerPlans {
+/// Decides how this node sends packets to each other node, from their reports.
+fn plan_peers(state: &NetworkState) -> PeerPlans {
     let Some(this_node) = state.this_node() else {
         return PeerPlans::new();
     };
@@ -210,6 +274,8 @@ pub(super) struct OverlayEncryption {
     applied: Option<net::Encryption>,
     /// The last plans, and earlier ones that still apply ([`remaining_plans`]).
     plans: PeerPlans,
+    /// Whether the kernel is known to have no configuration, not even that of a previous agent.
+    is_purged: bool,
 }
 
 impl OverlayEncryption {
@@ -230,8 +296,10 @@ impl OverlayEncryption {
         self.plans = remaining_plans(&self.plans, plans, is_member, is_used);
         self.plans.extend(plans.clone());
         let is_needed = self.plans.values().any(|peer| peer.plan != Plan::Clear);
+        // Without any plan, as before the addresses are known, a previous agent's sessions may be in use.
+        let is_undecided = self.plans.is_empty() && state.nodes().nth(1).is_some();
         let Some(device) = device.filter(|_| is_needed) else {
-            return self.purge();
+            return self.purge(device.filter(|_| !is_undecided));
         };
         let desired = kernel_encryption(&self.plans, device);
         if self.applied.as_ref() == Some(&desired) && !repair {
@@ -244,7 +312,7 @@ impl OverlayEncryption {
                 self.encrypter.insert(encrypter)
             }
         };
-        self.applied = None;
+        (self.applied, self.is_purged) = (None, false);
         encrypter.apply(&desired, &mut || start_tunnel(&device.socket, &device.log))?;
         self.applied = Some(desired);
         Ok(())
@@ -257,14 +325,19 @@ impl OverlayEncryption {
         protected.map(|(address, _)| *address).collect()
     }
 
-    /// Removes all configuration from the kernel.
-    pub(super) fn purge(&mut self) -> Result<(), net::Error> {
+    /// Removes all configuration from the kernel. With `device`, this includes that of a previous agent, which
+    /// may have had other settings.
+    pub(super) fn purge(&mut self, device: Option<&DeviceSettings>) -> Result<(), net::Error> {
         self.applied = None;
         self.plans.clear();
-        match &mut self.encrypter {
-            None => {}
-            Some(encrypter) => encrypter.purge()?,
+        match (&mut self.encrypter, device) {
+            (Some(encrypter), _) => encrypter.purge()?,
+            (None, Some(device)) if !self.is_purged => {
+                Encrypter::open(&Namespace::here()?, &device.socket, VERSION)?.purge()?;
+            }
+            (None, _) => return Ok(()),
         }
+        self.is_purged = true;
         self.encrypter = None;
         Ok(())
     }
@@ -293,7 +366,7 @@ fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encrypt
         match &peer.plan {
             Plan::Clear => {}
             Plan::Blocked(_) => blocked.push(*address),
-            Plan::Encrypted { key, next, port } => {
+            Plan::Encrypted { key, port, .. } => {
                 let Ok(key) = key.parse::<PublicKey>() else {
                     blocked.push(*address);
                     continue;
@@ -302,7 +375,6 @@ fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encrypt
                     address: *address,
                     endpoint: SocketAddr::new(*address, *port),
                     key,
-                    next: next.as_ref().and_then(|next| next.parse().ok()),
                 });
             }
         }

@@ -13,13 +13,16 @@ mod firewall;
 mod firewall_log;
 mod firewalled_start;
 mod flows;
+mod hairpin;
 mod holds;
 mod host;
+mod host_firewall;
 mod inspect;
 mod ipam;
 mod one_host;
 mod overlays;
 mod pid_lookup;
+mod probes;
 mod published_ports;
 mod quarantine;
 mod reconciler;
@@ -48,7 +51,9 @@ use faults::Faults;
 use firewall_log::FirewallLog;
 pub(crate) use holds::HeldServices;
 pub(crate) use host::host_routes;
+use host_firewall::FirewallOpenings;
 use ipam::Addressing;
+pub(crate) use probes::probe_peers;
 use quarantine::Quarantine;
 pub(crate) use reconciler::reconcile;
 pub(crate) use routes::routes as api;
@@ -72,6 +77,8 @@ pub(crate) struct NetworkManager {
     faults: Faults,
     /// Packets that firewalls drop on this node.
     firewall_log: FirewallLog,
+    /// Our rules in the firewall of the host.
+    host_firewall: FirewallOpenings,
     /// The use of tasks that may sleep.
     meters: Meters,
     /// The DNS server for containers, once the reconciler has started it.
@@ -88,6 +95,7 @@ impl NetworkManager {
             addressing: Addressing::default(),
             faults: Faults::default(),
             firewall_log: FirewallLog::default(),
+            host_firewall: FirewallOpenings::default(),
             meters: Meters::default(),
             dns_server: OnceLock::new(),
             context,

@@ -19,6 +19,9 @@ pub(super) struct NodeOverlays {
     applied: Vec<Overlay>,
     /// Endpoints that no longer exist but are still in the kernel, with the VNIs of their networks.
     departed: Vec<(u32, Endpoint)>,
+    /// Endpoints that a previous agent configured on nodes that have not reported yet, by VNI. `None` until
+    /// the kernel was asked.
+    inherited: Option<BTreeMap<u32, Vec<Endpoint>>>,
 }
 
 impl NodeOverlays {
@@ -47,12 +50,21 @@ impl NodeOverlays {
             return Ok(());
         };
         let remote = state.with_snapshot(overlays);
+        let inherited = self.inherited_endpoints(state)?;
         let desired = bridged_networks(state).filter_map(|(name, object, bridge)| {
-            let overlay = remote.get(name)?;
+            let kept = inherited.get(&object.vni).into_iter().flatten();
+            let kept = kept.flat_map(|e| e.addresses.iter().map(|a| (*a, (e.mac, e.host))));
+            let reported = remote.get(name).into_iter().flat_map(|o| &o.remote);
+            let reported = reported.map(|(address, at)| (*address, (Mac(at.mac.0), at.host)));
+            // Of two entries for an address, the later one stays.
+            let mut by_address = BTreeMap::new();
+            by_address.extend(kept.chain(reported));
+            if by_address.is_empty() {
+                return None;
+            }
             let mut endpoints: BTreeMap<(Mac, IpAddr), Vec<IpAddr>> = BTreeMap::new();
-            for (address, at) in &overlay.remote {
-                let addresses = endpoints.entry((Mac(at.mac.0), at.host)).or_default();
-                addresses.push(*address);
+            for (address, at) in by_address {
+                endpoints.entry(at).or_default().push(address);
             }
             let endpoints = endpoints.into_iter();
             let endpoints = endpoints.filter(|((_, host), _)| host.is_ipv4() == local.is_ipv4());
@@ -82,6 +94,24 @@ impl NodeOverlays {
             }
         }
         Ok(())
+    }
+
+    /// The endpoints of nodes that have not reported since this agent started. Their containers may well be
+    /// running, so they stay reachable.
+    fn inherited_endpoints(
+        &mut self,
+        state: &NetworkState,
+    ) -> Result<&BTreeMap<u32, Vec<Endpoint>>, Error> {
+        let unheard = state.unheard_addresses();
+        let mut inherited = match self.inherited.take() {
+            Some(inherited) => inherited,
+            None if unheard.is_empty() => BTreeMap::new(),
+            None => Overlays::open(&Namespace::here()?)?.endpoints()?,
+        };
+        for endpoints in inherited.values_mut() {
+            endpoints.retain(|endpoint| unheard.contains(&endpoint.host));
+        }
+        Ok(self.inherited.insert(inherited))
     }
 
     fn configure(&mut self, desired: Vec<Overlay>, repair: bool) -> Result<(), Error> {

@@ -25,11 +25,12 @@ use wharfie_hostnet::{
 use super::bridge_bypass::BridgeBypass;
 use super::container_dns::dns_candidate;
 use super::container_netns::{ContainerNetns, DesiredNetns, lan_vip, service_vips};
-use super::encryption::{DeviceSettings, OverlayEncryption, PeerPlans, blocked_peers, plan_peers};
+use super::encryption::{DeviceSettings, OverlayEncryption, PeerPlans, blocked_peers};
 use super::faults::{CheckFaults, NO_NFTABLES, network_of_error, state_faults};
 use super::firewall::{Firewalls, compile_firewalls, kernel_firewall};
 use super::firewall_log::logged_containers;
 use super::firewalled_start::add_missing_firewalls;
+use super::hairpin::Hairpins;
 use super::holds::Holds;
 use super::overlays::NodeOverlays;
 use super::pid_lookup::PidLookup;
@@ -70,6 +71,7 @@ struct Desired {
 struct Reconciler {
     overlays: NodeOverlays,
     bypass: BridgeBypass,
+    hairpins: Hairpins,
     isolation: Option<(Isolator, Isolation)>,
     encryption: OverlayEncryption,
     ports: PortPublisher,
@@ -101,7 +103,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let mut forwards = Forwards::default();
     let mut pids = PidLookup::new();
     let started = Instant::now();
-    let mut repaired = Instant::now();
+    let mut next_repair = Instant::now() + REPAIR_INTERVAL;
     // Whether the store says that the kernel may contain something of ours. `None` if this is not known yet.
     let mut recorded = None;
     loop {
@@ -177,19 +179,19 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         let unavailable = forwards.set(&ports.forwards);
         failed.extend(ports.remove_unavailable(&unavailable));
         reconciler.timings.record("repair");
-        let peer_plans = plan_peers(&state);
+        let peer_plans = manager.plan_peers(&state);
         let blocked = blocked_peers(&peer_plans, &state);
         let encryption_device = manager.encryption_device();
-        pause = pause.min(manager.rotate_keys());
+        pause = pause.min(manager.rotate_keys(&state, &peer_plans));
         // Blocked peers are no reason to retry soon.
         let has_failed = !failed.is_empty();
         failed.extend(blocked);
         failed.into_iter().for_each(|f| reconciler.add_fault(f));
         let new = reconciler.new_containers(&state, &firewalls);
         reconciler.timings.record("plans");
-        let repair = repaired.elapsed() >= REPAIR_INTERVAL;
+        let repair = Instant::now() >= next_repair;
         if repair {
-            repaired = Instant::now();
+            next_repair = Instant::now() + REPAIR_INTERVAL;
             manager.delete_stale_slices(&state).await;
         }
         if !state.is_cluster_known(started.elapsed()) {
@@ -231,6 +233,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         tokio::select! {
             () = manager.context.notify.networks.notified() => tokio::time::sleep(DEBOUNCE).await,
             () = pids.wait() => {}
+            // A firewall that is reloaded may flush our tables along with its own.
+            () = manager.host_firewall.wait_for_repair() => next_repair = Instant::now(),
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -406,17 +410,26 @@ impl Reconciler {
                 let plans = (state, peer_plans);
                 self.encryption.apply(plans, is_used, device, repair)
             }
-            None => self.encryption.purge(),
+            None => self.encryption.purge(encryption_device.as_ref()),
         };
         self.timings.record("encryption");
         let mut is_protected = encrypted.is_ok();
-        if let Err(e) = encrypted {
-            failed.push(e.to_string());
+        match (encrypted, encryption_device) {
+            (Err(e), _) => failed.push(e.to_string()),
+            (Ok(()), Some(device)) => manager.report_key(device),
+            (Ok(()), None) => {}
         }
         if let Err(e) = self.isolate_networks(state, peer_plans, repair) {
             // A kernel without nftables cannot isolate networks. Its overlays work nevertheless.
             is_protected &= matches!(e, NetError::NotSupported { .. });
             failed.push(describe_error(e));
+        }
+        let has_bridges = bridged_networks(state).next().is_some();
+        match manager.host_firewall.apply(has_bridges, repair) {
+            Ok(_) | Err(NetError::NotSupported { .. }) => {}
+            Err(e) => failed.push(format!(
+                "cannot open the host's firewall for cluster networks: {e}"
+            )),
         }
         self.timings.record("isolation");
         let mut is_complete = true;
@@ -584,6 +597,7 @@ impl Reconciler {
         self.containers.retain(|id, _| configured.contains_key(id));
         update_quarantine(containers, firewalls, quarantine, repair);
         let (mut failed, mut veth_pairs) = (Vec::new(), BTreeSet::new());
+        let mut hairpins = BTreeSet::new();
         self.awaits_firewalls = false;
         for (id, container) in configured {
             let rules = firewalls.get(&service_of(container));
@@ -601,13 +615,16 @@ impl Reconciler {
                 default_gateways: state.default_gateways(container),
                 dns: dns_candidate(state, container, &static_addresses, rules),
             };
+            let is_published = !desired.reply_gateways.is_empty();
             let needs_firewall = rules.is_some();
             let running = running.get(id).copied();
             match self.configure_container(id, running, desired, dns_server, repair) {
                 Ok(true) => {
                     quarantine.release(addresses_of(container));
                     if let Some(netns) = self.containers.get_mut(id) {
-                        veth_pairs.extend(netns.veth_pairs(&container.networks));
+                        let pairs = netns.veth_pairs(&container.networks);
+                        veth_pairs.extend(pairs);
+                        hairpins.extend(pairs.iter().filter(|_| is_published));
                     }
                 }
                 Ok(false) => self.awaits_firewalls |= needs_firewall,
@@ -631,6 +648,7 @@ impl Reconciler {
                 }
             }
         }
+        failed.extend(self.hairpins.apply(hairpins).err().map(describe_error));
         (failed, veth_pairs)
     }
 

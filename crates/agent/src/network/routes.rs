@@ -17,6 +17,7 @@ use wharfie_api::network::{
 };
 use wharfie_api::nodes::AGENT;
 use wharfie_api::{Fault, Node};
+use wharfie_core::network::trace::PacketPath;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
 use wharfie_host::sweep::{CleanupReport, CleanupScope, sweep};
@@ -25,6 +26,7 @@ use crate::json::Json;
 
 use super::firewall::compile_firewalls;
 use super::firewall_log::is_selected;
+use super::probes::{ProbeOutcome, ProbeRequest};
 use super::reconciler::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
 use crate::forward::{TargetNode, read_or_forward};
@@ -40,6 +42,7 @@ pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
         .route("/v1/networks/drop", post(drop_here))
         .route("/v1/networks/trace", post(trace))
         .route("/v1/networks/listeners", post(listeners))
+        .route("/v1/networks/probe", post(probe))
         .route("/v1/networks/prune", post(prune))
         .route("/v1/networks/start", post(start))
         .route("/v1/networks/drops", post(drops))
@@ -141,10 +144,11 @@ async fn trace(
     State(manager): State<Arc<NetworkManager>>,
     Json(request): Json<TraceNetwork>,
 ) -> Response {
-    let path = match manager.trace_connection(&request).await {
+    let mut path = match manager.trace_connection(&request).await {
         Ok(path) => path,
         Err(failure) => return error_response(StatusCode::BAD_REQUEST, failure),
     };
+    probe_crossing(&manager, &mut path).await;
     let target = path.target.as_ref().filter(|_| path.arrives());
     let query = target.zip(request.port).map(|(target, port)| {
         let query = ListenerQuery {
@@ -171,6 +175,41 @@ async fn trace(
         })
     });
     Json(finish_trace(path, &request, listening)).into_response()
+}
+
+/// Checks the hop between two nodes with a probe. Either of them can send it, unless its version is too old.
+async fn probe_crossing(manager: &NetworkManager, path: &mut PacketPath) {
+    let Some(crossing) = path.crossing.take().filter(|_| path.arrives()) else {
+        return;
+    };
+    let [from, to] = &crossing.nodes;
+    for (node, peer) in [(from, to), (to, from)] {
+        let request = ProbeRequest {
+            peer: peer.clone(),
+            network: crossing.network.clone(),
+        };
+        let outcome = match manager.context.nodes.by_id(node) {
+            Some(node) if node.me => Some(manager.probe_now(&request).await),
+            Some(node) => call_node(manager, &node, "/v1/networks/probe", &request)
+                .await
+                .ok(),
+            None => None,
+        };
+        match outcome {
+            Some(ProbeOutcome::Answered) => return,
+            Some(ProbeOutcome::Silent(why)) => return path.stop_at(crossing.hop, why),
+            Some(ProbeOutcome::NotSent) | None => {}
+        }
+    }
+    let note = "no probe could be sent between the nodes, so that hop rests on their configuration";
+    path.notes.push(note.to_owned());
+}
+
+async fn probe(
+    State(manager): State<Arc<NetworkManager>>,
+    Json(request): Json<ProbeRequest>,
+) -> Json<ProbeOutcome> {
+    Json(manager.probe_now(&request).await)
 }
 
 async fn listeners(

@@ -116,6 +116,12 @@ impl NetworkState {
         others.filter_map(|n| n.address)
     }
 
+    /// Underlay addresses of the nodes that have not reported since this agent started.
+    pub(super) fn unheard_addresses(&self) -> BTreeSet<IpAddr> {
+        let unheard = self.nodes.iter().filter(|n| n.id != self.me && !n.heard);
+        unheard.filter_map(|n| n.address).collect()
+    }
+
     /// Addresses of running containers on live nodes. Networks of a single Engine use the same addresses on
     /// every node, so for them only this node's containers count.
     pub(super) fn live_container_addresses(&self) -> BTreeSet<IpAddr> {

@@ -85,6 +85,7 @@ fn between_nodes() -> Vec<Route> {
         "/v1/ingress/ports",
         "/v1/ingress/usage",
         "/v1/networks/listeners",
+        "/v1/networks/probe",
         "/v1/audit/local",
     ];
     paths

@@ -12,6 +12,8 @@ use super::cidr;
 /// How long a key is announced before it is used, in milliseconds. Short-lived keys are announced
 /// for half their lifetime.
 const KEY_NOTICE_MS: i64 = 60_000;
+/// How long a node keeps its key after another one has switched, so that their handshake completes.
+const SWITCH_GAP_MS: i64 = 10_000;
 
 /// The encryption that a node requires (`network-encrypt`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -171,6 +173,47 @@ pub fn rotation_step(
     (if left == 0 { turn } else { RotationStep::Stay }, left)
 }
 
+/// Postpones the switch to the next key while it would lose packets.
+///
+/// After a switch, WireGuard holds back a node's packets until the other node has the new key and
+/// completes a handshake. They are lost if the other agent is not there to install the key, or if the
+/// other node replaces its own key meanwhile. So nodes wait for absent peers, and take turns.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Postponement {
+    is_waiting: bool,
+    /// When there was last a reason to wait.
+    waited_until: i64,
+}
+
+impl Postponement {
+    /// Records the peers, each as its id, whether its agent answers, and whether it has announced a
+    /// key. Of two nodes that have, the one with the lower id goes first.
+    pub fn observe<'a>(
+        &mut self,
+        me: &str,
+        mut peers: impl Iterator<Item = (&'a str, bool, bool)>,
+        now: i64,
+    ) {
+        let is_waiting =
+            peers.any(|(id, answers, has_announced)| !answers || (has_announced && id < me));
+        if is_waiting || self.is_waiting {
+            self.waited_until = now;
+        }
+        self.is_waiting = is_waiting;
+    }
+
+    /// How long a switch that is due has to wait. No key is used for more than two lifetimes.
+    #[must_use]
+    pub fn left(&self, made: i64, lifetime: i64, now: i64) -> i64 {
+        let limit = made.saturating_add(lifetime.saturating_mul(2));
+        let until = match self.is_waiting {
+            true => limit,
+            false => limit.min(self.waited_until + SWITCH_GAP_MS.min(lifetime / 8)),
+        };
+        (until - now).clamp(0, lifetime.max(1))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -265,6 +308,23 @@ mod tests {
             day,
             "the clock was set back"
         );
+    }
+
+    #[test]
+    fn nodes_switch_keys_in_turn_and_wait_for_absent_peers() {
+        let day = 86_400_000;
+        let mut wait = Postponement::default();
+        let mut left = |peer: (&str, bool, bool), now: i64| {
+            wait.observe("b", [peer].into_iter(), now);
+            wait.left(0, day, now)
+        };
+        assert_eq!(left(("a", true, false), day), 0);
+        assert_eq!(left(("c", true, true), day), 0);
+        assert_eq!(left(("a", true, true), day), day);
+        assert_eq!(left(("a", true, false), day + 5), SWITCH_GAP_MS);
+        assert_eq!(left(("a", true, false), day + 5 + SWITCH_GAP_MS), 0);
+        assert_eq!(left(("c", false, false), 2 * day - 1), 1);
+        assert_eq!(left(("c", false, false), 2 * day), 0);
     }
 
     fn any_settings() -> impl Strategy<Value = Encryption> {

@@ -34,6 +34,7 @@ mod mtu;
 mod names;
 mod object;
 pub mod overlay;
+pub mod probe;
 pub mod publish;
 mod service_ports;
 mod slice;

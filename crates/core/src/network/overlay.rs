@@ -39,7 +39,7 @@ impl Overlay {
 }
 
 /// Returns the networks of the containers on a node, running or not.
-fn used_by(node: &Node) -> impl Iterator<Item = &str> {
+pub(super) fn used_by(node: &Node) -> impl Iterator<Item = &str> {
     let used: BTreeSet<&str> = node
         .containers
         .iter()

@@ -228,13 +228,24 @@ fn parse_peer(body: &[u8], state: &mut State) {
     }
     state.peers.push(PeerState {
         key,
-        endpoint: None,
+        endpoint: attribute(body, ENDPOINT).and_then(parse_socket_address),
         keepalive: keepalive.map_or(0, u16::from_ne_bytes),
         allowed: nets.collect(),
         received: 0,
         sent: 0,
         last_handshake: 0,
     });
+}
+
+fn parse_socket_address(bytes: &[u8]) -> Option<SocketAddr> {
+    let family = u16::from_ne_bytes(bytes.get(..2)?.try_into().ok()?);
+    let port = u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?);
+    let address = match family {
+        AF_INET => IpAddr::from(<[u8; 4]>::try_from(bytes.get(4..8)?).ok()?),
+        AF_INET6 => IpAddr::from(<[u8; 16]>::try_from(bytes.get(8..24)?).ok()?),
+        _ => return None,
+    };
+    Some(SocketAddr::new(address, port))
 }
 
 fn parse_subnet(body: &[u8]) -> Option<IpNet> {
@@ -279,6 +290,9 @@ mod tests {
         assert_eq!(state.peers.len(), 1);
         assert_eq!(state.peers[0].allowed, set.peers[0].allowed);
         assert_eq!(state.peers[0].keepalive, 25);
+        assert_eq!(state.peers[0].endpoint, set.peers[0].endpoint);
+        let v6 = "[2001:db8::1]:4790".parse().unwrap();
+        assert_eq!(parse_socket_address(&socket_address(v6)), Some(v6));
     }
 
     #[test]

@@ -8,6 +8,7 @@
 //! ([`wharfie_tunnel`]).
 
 mod device;
+mod difference;
 mod kernel;
 mod routing;
 
@@ -16,7 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use wharfie_tunnel::uapi::{PeerSet, Set, State};
+use wharfie_tunnel::uapi::State;
 use wharfie_tunnel::{Client, PrivateKey, PublicKey};
 
 use super::rtnetlink::Rtnetlink;
@@ -31,9 +32,6 @@ pub const ENCRYPTION_PORT: u16 = 4790;
 /// The overhead of encryption per packet in bytes, large enough for IPv6: IPv6 and UDP headers, and
 /// 32 bytes of WireGuard.
 const OVERHEAD_BYTES: u32 = 80;
-/// Seconds between keepalives: routers on the path drop the state of silent peers. 25 is the usual
-/// value with `wg`.
-const KEEPALIVE_SECONDS: u16 = 25;
 /// How long the tunnel process may take to start or to stop.
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -64,8 +62,6 @@ pub struct EncryptedPeer {
     pub endpoint: SocketAddr,
     /// Its public key.
     pub key: PublicKey,
-    /// The public key that it will use soon.
-    pub next: Option<PublicKey>,
 }
 
 /// Manages the encryption on one host.
@@ -74,8 +70,6 @@ pub struct Encrypter {
     namespace: Namespace,
     client: Client,
     version: String,
-    /// The configuration that the device got last.
-    applied: Option<Set>,
 }
 
 impl Encrypter {
@@ -87,7 +81,6 @@ impl Encrypter {
             namespace: host.clone(),
             client: Client::at(socket),
             version: version.to_owned(),
-            applied: None,
         })
     }
 
@@ -98,14 +91,20 @@ impl Encrypter {
         there("/dev/net/tun") || there("/sys/module/wireguard")
     }
 
-    /// The private key of the running device.
+    /// The private key and the peers of the running device.
     #[must_use]
-    pub fn key(&self) -> Option<PrivateKey> {
-        let user = self.client.get().ok().and_then(|state| state.private_key);
-        user.or_else(|| {
-            let state = kernel::get(&self.namespace, ENCRYPTION_DEVICE).ok()?;
-            state.private_key
-        })
+    pub fn running(&self) -> Option<(PrivateKey, Vec<EncryptedPeer>)> {
+        let user = self.client.get().ok();
+        let state = user.or_else(|| kernel::get(&self.namespace, ENCRYPTION_DEVICE).ok())?;
+        let peers = state.peers.iter().filter_map(|peer| {
+            let address = peer.allowed.first()?.addr();
+            Some(EncryptedPeer {
+                address,
+                endpoint: peer.endpoint.unwrap_or((address, ENCRYPTION_PORT).into()),
+                key: peer.key,
+            })
+        });
+        Some((state.private_key?, peers.collect()))
     }
 
     /// Applies the desired encryption, and repairs what other programs changed. `start` starts the
@@ -146,7 +145,8 @@ impl Encrypter {
             .filter(|entry| !observed.contains(entry))
             .collect();
         let stays = |entry: &&RoutingEntry| {
-            all.contains(entry) || (device.is_none() && entry.is_encrypted())
+            all.iter().any(|desired| desired.replaces(entry))
+                || (device.is_none() && entry.is_encrypted())
         };
         let removed: Vec<&RoutingEntry> = observed.iter().filter(|entry| !stays(entry)).collect();
         routing::apply_changes(&mut self.rtnetlink, &added, RoutingEntry::addition)?;
@@ -166,7 +166,6 @@ impl Encrypter {
         } else if device::create(&mut self.rtnetlink, ENCRYPTION_DEVICE)? {
             return Ok(Kind::Kernel);
         }
-        self.applied = None;
         let failed = |e: io::Error| Error::system("start the tunnel", e);
         start().map_err(failed)?;
         match wait_until(|| Ok(self.client.version().is_ok()))? {
@@ -179,26 +178,23 @@ impl Encrypter {
     }
 
     fn configure(&mut self, desired: &Encryption, kind: Kind) -> Result<bool, Error> {
-        let set = device_config(desired);
         let failed = |e| Error::system("configure the encryption", e);
-        let state = match kind {
+        let observed: State = match kind {
             Kind::User => self.client.get().map_err(failed)?,
             Kind::Kernel => kernel::get(&self.namespace, ENCRYPTION_DEVICE)?,
         };
-        if self.applied.as_ref() == Some(&set) && matches(&state, &set) {
+        let Some(change) = difference::difference(&observed, desired) else {
             return Ok(false);
-        }
+        };
         match kind {
-            Kind::User => self.client.set(&set).map_err(failed)?,
-            Kind::Kernel => kernel::set(&self.namespace, ENCRYPTION_DEVICE, &set)?,
+            Kind::User => self.client.set(&change).map_err(failed)?,
+            Kind::Kernel => kernel::set(&self.namespace, ENCRYPTION_DEVICE, &change)?,
         }
-        self.applied = Some(set);
         Ok(true)
     }
 
     /// Removes the device, of whichever kind. Returns whether there was one.
     fn remove_device(&mut self) -> Result<bool, Error> {
-        self.applied = None;
         match device::find(&mut self.rtnetlink, ENCRYPTION_DEVICE)? {
             None => Ok(false),
             Some(Kind::Kernel) => {
@@ -260,74 +256,4 @@ fn remove_routing(rtnetlink: &mut Rtnetlink) -> Result<(), Error> {
         &observed.iter().collect::<Vec<_>>(),
         RoutingEntry::removal,
     )
-}
-
-/// Converts the desired encryption into the device's configuration.
-fn device_config(desired: &Encryption) -> Set {
-    let mut peers = Vec::new();
-    for peer in &desired.peers {
-        let mut current = PeerSet::new(peer.key);
-        current.endpoint = Some(peer.endpoint);
-        current.keepalive = Some(KEEPALIVE_SECONDS);
-        current.replace_allowed = true;
-        current.allowed = vec![peer.address.into()];
-        // The device already knows the next key, so a peer that starts to use it is answered.
-        let next = peer.next.filter(|next| *next != peer.key);
-        let next = next.map(|key| PeerSet {
-            keepalive: Some(0),
-            allowed: Vec::new(),
-            key,
-            ..current.clone()
-        });
-        peers.push(current);
-        peers.extend(next);
-    }
-    Set {
-        private_key: Some(desired.key.clone()),
-        listen_port: Some(desired.port),
-        replace_peers: true,
-        peers,
-    }
-}
-
-/// Whether the device has this configuration. Endpoints are not compared, because the device may
-/// have learned newer ones.
-fn matches(state: &State, set: &Set) -> bool {
-    let is_known = |peer: &PeerSet| {
-        let same = state.peers.iter().find(|p| p.key == peer.key);
-        same.is_some_and(|p| p.allowed == peer.allowed)
-    };
-    state.private_key == set.private_key
-        && Some(state.listen_port) == set.listen_port
-        && state.peers.len() == set.peers.len()
-        && set.peers.iter().all(is_known)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_device_knows_the_next_key() {
-        let key = || PrivateKey::generate().public();
-        let address: IpAddr = [192, 0, 2, 2].into();
-        let peer = EncryptedPeer {
-            address,
-            endpoint: (address, ENCRYPTION_PORT).into(),
-            key: key(),
-            next: Some(key()),
-        };
-        let desired = Encryption {
-            key: PrivateKey::generate(),
-            port: ENCRYPTION_PORT,
-            overlay_port: 4789,
-            link: 1500,
-            peers: vec![peer.clone()],
-            blocked: vec![],
-        };
-        let set = device_config(&desired);
-        assert_eq!(set.peers[0].allowed, [address.into()]);
-        assert_eq!(Some(set.peers[1].key), peer.next);
-        assert!(set.peers[1].allowed.is_empty());
-    }
 }

@@ -4,6 +4,10 @@
 //! matches packets from it, because a strict `rp_filter` looks up the reverse path with the ports
 //! swapped (`__fib_validate_source`). The kernel includes the ports when it looks up the route of a
 //! VXLAN packet (`udp_tunnel_dst_lookup`; rules can match ports since Linux 4.17).
+//!
+//! systemd-networkd deletes the rules and routes of other programs whenever it configures a link,
+//! except those with the protocol `kernel` (networkd.conf(5), `ManageForeignRoutingPolicyRules`).
+//! So these have that protocol, and their mark is the number of the table.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,7 +19,7 @@ use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePor
 use netlink_packet_route::{AddressFamily, IpProtocol, RouteNetlinkMessage};
 
 use super::super::Error;
-use super::super::rtnetlink::{Change, PROTOCOL, Rtnetlink, family, ip};
+use super::super::rtnetlink::{Change, Rtnetlink, family, ip};
 use super::Encryption;
 
 /// The routing table. Those of `reply_routes` have lower numbers.
@@ -25,9 +29,15 @@ const PRIORITY: u32 = 5690;
 /// The metrics of routes through the device, and of the unreachable routes behind them.
 const METRICS: [u32; 2] = [1, 1_000];
 
-/// A routing rule or a route.
+/// A routing rule or a route, with its protocol. Earlier versions used another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum RoutingEntry {
+pub(super) struct RoutingEntry {
+    kind: Kind,
+    protocol: RouteProtocol,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
     /// Packets to a UDP port, or from it if `from_port` is set, use the table.
     Rule {
         ipv6: bool,
@@ -44,14 +54,14 @@ pub(super) enum RoutingEntry {
 pub(super) fn routing_entries(desired: &Encryption, device: Option<u32>) -> Vec<RoutingEntry> {
     let encrypted = desired.peers.iter().map(|peer| peer.address);
     let all: BTreeSet<IpAddr> = encrypted.clone().chain(desired.blocked.clone()).collect();
-    let mut entries: Vec<RoutingEntry> = all
+    let mut entries: Vec<Kind> = all
         .iter()
-        .map(|host| RoutingEntry::Unreachable { host: *host })
+        .map(|host| Kind::Unreachable { host: *host })
         .collect();
     let port = desired.overlay_port;
     for ipv6 in [false, true] {
         if all.iter().any(|host| host.is_ipv6() == ipv6) {
-            entries.extend([false, true].map(|from_port| RoutingEntry::Rule {
+            entries.extend([false, true].map(|from_port| Kind::Rule {
                 ipv6,
                 port,
                 from_port,
@@ -63,10 +73,10 @@ pub(super) fn routing_entries(desired: &Encryption, device: Option<u32>) -> Vec<
         entries.extend(
             encrypted
                 .into_iter()
-                .map(|host| RoutingEntry::Encrypted { host, device }),
+                .map(|host| Kind::Encrypted { host, device }),
         );
     }
-    entries
+    entries.into_iter().map(RoutingEntry::new).collect()
 }
 
 pub(super) fn apply_changes(
@@ -75,10 +85,10 @@ pub(super) fn apply_changes(
     change: fn(&RoutingEntry) -> Change,
 ) -> Result<(), Error> {
     let changes: Vec<Change> = entries.iter().map(|entry| change(entry)).collect();
-    rtnetlink.change(&changes, |index| match entries[index] {
-        RoutingEntry::Rule { port, .. } => format!("the routing rule for the UDP port {port}"),
-        RoutingEntry::Encrypted { host, .. } => format!("the encrypted route to {host}"),
-        RoutingEntry::Unreachable { host } => {
+    rtnetlink.change(&changes, |index| match entries[index].kind {
+        Kind::Rule { port, .. } => format!("the routing rule for the UDP port {port}"),
+        Kind::Encrypted { host, .. } => format!("the encrypted route to {host}"),
+        Kind::Unreachable { host } => {
             format!("the route that keeps packets to {host} from leaving")
         }
     })
@@ -91,48 +101,59 @@ pub(super) fn read(rtnetlink: &mut Rtnetlink) -> Result<Vec<RoutingEntry>, Error
 }
 
 impl RoutingEntry {
+    fn new(kind: Kind) -> Self {
+        let protocol = RouteProtocol::Kernel;
+        Self { kind, protocol }
+    }
+
     pub(super) fn is_encrypted(&self) -> bool {
-        matches!(self, Self::Encrypted { .. })
+        matches!(self.kind, Kind::Encrypted { .. })
+    }
+
+    /// Whether adding this entry takes the place of an observed one, which then needs no removal. A
+    /// rule with another protocol is another rule.
+    pub(super) fn replaces(&self, observed: &Self) -> bool {
+        match self.kind {
+            Kind::Rule { .. } => self == observed,
+            _ => self.kind == observed.kind,
+        }
     }
 
     pub(super) fn addition(&self) -> Change {
-        match self {
-            Self::Rule {
-                ipv6,
-                port,
-                from_port,
-            } => {
-                let rule = rule(*ipv6, *port, *from_port);
-                Change::create(RouteNetlinkMessage::NewRule(rule))
-            }
-            _ => Change::replace(RouteNetlinkMessage::NewRoute(self.route())),
+        match self.rule() {
+            Some(rule) => Change::create(RouteNetlinkMessage::NewRule(rule)),
+            None => Change::replace(RouteNetlinkMessage::NewRoute(self.route())),
         }
     }
 
     pub(super) fn removal(&self) -> Change {
-        match self {
-            Self::Rule {
+        match self.rule() {
+            Some(rule) => Change::remove(RouteNetlinkMessage::DelRule(rule)),
+            None => Change::remove(RouteNetlinkMessage::DelRoute(self.route())),
+        }
+    }
+
+    fn rule(&self) -> Option<RuleMessage> {
+        match self.kind {
+            Kind::Rule {
                 ipv6,
                 port,
                 from_port,
-            } => {
-                let rule = rule(*ipv6, *port, *from_port);
-                Change::remove(RouteNetlinkMessage::DelRule(rule))
-            }
-            _ => Change::remove(RouteNetlinkMessage::DelRoute(self.route())),
+            } => Some(rule(ipv6, port, from_port, self.protocol)),
+            _ => None,
         }
     }
 
     fn route(&self) -> RouteMessage {
-        let (host, device) = match self {
-            Self::Encrypted { host, device } => (*host, Some(*device)),
-            Self::Unreachable { host } => (*host, None),
-            Self::Rule { .. } => return RouteMessage::default(),
+        let (host, device) = match &self.kind {
+            Kind::Encrypted { host, device } => (*host, Some(*device)),
+            Kind::Unreachable { host } => (*host, None),
+            Kind::Rule { .. } => return RouteMessage::default(),
         };
         let mut message = RouteMessage::default();
         message.header.address_family = family(host.is_ipv6());
         message.header.destination_prefix_length = if host.is_ipv6() { 128 } else { 32 };
-        message.header.protocol = RouteProtocol::Other(PROTOCOL);
+        message.header.protocol = self.protocol;
         message.attributes = vec![
             RouteAttribute::Table(TABLE),
             RouteAttribute::Destination(RouteAddress::from(host)),
@@ -158,7 +179,7 @@ impl RoutingEntry {
     }
 }
 
-fn rule(ipv6: bool, port: u16, from_port: bool) -> RuleMessage {
+fn rule(ipv6: bool, port: u16, from_port: bool, protocol: RouteProtocol) -> RuleMessage {
     let mut message = RuleMessage::default();
     message.header.family = family(ipv6);
     message.header.action = RuleAction::ToTable;
@@ -172,29 +193,30 @@ fn rule(ipv6: bool, port: u16, from_port: bool) -> RuleMessage {
             false => RuleAttribute::DestinationPortRange(range),
         },
         RuleAttribute::Table(TABLE),
-        RuleAttribute::Protocol(RouteProtocol::Other(PROTOCOL)),
+        RuleAttribute::Protocol(protocol),
     ];
     message
 }
 
 fn parse_rule(message: &RuleMessage) -> Option<RoutingEntry> {
-    let (mut port, mut is_ours, mut table) = (None, false, None);
+    let (mut port, mut protocol, mut table) = (None, RouteProtocol::Unspec, None);
     for attribute in &message.attributes {
         match attribute {
             RuleAttribute::DestinationPortRange(range) => port = Some((range.start, false)),
             RuleAttribute::SourcePortRange(range) => port = Some((range.start, true)),
             RuleAttribute::Table(value) => table = Some(*value),
-            RuleAttribute::Protocol(RouteProtocol::Other(PROTOCOL)) => is_ours = true,
+            RuleAttribute::Protocol(value) => protocol = *value,
             _ => {}
         }
     }
     let ipv6 = message.header.family == AddressFamily::Inet6;
-    let (port, from_port) = port.filter(|_| is_ours && table == Some(TABLE))?;
-    Some(RoutingEntry::Rule {
+    let (port, from_port) = port.filter(|_| table == Some(TABLE))?;
+    let kind = Kind::Rule {
         ipv6,
         port,
         from_port,
-    })
+    };
+    Some(RoutingEntry { kind, protocol })
 }
 
 fn parse_route(message: &RouteMessage) -> Option<RoutingEntry> {
@@ -208,11 +230,16 @@ fn parse_route(message: &RouteMessage) -> Option<RoutingEntry> {
         }
     }
     let host = host.filter(|_| table == Some(TABLE))?;
-    match message.header.kind {
-        RouteType::Unicast => device.map(|device| RoutingEntry::Encrypted { host, device }),
-        RouteType::Unreachable => Some(RoutingEntry::Unreachable { host }),
-        _ => None,
-    }
+    let kind = match message.header.kind {
+        RouteType::Unicast => Kind::Encrypted {
+            host,
+            device: device?,
+        },
+        RouteType::Unreachable => Kind::Unreachable { host },
+        _ => return None,
+    };
+    let protocol = message.header.protocol;
+    Some(RoutingEntry { kind, protocol })
 }
 
 #[cfg(test)]
@@ -223,25 +250,23 @@ mod tests {
     fn entries_survive_encoding() {
         for host in ["192.0.2.1", "2001:db8::1"] {
             let host: IpAddr = host.parse().unwrap();
-            for entry in [
-                RoutingEntry::Encrypted { host, device: 7 },
-                RoutingEntry::Unreachable { host },
+            for kind in [
+                Kind::Encrypted { host, device: 7 },
+                Kind::Unreachable { host },
             ] {
+                let entry = RoutingEntry::new(kind);
                 let message = RouteNetlinkMessage::NewRoute(entry.route());
                 assert_eq!(RoutingEntry::from_message(&message), Some(entry));
             }
         }
         for from_port in [false, true] {
-            let message = RouteNetlinkMessage::NewRule(rule(false, 4789, from_port));
-            let (ipv6, port) = (false, 4789);
-            assert_eq!(
-                RoutingEntry::from_message(&message),
-                Some(RoutingEntry::Rule {
-                    ipv6,
-                    port,
-                    from_port
-                })
-            );
+            let entry = RoutingEntry::new(Kind::Rule {
+                ipv6: false,
+                port: 4789,
+                from_port,
+            });
+            let message = RouteNetlinkMessage::NewRule(entry.rule().unwrap());
+            assert_eq!(RoutingEntry::from_message(&message), Some(entry));
         }
     }
 }

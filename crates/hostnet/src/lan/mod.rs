@@ -5,7 +5,7 @@ mod addresses;
 mod device;
 mod host_addresses;
 mod neighbours;
-mod packet;
+pub(crate) mod packet;
 mod redirect;
 
 use std::collections::BTreeSet;

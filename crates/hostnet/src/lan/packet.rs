@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use super::super::Mac;
 
 /// `ETH_P_ARP` (`linux/if_ether.h`).
-pub(super) const ETHERTYPE_ARP: u16 = 0x0806;
+pub(crate) const ETHERTYPE_ARP: u16 = 0x0806;
 const ETHERNET_HEADER_BYTES: usize = 14;
 /// The minimum length of a frame, without the checksum.
 const MIN_FRAME_BYTES: usize = 60;
@@ -30,7 +30,7 @@ pub(super) const ON_LINK_HOP_LIMIT: i32 = 255;
 pub(super) const ALL_NODES: Ipv6Addr = Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1);
 
 /// Builds an ARP probe: it asks for an address without claiming one (RFC 5227, section 2.1.1).
-pub(super) fn arp_probe(own: Mac, address: Ipv4Addr) -> Vec<u8> {
+pub(crate) fn arp_probe(own: Mac, address: Ipv4Addr) -> Vec<u8> {
     arp(own, REQUEST, Ipv4Addr::UNSPECIFIED, UNKNOWN_MAC, address)
 }
 
@@ -63,7 +63,7 @@ fn arp(own: Mac, operation: u16, sender: Ipv4Addr, target: Mac, asked: Ipv4Addr)
 
 /// The address that the sender of an ARP frame claims, and its MAC address. Requests claim an
 /// address as well as replies do.
-pub(super) fn arp_claim(frame: &[u8]) -> Option<(Ipv4Addr, Mac)> {
+pub(crate) fn arp_claim(frame: &[u8]) -> Option<(Ipv4Addr, Mac)> {
     let ethertype = frame.get(12..ETHERNET_HEADER_BYTES)?;
     let types = frame.get(ETHERNET_HEADER_BYTES..ETHERNET_HEADER_BYTES + ARP_TYPES.len())?;
     if ethertype != ETHERTYPE_ARP.to_be_bytes() || types != ARP_TYPES {

@@ -12,7 +12,6 @@ use super::batch::{
     INTERVAL_END, NFNL_SUBSYS_NFTABLES, NFT_MSG_GETCHAIN, NFT_MSG_GETGEN, NFT_MSG_GETRULE,
     NFT_MSG_GETSET, NFT_MSG_GETSETELEM, NFT_MSG_GETTABLE, set_header,
 };
-use super::expr::Verdict;
 use super::table::{Chain, Family, Key, Set, Table, TableId, Value};
 use super::{MARK, expr};
 
@@ -32,7 +31,7 @@ pub(crate) struct RuleCounter {
 
 /// Sends a request. Returns the address family and the attributes of each object. A missing object
 /// gives an empty list.
-fn request(
+pub(super) fn request(
     socket: &mut Socket,
     kind: u16,
     family: u8,
@@ -87,7 +86,7 @@ fn request(
 }
 
 /// The generation ID of the namespace's nftables. Each transaction increases it.
-pub(super) fn generation(socket: &mut Socket) -> Result<u32, Error> {
+pub(crate) fn generation(socket: &mut Socket) -> Result<u32, Error> {
     let about = "the generation of nftables";
     let objects = request(socket, NFT_MSG_GETGEN, 0, 0, about, |_| {})?;
     let id = objects
@@ -118,7 +117,7 @@ pub(super) fn exists(socket: &mut Socket, id: TableId<'_>) -> Result<bool, Error
     }
 }
 
-fn is_marked(table: &[u8]) -> bool {
+pub(super) fn is_marked(table: &[u8]) -> bool {
     attribute(table, 6).and_then(comment).as_deref() == Some(MARK)
 }
 
@@ -143,7 +142,7 @@ pub(super) fn list_marked_tables(socket: &mut Socket) -> Result<Vec<(Family, Str
 }
 
 /// Finds the comment in userdata, in nft's format.
-fn comment(userdata: &[u8]) -> Option<String> {
+pub(super) fn comment(userdata: &[u8]) -> Option<String> {
     let mut rest = userdata;
     while let [kind, length, more @ ..] = rest {
         let value = more.get(..usize::from(*length))?;
@@ -165,7 +164,7 @@ pub(super) fn matches(socket: &mut Socket, id: TableId<'_>, table: &Table) -> Re
         && sets_match(socket, id, table)?)
 }
 
-fn dump_objects(
+pub(super) fn dump_objects(
     socket: &mut Socket,
     id: TableId<'_>,
     kind: u16,
@@ -316,71 +315,8 @@ fn value_matches(value: &Value, data: Option<&[u8]>) -> bool {
     match value {
         Value::None => data.is_none(),
         Value::Bytes(bytes) => data.and_then(|data| attribute(data, 1)) == Some(bytes),
-        Value::Verdict(verdict) => {
-            let observed = data.and_then(|data| attribute(data, 2));
-            observed.is_some_and(|observed| verdict_matches(verdict, observed))
-        }
+        Value::Verdict(verdict) => data.and_then(expr::parse_verdict).as_ref() == Some(verdict),
     }
-}
-
-fn verdict_matches(verdict: &Verdict, observed: &[u8]) -> bool {
-    let mut desired = Vec::new();
-    expr::verdict(&mut Attributes(&mut desired), 2, verdict);
-    let desired = attribute(&desired, 2).and_then(|data| attribute(data, 2));
-    desired.is_some_and(|desired| {
-        let part = |bytes, kind| attribute(bytes, kind).map(<[u8]>::to_vec);
-        part(desired, 1) == part(observed, 1) && part(desired, 2) == part(observed, 2)
-    })
-}
-
-/// A rule in another program's chain.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct ListedRule {
-    pub(super) handle: u64,
-    pub(super) comment: String,
-    /// Whether the rule matches everything and only returns.
-    pub(super) only_returns: bool,
-}
-
-/// Lists the rules of a chain, which may belong to another program. `None` if there is no such
-/// chain.
-pub(super) fn list_rules(
-    socket: &mut Socket,
-    id: TableId<'_>,
-    chain: &str,
-) -> Result<Option<Vec<ListedRule>>, Error> {
-    let chains = dump_objects(socket, id, NFT_MSG_GETCHAIN, "chains")?;
-    let is_named = |body: &Vec<u8>| attribute(body, 3).map(text).as_deref() == Some(chain);
-    if !chains.iter().any(is_named) {
-        return Ok(None);
-    }
-    let rules = dump_objects(socket, id, NFT_MSG_GETRULE, "rules")?;
-    let rules = rules.iter().filter_map(|body| {
-        let listed = ListedRule {
-            handle: be_u64(attribute(body, 3)?)?,
-            comment: attribute(body, 7).and_then(comment).unwrap_or_default(),
-            only_returns: only_returns(attribute(body, 4)?),
-        };
-        (attribute(body, 2).map(text).as_deref() == Some(chain)).then_some(listed)
-    });
-    Ok(Some(rules.collect()))
-}
-
-/// Whether a rule's expressions match everything and return.
-fn only_returns(expressions: &[u8]) -> bool {
-    let mut returns = false;
-    for (_, expression) in attributes(expressions) {
-        match attribute(expression, 1).map(text).as_deref() {
-            Some("counter") => {}
-            Some("immediate") => {
-                let data = attribute(expression, 2).and_then(|data| attribute(data, 2));
-                let data = data.and_then(|data| attribute(data, 2));
-                returns = data.is_some_and(|data| verdict_matches(&Verdict::Return, data));
-            }
-            _ => return false,
-        }
-    }
-    returns
 }
 
 /// The counters of a table's rules. Rules without a counter are left out.

@@ -1,6 +1,6 @@
 //! The expressions that rules consist of. Names follow `nft --debug=netlink`.
 
-use super::super::netlink::attributes::Attributes;
+use super::super::netlink::attributes::{Attributes, attribute, be_u32, text};
 
 /// One of the sixteen 32-bit registers (`NFT_REG32_00` and following). Longer values occupy
 /// several.
@@ -77,6 +77,8 @@ pub(crate) enum Reject {
 pub(crate) enum Fib {
     SourceType,
     DestinationType,
+    /// Counts only addresses of the device that received the packet as local.
+    DestinationTypeOnDevice,
 }
 
 /// The verdict on a packet.
@@ -97,6 +99,11 @@ pub(crate) enum Expr {
         offset: u32,
         length: u32,
         to: Register,
+    },
+    /// Writes two bytes of the UDP header, and corrects its checksum.
+    SetUdp {
+        offset: u32,
+        from: Register,
     },
     Meta {
         key: Meta,
@@ -239,6 +246,20 @@ pub(super) fn verdict(attributes: &mut Attributes<'_>, kind: u16, verdict: &Verd
     });
 }
 
+/// Reads what [`verdict`] writes. `None` for a value, or a verdict that we do not use.
+pub(super) fn parse_verdict(data: &[u8]) -> Option<Verdict> {
+    let verdict = attribute(data, NFTA_DATA_VERDICT)?;
+    let chain = || attribute(verdict, NFTA_VERDICT_CHAIN).map(text);
+    match be_u32(attribute(verdict, NFTA_VERDICT_CODE)?)? {
+        NF_ACCEPT => Some(Verdict::Accept),
+        NF_DROP => Some(Verdict::Drop),
+        NFT_RETURN => Some(Verdict::Return),
+        NFT_GOTO => chain().map(Verdict::Goto),
+        NFT_JUMP => chain().map(Verdict::Jump),
+        _ => None,
+    }
+}
+
 impl Expr {
     /// Appends the expression to a rule's expression list.
     pub(super) fn write(&self, list: &mut Attributes<'_>) {
@@ -251,7 +272,7 @@ impl Expr {
 
     fn name(&self) -> &'static str {
         match self {
-            Self::Payload { .. } => "payload",
+            Self::Payload { .. } | Self::SetUdp { .. } => "payload",
             Self::Meta { .. } | Self::SetMeta { .. } => "meta",
             Self::Ct { .. } | Self::SetCt { .. } => "ct",
             Self::Cmp { .. } => "cmp",
@@ -285,6 +306,12 @@ impl Expr {
             } => {
                 data.u32_be(1, to.number()).u32_be(2, *base as u32);
                 data.u32_be(3, *offset).u32_be(4, *length);
+            }
+            Self::SetUdp { offset, from } => {
+                data.u32_be(5, from.number())
+                    .u32_be(2, Base::Transport as u32);
+                data.u32_be(3, *offset).u32_be(4, 2);
+                data.u32_be(6, 1).u32_be(7, 6); // `NFT_PAYLOAD_CSUM_INET`, and its offset
             }
             Self::Meta { key, to } => {
                 data.u32_be(2, *key as u32).u32_be(1, to.number());
@@ -399,6 +426,7 @@ impl Expr {
                 let (result, flags) = match of {
                     Fib::SourceType => (3, 1),
                     Fib::DestinationType => (3, 2),
+                    Fib::DestinationTypeOnDevice => (3, 2 | 8), // with `NFTA_FIB_F_IIF`
                 };
                 data.u32_be(1, to.number())
                     .u32_be(2, result)

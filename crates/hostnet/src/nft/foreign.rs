@@ -1,10 +1,11 @@
-//! Keeps one of our rules in a chain that another program created for such rules.
+//! Keeps rules of ours in the chains of other programs.
 
 use super::super::netlink::Socket;
 use super::super::{Error, Namespace};
 use super::batch;
 use super::change::Op;
-use super::dump::{self, ListedRule};
+use super::expr::Verdict;
+use super::listing::{ListedRule, ListedTable, list_rules};
 use super::rule::Rule;
 use super::table::TableId;
 use super::{MARK, connect};
@@ -16,6 +17,7 @@ pub(crate) struct ForeignRule {
     table: TableId<'static>,
     chain: &'static str,
     note: &'static str,
+    goes_first: bool,
 }
 
 /// Whether the rule is ours, with any note.
@@ -36,7 +38,14 @@ impl ForeignRule {
             table,
             chain,
             note,
+            goes_first: false,
         })
+    }
+
+    /// Puts the rule before those of the other program.
+    pub(crate) fn first(mut self) -> Self {
+        self.goes_first = true;
+        self
     }
 
     fn has_note(&self, rule: &ListedRule) -> bool {
@@ -45,21 +54,25 @@ impl ForeignRule {
 
     /// Counts the rules with this note in the chain.
     pub(crate) fn count(&mut self) -> Result<usize, Error> {
-        let rules = dump::list_rules(&mut self.socket, self.table, self.chain)?;
+        let rules = list_rules(&mut self.socket, self.table, self.chain)?;
         let rules = rules.iter().flatten();
         Ok(rules.filter(|rule| self.has_note(rule)).count())
     }
 
-    /// Makes the chain contain the rule exactly once, and no other rule with this note. The rule
-    /// goes after all rules of other programs, except a last one that only returns. `None` removes
-    /// it. Returns whether the chain exists.
+    /// Makes the chain contain the rule exactly once, and no other rule with this note. Unless
+    /// it goes [first](Self::first), it goes after all rules of other programs, except a last one that
+    /// only returns. `None` removes it. Returns whether the chain exists.
     pub(crate) fn set(&mut self, desired: Option<&Rule>) -> Result<bool, Error> {
-        let Some(rules) = dump::list_rules(&mut self.socket, self.table, self.chain)? else {
+        let Some(rules) = list_rules(&mut self.socket, self.table, self.chain)? else {
             return Ok(false);
         };
         let mut others = rules.iter().enumerate().filter(|(_, rule)| !is_ours(rule));
-        let last = others.next_back().filter(|(_, rule)| rule.only_returns);
-        let (end, before) = last.map_or((rules.len(), None), |(at, rule)| (at, Some(rule.handle)));
+        let only_returns = |(_, rule): &(usize, &ListedRule)| rule.always == Some(Verdict::Return);
+        let next = match self.goes_first {
+            true => others.next(),
+            false => others.next_back().filter(only_returns),
+        };
+        let (end, before) = next.map_or((rules.len(), None), |(at, rule)| (at, Some(rule.handle)));
         let comment = desired.map(Rule::comment);
         let mut is_there = false;
         let mut ops = Vec::new();
@@ -78,4 +91,47 @@ impl ForeignRule {
         }
         Ok(true)
     }
+}
+
+impl ListedTable {
+    /// Counts our rules with a note in a chain.
+    pub(crate) fn count_ours(&self, chain: &str, note: &str) -> usize {
+        self.ours(chain, note).count()
+    }
+
+    fn ours<'a>(
+        &'a self,
+        chain: &str,
+        note: &str,
+    ) -> impl Iterator<Item = &'a ListedRule> + use<'a> {
+        let beginning = format!("{note} ({MARK} ");
+        let rules = self.chains.get(chain).into_iter().flat_map(|c| &c.rules);
+        rules.filter(move |rule| rule.comment.starts_with(&beginning))
+    }
+}
+
+/// Makes these the only rules with a note in a chain, in one transaction. Missing ones go to its
+/// beginning. Returns whether anything had to change.
+pub(crate) fn prepend_rules(
+    socket: &mut Socket,
+    (table, chain): (&ListedTable, &str),
+    note: &str,
+    rules: Vec<Rule>,
+) -> Result<bool, Error> {
+    let mut missing: Vec<Rule> = rules.into_iter().map(|rule| rule.note(note)).collect();
+    let mut stale = Vec::new();
+    for rule in table.ours(chain, note) {
+        match missing.iter().position(|r| r.comment() == rule.comment) {
+            Some(at) => drop(missing.remove(at)),
+            None => stale.push(Op::DeleteRule(chain.to_owned(), rule.handle)),
+        }
+    }
+    let first = table.chains.get(chain).and_then(|c| c.rules.first());
+    let insert = |rule| Op::InsertRule(chain.to_owned(), rule, first.map(|first| first.handle));
+    // The first rule may be a stale one, so those are deleted last.
+    let ops: Vec<Op> = missing.into_iter().map(insert).chain(stale).collect();
+    if !ops.is_empty() {
+        batch::commit(socket, table.id(), &ops)?;
+    }
+    Ok(!ops.is_empty())
 }

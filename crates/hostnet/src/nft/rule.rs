@@ -261,6 +261,12 @@ impl Rule {
         self.equals(fib, LOCAL.to_ne_bytes())
     }
 
+    /// The destination is an address of the device that received the packet.
+    pub(crate) fn to_address_of_device(self) -> Self {
+        let of = Fib::DestinationTypeOnDevice;
+        self.equals(Expr::Fib { of, to: SCRATCH }, LOCAL.to_ne_bytes())
+    }
+
     /// The packet is delivered on this host and not routed on. This includes broadcast and
     /// multicast packets.
     pub(crate) fn is_delivered_locally(self) -> Self {
@@ -367,6 +373,30 @@ impl Rule {
                 ipv6: false,
                 address: SCRATCH,
                 port: Some(port_register),
+            })
+    }
+
+    /// Translates the destination port, and keeps the address.
+    pub(crate) fn dnat_to_port(self, ipv6: bool, port: u16) -> Self {
+        let to = Register(Type::Ip6.registers());
+        let value = port.to_be_bytes().to_vec();
+        self.expression(address_load(End::Destination, ipv6, SCRATCH))
+            .expression(Expr::Immediate { to, value })
+            .expression(Expr::Nat {
+                kind: NatKind::Destination,
+                ipv6,
+                address: SCRATCH,
+                port: Some(to),
+            })
+    }
+
+    /// Overwrites the destination port of a UDP packet, unknown to connection tracking.
+    pub(crate) fn set_udp_destination_port(self, port: u16) -> Self {
+        let value = port.to_be_bytes().to_vec();
+        self.expression(Expr::Immediate { to: SCRATCH, value })
+            .expression(Expr::SetUdp {
+                offset: 2,
+                from: SCRATCH,
             })
     }
 

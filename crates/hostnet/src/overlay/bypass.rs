@@ -39,8 +39,8 @@ const REMOTE_CONTAINERS: &str = "far";
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct VethPair {
     /// The interface indexes of its two ends.
-    container_index: u32,
-    host_index: u32,
+    pub(super) container_index: u32,
+    pub(super) host_index: u32,
     /// The MAC address of the container's end.
     mac: Mac,
 }

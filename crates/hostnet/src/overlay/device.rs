@@ -156,6 +156,12 @@ impl Link {
         self.alias.starts_with(MARK) && self.vxlan.is_some()
     }
 
+    /// The VNI and the indexes, if it is a VXLAN device on a bridge.
+    pub(super) fn overlay(&self) -> Option<(u32, Device)> {
+        let (index, bridge) = (self.index, self.master?);
+        Some((self.vxlan.as_ref()?.vni, Device { index, bridge }))
+    }
+
     pub(super) fn belongs_to(&self, overlay: &Overlay) -> bool {
         self.name == name(overlay.vni)
     }

@@ -240,6 +240,31 @@ impl Entries {
         self.by_key.entry((table, index, key)).or_insert(entry);
     }
 
+    /// The remote containers that the entries of a device describe.
+    pub(super) fn endpoints(&self, of: Device) -> Vec<Endpoint> {
+        let mut addresses: BTreeMap<Mac, Vec<IpAddr>> = BTreeMap::new();
+        for entry in self.by_key.values() {
+            if let Entry::Neighbour {
+                bridge,
+                address,
+                mac,
+            } = *entry
+                && bridge == of.bridge
+            {
+                addresses.entry(mac).or_default().push(address);
+            }
+        }
+        let endpoints = self.by_key.values().filter_map(|entry| match *entry {
+            Entry::VxlanFdb { device, mac, host } if device == of.index => Some(Endpoint {
+                mac,
+                addresses: addresses.remove(&mac)?,
+                host,
+            }),
+            _ => None,
+        });
+        endpoints.collect()
+    }
+
     /// Adds the entries of an overlay's remote containers.
     pub(super) fn add(&mut self, device: Device, overlay: &Overlay) {
         let remote = overlay

@@ -11,7 +11,9 @@
 mod bypass;
 mod device;
 mod forwarding;
+mod hairpin;
 mod link_monitor;
+mod probe;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -23,7 +25,9 @@ use forwarding::Entries;
 
 pub use bypass::{BypassRules, BypassedOverlay, VethPair, veth_pairs};
 pub use device::name as overlay_device_name;
+pub use hairpin::enable_hairpin;
 pub use link_monitor::LinkMonitor;
+pub use probe::{OverlayProbe, probe_overlays};
 
 /// The UDP port that IANA assigned to VXLAN.
 pub const VXLAN_PORT: u16 = 4789;
@@ -153,6 +157,15 @@ impl Overlays {
             Some(error) => Err(error),
             None => done.map(|()| changes),
         }
+    }
+
+    /// The remote containers that the kernel has entries for, by VNI.
+    pub fn endpoints(&mut self) -> Result<BTreeMap<u32, Vec<Endpoint>>, Error> {
+        let links = Links::read(&mut self.rtnetlink)?;
+        let entries = Entries::read(&mut self.rtnetlink)?;
+        let overlays = links.ours().filter_map(device::Link::overlay);
+        let endpoints = overlays.map(|(vni, device)| (vni, entries.endpoints(device)));
+        Ok(endpoints.collect())
     }
 
     /// Adds or changes one container of a network. The cost does not depend on the number of other

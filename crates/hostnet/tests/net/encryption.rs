@@ -49,7 +49,6 @@ impl<'a> EncryptedHost<'a> {
                 address,
                 endpoint: (address, ENCRYPTION_PORT).into(),
                 key: other.key.public(),
-                next: None,
             }],
             blocked: vec![],
         }
@@ -149,7 +148,8 @@ fn overlay_packets_are_encrypted_or_dropped() {
     assert!(other.apply(&desired[1]));
     wait_until("containers talk", reaches);
     assert!(!one.apply(&desired[0]), "all was as it should be");
-    assert_eq!(one.encrypter.key(), Some(one.key.clone()));
+    let running = (one.key.clone(), desired[0].peers.clone());
+    assert_eq!(one.encrypter.running(), Some(running));
     // The isolation drops unencrypted packets, even if the peer sent them.
     let mut isolator = Isolator::open(&h2.space.namespace()).unwrap();
     let peers: Vec<IpAddr> = vec![h1.address()];

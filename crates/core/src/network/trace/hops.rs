@@ -7,7 +7,7 @@ use super::endpoint::{
     Endpoint, Location, describe, namespace_owner, resolve_from, task_name, uses_host_network,
 };
 use super::ports::Client;
-use super::{Step, Target, Tracer};
+use super::{Crossing, Step, Target, Tracer};
 use crate::network::encrypt::{Plan, Reason};
 use crate::network::firewall::{Action, Chain, Line, Match, Packet, Protocol};
 use crate::network::snapshot::{Member, TaskReadiness};
@@ -212,6 +212,17 @@ impl<'a> Tracer<'a> {
                 return self.stop(place, why);
             }
         };
+        for (node, other) in [(from, to), (to, from)] {
+            let mut faults = (self.facts.faults)(node).into_iter();
+            if let Some(fault) = faults.find(|f| f.peer == other.id) {
+                return self.stop(place, format!("{}; {}", fault.what, fault.fix));
+            }
+        }
+        self.path.crossing = Some(Crossing {
+            hop: self.path.hops.len(),
+            nodes: [from.id.clone(), to.id.clone()],
+            network: network.to_owned(),
+        });
         let on = |n: &&Node| {
             n.containers
                 .iter()

@@ -84,6 +84,20 @@ pub struct PacketPath {
     /// Further notes, for example about other tasks of the service.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The hop from one node to another, which a probe can check.
+    #[serde(skip)]
+    pub crossing: Option<Crossing>,
+}
+
+/// A hop between two nodes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Crossing {
+    /// Index of the hop.
+    pub hop: usize,
+    /// Ids of the sending and the receiving node.
+    pub nodes: [String; 2],
+    /// Name of the network.
+    pub network: String,
 }
 
 impl PacketPath {
@@ -107,6 +121,15 @@ impl PacketPath {
     /// Adds the hop that stops the packet.
     pub fn stop(&mut self, place: impl Into<String>, why: impl Into<String>) {
         self.add_hop(place, false, why);
+    }
+
+    /// Stops the packet at a hop that it seemed to pass.
+    pub fn stop_at(&mut self, hop: usize, why: String) {
+        self.hops.truncate(hop + 1);
+        if let Some(last) = self.hops.last_mut() {
+            (last.passes, last.why) = (false, why);
+        }
+        self.target = None;
     }
 
     fn add_hop(&mut self, place: impl Into<String>, passes: bool, why: impl Into<String>) {

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tracing::info;
+use tracing::{debug, info};
 use wharfie_hostnet::{ClosedFirewall, Error, HostFirewall, Namespace};
 
 /// How often the agent checks whether nftables has changed. That takes one netlink request.
@@ -31,13 +31,19 @@ impl FirewallOpenings {
     }
 
     /// Adds or removes the rules. With `repair`, this also restores those that other programs removed.
-    /// Returns whether rules were added.
-    pub(super) fn apply(&self, is_needed: bool, repair: bool) -> Result<bool, Error> {
+    pub(super) fn apply(&self, is_needed: bool, repair: bool) -> Result<(), Error> {
         let mut openings = self.lock();
         let open = || HostFirewall::open(&Namespace::here()?);
         match (&*openings, is_needed) {
-            (Openings::Removed, false) => return Ok(false),
-            (_, false) => {
+            (Openings::Removed, false) => return Ok(()),
+            (Openings::Unknown, false) => {
+                // An agent without root can have added none, and cannot look for them.
+                if let Err(e) = open().and_then(|mut firewall| firewall.purge()) {
+                    debug!("{e}");
+                }
+                *openings = Openings::Removed;
+            }
+            (Openings::Added { .. }, false) => {
                 open()?.purge()?;
                 *openings = Openings::Removed;
             }
@@ -46,7 +52,7 @@ impl FirewallOpenings {
                     has_failed: false, ..
                 },
                 true,
-            ) if !repair => return Ok(false),
+            ) if !repair => return Ok(()),
             (Openings::Added { .. }, true) => {}
             (_, true) => {
                 let firewall = Box::new(open()?);
@@ -56,10 +62,10 @@ impl FirewallOpenings {
                 };
             }
         }
-        openings.repair()
+        openings.repair().map(drop)
     }
 
-    /// Restores the rules whenever another program removes them, and returns once it had to.
+    /// Restores the rules whenever another program removes them, and returns once it had to, or failed to.
     pub(super) async fn wait_for_repair(&self) {
         loop {
             tokio::time::sleep(CHECK_INTERVAL).await;
@@ -68,7 +74,7 @@ impl FirewallOpenings {
             }
             let openings = self.clone();
             let repaired = tokio::task::spawn_blocking(move || openings.lock().repair());
-            if matches!(repaired.await, Ok(Ok(true))) {
+            if !matches!(repaired.await, Ok(Ok(false))) {
                 return;
             }
         }

@@ -426,7 +426,7 @@ impl Reconciler {
         }
         let has_bridges = bridged_networks(state).next().is_some();
         match manager.host_firewall.apply(has_bridges, repair) {
-            Ok(_) | Err(NetError::NotSupported { .. }) => {}
+            Ok(()) | Err(NetError::NotSupported { .. }) => {}
             Err(e) => failed.push(format!(
                 "cannot open the host's firewall for cluster networks: {e}"
             )),

@@ -395,3 +395,21 @@ fn lists_the_networks_if_none_is_shared() {
     assert!(trace_port(&s, "side", "db", 1).arrives());
     assert!(last(&trace_port(&s, "side", "web", 1)).contains("127.0.0.1"));
 }
+
+#[test]
+fn failing_probes_stop_both_directions_between_their_nodes_only() {
+    let mut s = two_tasks();
+    let mut fault = |peer: &str| NetworkFault {
+        peer: s.node(peer).id.clone(),
+        what: "no answer".to_owned(),
+        fix: "open the port".to_owned(),
+        ..NetworkFault::default()
+    };
+    let (h1, h3) = (fault("h1"), fault("h3"));
+    for (from, to) in [("web", "db"), ("db", "web")] {
+        let path = trace_with_faults(&s, from, to, 80, &[("h2", h1.clone())]);
+        assert!(!path.arrives());
+        says(&path, &["no answer; open the port"]);
+    }
+    assert!(trace_with_faults(&s, "web", "db", 80, &[("h2", h3)]).arrives());
+}

@@ -204,6 +204,11 @@ impl Batch<'_> {
                 send(NFT_MSG_NEWRULE, create | append, &|message| {
                     message.text(1, table).text(2, name);
                     message.nest(4, |list| rule.write(list));
+                    if let Some(protocol) = rule.xt_protocol() {
+                        message.nest(5, |compat| {
+                            compat.u32_be(1, protocol.into()).u32_be(2, 0);
+                        });
+                    }
                     if let Some(handle) = before {
                         message.u64_be(6, *handle);
                     }

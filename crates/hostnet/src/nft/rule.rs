@@ -512,6 +512,18 @@ impl Rule {
         }
     }
 
+    /// The protocol that the rule's matches of iptables require. The kernel checks it against an attribute
+    /// of the rule (`NFTA_RULE_COMPAT`).
+    pub(super) fn xt_protocol(&self) -> Option<u8> {
+        self.expressions
+            .iter()
+            .find_map(|expression| match expression {
+                Expr::XtMatch { name: "tcp", .. } => Some(TCP),
+                Expr::XtMatch { name: "udp", .. } => Some(UDP),
+                _ => None,
+            })
+    }
+
     /// The comment: the note, our mark, and a hash of the expressions. A rule that another program
     /// changed or added has another comment, or none.
     pub(super) fn comment(&self) -> String {

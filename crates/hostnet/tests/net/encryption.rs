@@ -1,8 +1,9 @@
 //! Tests of the encryption between hosts: overlay traffic is encrypted, or does not pass.
 
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use wharfie_hostnet::{
     ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, Endpoint, Isolation,
@@ -14,10 +15,10 @@ use crate::lab::{Container, Host, Lan, possible};
 use crate::lan::wait_until;
 
 const VERSION: &str = "test";
-const VNI: u32 = 5;
+pub(crate) const VNI: u32 = 5;
 
 /// A host with its encrypter and its key.
-struct EncryptedHost<'a> {
+pub(crate) struct EncryptedHost<'a> {
     host: &'a Host,
     encrypter: Encrypter,
     key: PrivateKey,
@@ -25,7 +26,7 @@ struct EncryptedHost<'a> {
 }
 
 impl<'a> EncryptedHost<'a> {
-    fn new(host: &'a Host) -> Self {
+    pub(crate) fn new(host: &'a Host) -> Self {
         let socket = std::env::temp_dir()
             .join(host.space.name())
             .with_extension("sock");
@@ -38,7 +39,7 @@ impl<'a> EncryptedHost<'a> {
         }
     }
 
-    fn encryption_to(&self, other: &Self) -> Encryption {
+    pub(crate) fn encryption_to(&self, other: &Self) -> Encryption {
         let address = other.host.address();
         Encryption {
             key: self.key.clone(),
@@ -54,7 +55,7 @@ impl<'a> EncryptedHost<'a> {
         }
     }
 
-    fn apply(&mut self, desired: &Encryption) -> bool {
+    pub(crate) fn apply(&mut self, desired: &Encryption) -> bool {
         let (path, socket) = (self.host.space.path(), self.socket.clone());
         let mut start = || -> io::Result<()> {
             let settings = Settings {
@@ -84,7 +85,7 @@ impl Drop for EncryptedHost<'_> {
 }
 
 /// Joins a host's bridge to the overlay, with one remote container.
-fn join(host: &Host, container: &Container, mtu: u32) -> Overlays {
+pub(crate) fn join(host: &Host, container: &Container, mtu: u32) -> Overlays {
     join_with(host, vec![container.endpoint()], mtu)
 }
 
@@ -198,6 +199,91 @@ fn overlay_packets_are_encrypted_or_dropped() {
     for listed in ["rule", "route show table all"] {
         let listed = h1.space.ip(listed);
         assert!(!listed.contains("4789") && !listed.contains(ENCRYPTION_DEVICE));
+    }
+}
+
+#[test]
+fn no_packet_is_lost_when_keys_peers_or_agents_change() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let (h1, h2, h3) = (lan.host(), lan.host(), lan.host());
+    h1.network(1);
+    h2.network(1);
+    let (a, b) = (h1.container(1, 10), h2.container(1, 10));
+    let _overlays = [join(&h1, &b, 1350), join(&h2, &a, 1350)];
+    let (mut one, mut other) = (EncryptedHost::new(&h1), EncryptedHost::new(&h2));
+    one.apply(&one.encryption_to(&other));
+    other.apply(&other.encryption_to(&one));
+    wait_until("containers talk", || {
+        a.space.reaches(&b.address().to_string())
+    });
+
+    // A new agent finds nothing to do, and a third host causes no handshake with the second.
+    h2.space.nft(
+        "table inet watch { chain c { type filter hook prerouting priority -300; \
+         iifname eth0 udp dport 4790 @th,64,8 1 counter; }; }",
+    );
+    one.encrypter = Encrypter::open(&h1.space.namespace(), &one.socket, VERSION).unwrap();
+    let mut desired = one.encryption_to(&other);
+    assert!(!one.apply(&desired));
+    desired
+        .peers
+        .extend(one.encryption_to(&EncryptedHost::new(&h3)).peers);
+    assert!(one.apply(&desired));
+    assert!(a.space.reaches(&b.address().to_string()));
+    assert_eq!(received_packets(&h2, 4790), 0, "a handshake began");
+
+    // Packets of both directions arrive, although they are sent before the other host has the new key.
+    let bind = |c: &Container| {
+        c.space
+            .inside(|| UdpSocket::bind((c.address(), 9000)).unwrap())
+    };
+    let sockets = [bind(&a), bind(&b)];
+    one.key = PrivateKey::generate();
+    one.apply(&one.encryption_to(&other));
+    let receive = |socket: &UdpSocket| {
+        socket
+            .set_read_timeout(Some(Duration::from_secs(20)))
+            .unwrap();
+        assert_eq!(socket.recv(&mut [0; 9]).unwrap(), 4);
+    };
+    sockets[0].send_to(b"ping", (b.address(), 9000)).unwrap();
+    sockets[1].send_to(b"pong", (a.address(), 9000)).unwrap();
+    receive(&sockets[0]);
+    other.apply(&other.encryption_to(&one));
+    receive(&sockets[1]);
+}
+
+/// systemd-networkd deletes all rules and routes of other programs, except those with this protocol.
+#[test]
+fn rules_and_routes_have_the_protocol_kernel() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let (h1, h2) = (lan.host(), lan.host());
+    let table = 0x5749_0001;
+    // These are of an earlier version.
+    h1.space.ip(&format!(
+        "rule add priority 5690 ipproto 17 dport 4789 table {table} protocol 87"
+    ));
+    h1.space.ip(&format!(
+        "route add unreachable 192.0.2.2 metric 1000 table {table} proto 87"
+    ));
+    let mut one = EncryptedHost::new(&h1);
+    let desired = one.encryption_to(&EncryptedHost::new(&h2));
+    assert!(one.apply(&desired) && !one.apply(&desired));
+    for objects in ["rule", "route"] {
+        let listed = h1
+            .space
+            .ip(&format!("-details {objects} show table {table}"));
+        let is_exempt = |line: &str| line.contains("proto kernel");
+        assert!(
+            listed.lines().count() == 2 && listed.lines().all(is_exempt),
+            "{listed}"
+        );
     }
 }
 

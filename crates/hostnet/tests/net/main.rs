@@ -7,6 +7,7 @@ mod clients;
 mod dns_redirect;
 mod encryption;
 mod firewall;
+mod host_firewall;
 mod isolation;
 mod lab;
 mod lan;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use wharfie_lab::Capture;
+use wharfie_lab::{Capture, throughout};
 use wharfie_tunnel::{Client, PublicKey};
 
 use crate::cluster::{Cluster, Node};
@@ -146,7 +146,10 @@ fn traffic_between_hosts_is_encrypted() {
     cluster.nodes().iter().for_each(Node::kill_agent);
     fetch_secret_by_address(h1, h2).unwrap();
     let keys = [h1, h2].map(|node| key(node).unwrap());
-    cluster.nodes().iter().for_each(Node::start_agent);
+    // It also continues while one agent is back and has not heard from the other.
+    h1.start_agent();
+    throughout(Duration::from_secs(4), || fetch_secret_by_address(h1, h2)).unwrap();
+    h2.start_agent();
     cluster.wait_until_all_up();
     wait_until(|| fetch_secret(h2));
     assert_eq!(
@@ -254,6 +257,23 @@ fn traffic_between_hosts_is_encrypted() {
         tunnel(h1).get().is_err(),
         "the tunnel ends when no node needs it"
     );
+
+    // The setting can also change while the agents are stopped, in both directions.
+    for (setting, is_encrypted) in [("auto", true), ("never", false)] {
+        for node in cluster.nodes() {
+            node.stop_agent();
+            node.write("wharfie.toml", &format!("network-encrypt = {setting:?}\n"));
+        }
+        cluster.nodes().iter().for_each(Node::start_agent);
+        wait_until(|| {
+            for node in cluster.nodes() {
+                let rules = node.program("ip", "rule").stdout;
+                ensure!(rules.contains("4789") == is_encrypted, "{rules}");
+                ensure!(tunnel(node).get().is_ok() == is_encrypted);
+            }
+            fetch_secret(h2)
+        });
+    }
 }
 
 #[test]

@@ -137,6 +137,60 @@ fn network_faults_of_a_node_are_reported_until_they_are_over() {
 }
 
 #[test]
+fn network_works_behind_a_host_firewall_or_names_the_blocked_pair() {
+    let Some(cluster) = Cluster::new(2, "wall", BASE) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    let load_firewall = |ports: &str| {
+        let rules = format!(
+            "table inet host; delete table inet host; table inet host {{ chain input {{ \
+             type filter hook input priority 0; policy drop; iif lo accept; \
+             ct state established,related udp dport != 4790 accept; \
+             ct state established,related meta l4proto tcp accept; udp dport {{ {ports} }} accept; }}; }}"
+        );
+        h2.program("nft", [rules.as_str()]).has_code(0);
+    };
+    load_firewall("7700, 4790");
+    h1.ok("up -d");
+    wait_until(|| check_ping(h2, "b", "a"));
+    h1.ok("network trace a b").never_says("no probe");
+
+    // Without the port of encrypted packets, a trace knows at once, and the status soon.
+    load_firewall("7700");
+    let why = "containers on h1 and h2 cannot reach each other";
+    h2.fails(1, "network trace a b")
+        .says([why, "allow 4790/udp"]);
+    let status = wait_until(|| {
+        let output = h1.run("status");
+        ensure!(output.stdout.contains(why), "{output}");
+        Ok(output)
+    });
+    status.says(["1 problem", "firewall drops 4790/udp between"]);
+    let (_, metrics) = crate::metrics::get(h1, "/metrics", "").unwrap();
+    let metrics = String::from_utf8_lossy(&metrics).into_owned();
+    assert!(
+        metrics.contains("wharfie_cluster_path_broken{node="),
+        "{metrics}"
+    );
+
+    // The reload removes the agent's rules too.
+    load_firewall("7700, 4790");
+    wait_until(|| check_ping(h2, "b", "a"));
+    wait_until(|| {
+        let output = h1.ok("status");
+        ensure!(output.stdout.contains("All is well"), "{output}");
+        Ok(())
+    });
+    h1.ok("down -t 0");
+    wait_until(|| {
+        let rules = h2.program("nft", "list table inet host");
+        ensure!(!rules.stdout.contains("wharfie"), "{rules}");
+        Ok(())
+    });
+}
+
+#[test]
 fn network_addresses_that_are_taken_are_reported() {
     let file = "
 services:

@@ -104,3 +104,38 @@ fn only_redirected_connections_pass_dockers_filter() {
     assert_eq!(purge(&namespace).unwrap().docker_user_rules, 4);
     assert_eq!(rules(host), before);
 }
+
+#[test]
+fn redirected_connections_pass_dockers_nftables_back_end() {
+    if !possible() {
+        return;
+    }
+    let mut setup = setup();
+    let (host, outside, task) = (&setup.host, &setup.outside, &setup.tasks[0]);
+    setup.redirector.apply(&to(&[task])).unwrap();
+    for family in ["ip", "ip6"] {
+        host.space.nft(&format!(
+            "table {family} docker-bridges {{ \
+             chain filter-forward-in__br1 {{ ct state established,related accept; counter drop; }}; \
+             chain filter-FORWARD {{ type filter hook forward priority filter; \
+             oifname vmap {{ br1 : jump filter-forward-in__br1 }}; }}; }}"
+        ));
+    }
+    outside.space.ip("route add 10.1.0.0/16 via 192.0.2.1");
+    assert!(!opens(&outside.space, both()[0], 80));
+    let namespace = host.space.namespace();
+    for rule in [DockerUserRule::open, DockerUserRule::for_redirected] {
+        let mut rule = rule(&namespace).unwrap();
+        assert!(rule.set_enabled(true).unwrap() && rule.set_enabled(true).unwrap());
+    }
+    for address in both() {
+        assert!(ask(&outside.space, address, 80).unwrap().starts_with("t1 "));
+    }
+    assert!(!opens(&outside.space, task.address(), 80));
+    let listed = host.space.nft("list table ip docker-bridges");
+    assert!(
+        listed.contains("oifname \"wbr*\" ct status dnat"),
+        "{listed}"
+    );
+    assert_eq!(purge(&namespace).unwrap().docker_user_rules, 4);
+}

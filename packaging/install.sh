@@ -87,7 +87,7 @@ parse_arguments() {
 # Downloads and checks everything in $work. Sets $version.
 download() {
     fetch SHA256SUMS || fail "cannot get $from/SHA256SUMS" "name the folder or URL with the files of the release"
-    grep -q "  $program\$" "$work/SHA256SUMS" || fail "the release has no program for $(uname -m)"
+    grep -q "  $program\$" "$work/SHA256SUMS" || fail "the release has no program for $machine"
     fetch "$program" || fail "cannot copy $from/$program to $prefix; nothing was installed" "check the source, and the free space"
     verify "$program"
     chmod 755 "$work/$program"
@@ -108,10 +108,19 @@ main() {
     umask 022
     parse_arguments "$@"
     [ "$(uname -s)" = Linux ] || fail "this machine runs $(uname -s), and Wharfie needs Linux"
-    case $(uname -m) in
+    machine=$(uname -m)
+    # A 64-bit kernel may run a 32-bit system, as in Raspberry Pi OS. The fifth byte of a program is 1 there.
+    if [ -e "$prefix/bin/wharfie" ]; then sample=$prefix/bin/wharfie; else sample=/bin/sh; fi
+    case $machine:$(od -An -tu1 -j4 -N1 "$sample" 2>/dev/null | tr -d ' ') in
+        aarch64:1 | arm64:1) machine=armv7l ;;
+        x86_64:1 | amd64:1) machine=i686 ;;
+        armv[78]l:2) machine=aarch64 ;;
+        i686:2) machine=x86_64 ;;
+    esac
+    case $machine in
         x86_64 | amd64) program=wharfie-linux-amd64 ;;
         aarch64 | arm64) program=wharfie-linux-arm64 ;;
-        *) fail "there is no program for $(uname -m), only for x86_64 and aarch64" "build one with cargo" ;;
+        *) fail "there is no program for $machine, only for x86_64 and aarch64" "build one with cargo" ;;
     esac
     has sha256sum || fail "sha256sum is not installed" "install coreutils"
     if [ "$prefix" = /usr/local ] && [ -e /usr/bin/wharfie ] && [ -e /lib/systemd/system/wharfie.service ]; then

@@ -113,7 +113,8 @@ impl Cluster for Backend {
             }
             // The service would copy each byte once more.
             let address = self.0.engine_address();
-            match tokio::net::UnixStream::connect(engine_path(&address)).await {
+            let dialer = wharfie_host::Dialer::unix(&engine_path(&address).to_string_lossy());
+            match dialer.dial().await {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn Connection>),
                 Err(e) => Err(format!(
                     "the Docker Engine is not running: nothing answers at {address} ({e})"

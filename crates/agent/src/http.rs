@@ -1,6 +1,6 @@
 //! The agent's socket, and the routes of its API. The permissions of the socket decide who may use it.
 
-use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,11 +38,7 @@ pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListene
             .help("choose another path with --socket, or run as root")
     };
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
-        let created = std::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o755)
-            .create(dir);
-        created.map_err(|e| failed("create the directory of", e))?;
+        crate::runtime_dir::create(dir).map_err(|e| failed("create the directory of", e))?;
     }
     if path.exists() {
         if UnixStream::connect(path).await.is_ok() {

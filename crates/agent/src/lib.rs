@@ -42,6 +42,7 @@ mod network;
 mod nodes;
 mod observe;
 mod rest;
+mod runtime_dir;
 mod secrets;
 mod stacks;
 mod templates;
@@ -66,7 +67,6 @@ use wharfie_api::failure::Failure;
 use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Options, Replica, Store};
-use wharfie_host::Engine;
 
 use crate::access::AccessManager;
 use crate::context::Context;
@@ -497,7 +497,7 @@ async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Resul
     {
         return Ok(());
     }
-    let engine = Engine::connect(settings.engine.as_deref()).await.ok();
+    let engine = boot::connect_engine(settings).await.ok();
     dockermod.configure(listen, token, engine.as_ref()).await
 }
 

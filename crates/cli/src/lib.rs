@@ -10,6 +10,7 @@ mod commands;
 mod context;
 mod control;
 mod detach;
+mod exposure;
 mod file_watcher;
 mod follow;
 mod hosts;

@@ -111,6 +111,10 @@ impl Engine {
                 });
             }
             Err(e) if e.kind() == std::io::ErrorKind::TimedOut => {
+                if crate::activation::is_starting(path).await {
+                    let address = address.to_owned();
+                    return Err(Error::Starting { address });
+                }
                 return Err(Error::Hangs {
                     address: address.to_owned(),
                     seconds: PING_TIMEOUT_SECS,
@@ -122,11 +126,12 @@ impl Engine {
                 });
             }
         };
-        // The client's own transport keeps connections open, which is faster.
-        let client = |version: &ClientVersion| {
-            Docker::connect_with_unix(path, REQUEST_TIMEOUT_SECS, version)
+        // The client's own transport would connect without the dialer's check.
+        let client = |version: &ClientVersion| match crate::activation::is_guarded(path) {
+            true => dial::client(dialer.clone(), REQUEST_TIMEOUT_SECS, version),
+            false => Docker::connect_with_unix(path, REQUEST_TIMEOUT_SECS, version),
         };
-        Self::negotiate_api(client, pong, address, dialer).await
+        Self::negotiate_api(client, pong, address, dialer.clone()).await
     }
 
     /// Connects to an Engine through `dialer`, and negotiates the newest API version that both

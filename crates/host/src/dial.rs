@@ -44,6 +44,7 @@ impl Dialer {
         Self::new(move || {
             let path = Arc::clone(&path);
             Box::pin(async move {
+                crate::activation::check(&path).await?;
                 let stream = UnixStream::connect(&*path).await?;
                 Ok(Box::new(stream) as BoxedStream)
             })

@@ -13,9 +13,17 @@ pub enum Error {
         /// Address that was tried.
         address: String,
     },
+    /// The Engine has its socket, but does not answer yet.
+    #[error(
+        "the Docker Engine at {address} is still starting; wait until `systemctl status docker` shows it as running"
+    )]
+    Starting {
+        /// Address of the Engine.
+        address: String,
+    },
     /// Something listens at the Engine's address, but does not answer.
     #[error(
-        "the Docker Engine at {address} does not answer within {seconds} s: it hangs; restart it with `systemctl restart docker`"
+        "the Docker Engine at {address} does not answer within {seconds} s; unless `systemctl status docker` shows that it is starting, restart it with `systemctl restart docker`"
     )]
     Hangs {
         /// Address of the Engine.
@@ -150,6 +158,7 @@ impl Error {
         matches!(
             self,
             Self::NotRunning { .. }
+                | Self::Starting { .. }
                 | Self::Hangs { .. }
                 | Self::NotPermitted { .. }
                 | Self::Unreachable { .. }

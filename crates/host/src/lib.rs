@@ -3,6 +3,7 @@
 //! This crate observes the host and executes the plans of `wharfie-core`. It makes no decisions
 //! itself.
 
+mod activation;
 mod address_conflicts;
 mod archive;
 mod attachments;
@@ -38,6 +39,7 @@ mod registry;
 mod remote;
 mod replaced;
 mod secrets;
+mod selinux;
 mod session;
 mod stats;
 mod streams;
@@ -53,6 +55,7 @@ mod watch;
 /// program's build time.
 use async_recursion::async_recursion as compiled_here;
 
+pub use activation::never_activate;
 pub use build::{BuildFlags, Builder};
 pub use connect::{ApiVersion, DEFAULT_HOST, Engine, EngineVersion};
 pub use container::RunningContainer;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::query_parameters::ListContainersOptionsBuilder;
@@ -113,7 +113,7 @@ pub(crate) const UDP_TABLES: [&str; 2] = ["/proc/net/udp", "/proc/net/udp6"];
 
 /// The process that listens on a port: `nginx (process 123)`.
 fn process_listening_on(port: u16) -> Option<String> {
-    match listener(port, &[TCP_TABLES, UDP_TABLES].concat())? {
+    match listener(port, &[TCP_TABLES, UDP_TABLES].concat(), Scope::AnyAddress)? {
         Listener::Process { name, pid } => Some(format!("{name} (process {pid})")),
         Listener::Kernel | Listener::Hidden => None,
     }
@@ -135,44 +135,71 @@ pub(crate) enum Listener {
     Hidden,
 }
 
+/// The sockets that count as listening on a port.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Scope {
+    AnyAddress,
+    /// Not those on the loopback.
+    Outside,
+}
+
 /// Finds what listens on a port. `tables` are the socket tables to search; the process is found
 /// through `/proc`.
-pub(crate) fn listener(port: u16, tables: &[&str]) -> Option<Listener> {
+pub(crate) fn listener(port: u16, tables: &[&str], scope: Scope) -> Option<Listener> {
     let mut sockets: BTreeSet<String> = tables
         .iter()
         .filter_map(|file| fs::read_to_string(file).ok())
-        .flat_map(|table| listening_inodes(&table, port))
+        .flat_map(|table| listening_inodes(&table, port, scope))
         .collect();
     let kernel = sockets.remove("0");
     if sockets.is_empty() {
         return kernel.then_some(Listener::Kernel);
     }
-    for process in fs::read_dir("/proc").ok()?.flatten() {
-        let pid = process.file_name().to_string_lossy().into_owned();
-        if !pid.bytes().all(|b| b.is_ascii_digit()) {
-            continue;
-        }
-        if has_open_socket(&process.path().join("fd"), &sockets) {
-            let name = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            let name = name.trim().to_owned();
-            return Some(Listener::Process { name, pid });
-        }
-    }
-    Some(Listener::Hidden)
+    Some(
+        match process_ids().find(|pid| open_socket(pid, &sockets).is_some()) {
+            Some(pid) => Listener::Process {
+                name: process_name(&pid),
+                pid,
+            },
+            // Root sees all processes. The sockets of VXLAN and WireGuard devices have an inode, but no process.
+            None if rustix::process::geteuid().is_root() => Listener::Kernel,
+            None => Listener::Hidden,
+        },
+    )
 }
 
-fn has_open_socket(fds: &Path, sockets: &BTreeSet<String>) -> bool {
-    fs::read_dir(fds).into_iter().flatten().flatten().any(|fd| {
-        fs::read_link(fd.path()).is_ok_and(|to| {
-            to.to_str()
-                .and_then(|t| t.strip_prefix("socket:[")?.strip_suffix(']'))
-                .is_some_and(|inode| sockets.contains(inode))
-        })
-    })
+pub(crate) fn process_ids() -> impl Iterator<Item = String> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    names.filter(|name| name.bytes().all(|b| b.is_ascii_digit()))
+}
+
+/// The name of a process. Wharfie's own are called `wharfie`, although the kernel calls them `exe` if the agent has
+/// started them, and the file of a release has a longer name.
+fn process_name(pid: &str) -> String {
+    let read = |file| fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    match read("comm").trim() {
+        "exe" if read("cmdline").starts_with("wharfie\0") => "wharfie".to_owned(),
+        name if name.starts_with("wharfie-linux") => "wharfie".to_owned(),
+        name => name.to_owned(),
+    }
+}
+
+/// A descriptor by which a process has one of these sockets open: its link in `/proc`, and the link's target.
+pub(crate) fn open_socket(pid: &str, inodes: &BTreeSet<String>) -> Option<(PathBuf, PathBuf)> {
+    let is_wanted = |target: &Path| {
+        let inode = target
+            .to_str()
+            .and_then(|t| t.strip_prefix("socket:[")?.strip_suffix(']'));
+        inode.is_some_and(|inode| inodes.contains(inode))
+    };
+    let links = fs::read_dir(format!("/proc/{pid}/fd")).ok()?.flatten();
+    let mut open = links.filter_map(|link| Some((link.path(), fs::read_link(link.path()).ok()?)));
+    open.find(|(_, target)| is_wanted(target))
 }
 
 /// Inodes of the sockets in a `/proc/net` table that listen on a port.
-fn listening_inodes(table: &str, port: u16) -> Vec<String> {
+fn listening_inodes(table: &str, port: u16, scope: Scope) -> Vec<String> {
     let wanted = format!(":{port:04X}");
     table
         .lines()
@@ -180,10 +207,20 @@ fn listening_inodes(table: &str, port: u16) -> Vec<String> {
         .filter_map(|line| {
             let fields: Vec<&str> = line.split_whitespace().collect();
             let (local, state, inode) = (*fields.get(1)?, *fields.get(3)?, *fields.get(9)?);
+            let address = local.strip_suffix(&wanted)?;
+            let counts = scope == Scope::AnyAddress || !is_loopback(address);
             // 0A is a listening TCP socket, 07 an unconnected UDP one.
-            (local.ends_with(&wanted) && matches!(state, "0A" | "07")).then(|| inode.to_owned())
+            (counts && matches!(state, "0A" | "07")).then(|| inode.to_owned())
         })
         .collect()
+}
+
+/// The tables have an address as words of 32 bits in the host's byte order.
+fn is_loopback(address: &str) -> bool {
+    let word = |at: usize| u32::from_str_radix(address.get(at..at + 8)?, 16).ok();
+    let words = (0..4).map_while(|number| word(number * 8));
+    let bytes: Vec<u8> = words.flat_map(u32::to_ne_bytes).collect();
+    matches!(bytes[..], [127, _, _, _]) || bytes == std::net::Ipv6Addr::LOCALHOST.octets()
 }
 
 #[cfg(test)]
@@ -204,11 +241,22 @@ mod tests {
     }
 
     #[test]
+    fn sockets_on_the_loopback_can_be_left_out() {
+        let found = |address: &str, scope| {
+            let socket = std::net::UdpSocket::bind((address, 0)).unwrap();
+            listener(socket.local_addr().unwrap().port(), &UDP_TABLES, scope).is_some()
+        };
+        assert!(found("127.0.0.53", Scope::AnyAddress));
+        assert!(!found("127.0.0.53", Scope::Outside));
+        assert!(!is_loopback("00000000") && !is_loopback(&"0".repeat(32)));
+    }
+
+    #[test]
     fn listening_sockets() {
         let table = "  sl  local_address rem_address   st tx rx tr tm retr uid timeout inode\n\
              0: 00000000:1F90 00000000:0000 0A 0:0 0:0 0 0 0 4711 1 0\n\
              1: 0100007F:1F90 0100007F:9999 01 0:0 0:0 0 0 0 4712 1 0\n";
-        assert_eq!(listening_inodes(table, 8080), ["4711"]);
-        assert!(listening_inodes(table, 80).is_empty());
+        assert_eq!(listening_inodes(table, 8080, Scope::AnyAddress), ["4711"]);
+        assert!(listening_inodes(table, 80, Scope::AnyAddress).is_empty());
     }
 }

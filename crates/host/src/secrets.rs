@@ -22,7 +22,7 @@ use rustix::mount::{MountFlags, mount};
 
 use crate::followed_files::{FileOwner, Manifest};
 use crate::translate::Injected;
-use crate::{CreatedContainer, Engine, Error, inject};
+use crate::{CreatedContainer, Engine, Error, inject, selinux};
 
 /// Runtime directory of agents and of the command line. A reboot clears it.
 pub(crate) const RUNTIME_DIR: &str = "/run/wharfie";
@@ -198,7 +198,8 @@ impl Engine {
         Ok(Some(kept))
     }
 
-    /// Gives the files of a container that was just created to its user. Removes them if it was not created.
+    /// Gives the files of a container that was just created to its user, and its SELinux label. Removes them if it was not
+    /// created.
     pub(crate) async fn finish_files(
         &self,
         made: Result<CreatedContainer, Error>,
@@ -212,10 +213,15 @@ impl Engine {
             }
             (Ok(made), Some(kept)) => (made, kept),
         };
+        let container = self.inspect(&made.id).await?;
+        let label = container.mount_label.unwrap_or_default();
+        for path in kept.mounts.iter().filter_map(|m| m.source.as_ref()) {
+            selinux::label(Path::new(path), &label)?;
+        }
         if kept.of_user.is_empty() {
             return Ok(made);
         }
-        let user = self.inspect(&made.id).await?.config.and_then(|c| c.user);
+        let user = container.config.and_then(|c| c.user);
         let user = user.unwrap_or_default();
         let Some((uid, gid)) = self.user_ids(&made.id, &user).await else {
             return Ok(made);
@@ -355,6 +361,63 @@ fn write(path: &Path, file: &Injected) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// An Engine whose containers have a mount label.
+    async fn engine_with_label(label: &'static str) -> Engine {
+        let dialer = crate::Dialer::new(move || {
+            let (here, there) = tokio::io::duplex(4096);
+            let answer = hyper::service::service_fn(move |_| async move {
+                let response = http::Response::builder().header("api-version", "1.41");
+                response.body(format!(r#"{{"Id":"abc","MountLabel":"{label}"}}"#))
+            });
+            let server = hyper::server::conn::http1::Builder::new();
+            tokio::spawn(server.serve_connection(hyper_util::rt::TokioIo::new(there), answer));
+            Box::pin(async { Ok(Box::new(here) as crate::BoxedStream) })
+        });
+        Engine::connect_through(dialer, "test").await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn files_get_the_selinux_label_of_their_container_if_it_has_one() {
+        let root = rustix::process::geteuid().is_root();
+        if !wharfie_lab::prerequisites::ready_if((!root).then_some("labels need root")) {
+            return;
+        }
+        let labelled = "system_u:object_r:container_file_t:s0:c1,c2";
+        for label in ["", labelled] {
+            let dir = tempfile::tempdir_in("/dev/shm").unwrap();
+            let path = dir.path().join("0");
+            let kept = StoredFiles {
+                dir: dir.path().to_owned(),
+                of_user: Vec::new(),
+                _lock: File::create(&path).unwrap(),
+                mounts: vec![Mount {
+                    source: Some(path.display().to_string()),
+                    ..Mount::default()
+                }],
+            };
+            let read = || {
+                let mut value = [0; 256];
+                let length = rustix::fs::lgetxattr(&path, "security.selinux", &mut value);
+                String::from_utf8_lossy(&value[..length.unwrap_or(0)]).replace('\0', "")
+            };
+            let before = read();
+            let made = CreatedContainer {
+                id: "abc".to_owned(),
+                warnings: Vec::new(),
+            };
+            let engine = engine_with_label(label).await;
+            engine.finish_files(Ok(made), Some(kept)).await.unwrap();
+            assert_eq!(
+                read(),
+                if label.is_empty() {
+                    before.as_str()
+                } else {
+                    label
+                }
+            );
+        }
+    }
 
     #[test]
     fn accounts_are_found_by_name_and_number() {

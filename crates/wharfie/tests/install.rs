@@ -106,7 +106,7 @@ fn install_is_repeatable_and_uninstall_keeps_the_state() {
     );
     let unit = fs::read_to_string(root.path(UNIT)).expect("a unit");
     for line in [
-        "After=docker.service network-online.target",
+        "After=docker.socket docker.service network-online.target",
         "ExecStart=/usr/local/bin/wharfie agent",
         "ExecReload=/bin/kill -HUP $MAINPID",
         "Restart=always",
@@ -222,4 +222,36 @@ fn uninstall_with_data_keeps_the_files_of_users() {
     assert!(command.output().unwrap().status.success());
     let left: Vec<PathBuf> = root.files().into_keys().collect();
     assert_eq!(left, kept.map(|path| root.path(path)));
+}
+
+#[test]
+fn the_install_script_goes_by_the_user_space_and_not_by_the_kernel() {
+    let root = Root::new("arch");
+    root.write("release/SHA256SUMS", "");
+    // A 64-bit kernel, and a shell of the class in `$CLASS`.
+    root.write(
+        "bin/uname",
+        "#!/bin/sh\n[ $1 = -m ] && echo aarch64 || echo Linux\n",
+    );
+    root.write("bin/od", "#!/bin/sh\necho \"   $CLASS\"\n");
+    for tool in ["bin/uname", "bin/od"] {
+        fs::set_permissions(root.path(tool), fs::Permissions::from_mode(0o755)).expect("set");
+    }
+    for (class, message) in [
+        ("1", "no program for armv7l"),
+        ("2", "release has no program for aarch64"),
+    ] {
+        let mut script = Command::new("sh");
+        script.arg(concat!(
+            env!("CARGO_MANIFEST_DIR"),
+            "/../../packaging/install.sh"
+        ));
+        script
+            .args(["--prefix", "local", "release"])
+            .current_dir(&root.0);
+        script.env("PATH", "bin:/usr/bin:/bin").env("CLASS", class);
+        let output = script.output().expect("the shell runs");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(said.contains(message), "{said}");
+    }
 }

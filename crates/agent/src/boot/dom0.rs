@@ -26,7 +26,7 @@ const UNSTABLE_POLL_MS: Millis = 500;
 pub(crate) async fn start_first(settings: &Settings) {
     if settings.boot.enabled && settings.boot.dom0.is_some() {
         let start = async {
-            let engine = Engine::connect(settings.engine.as_deref()).await?;
+            let engine = super::connect_engine(settings).await?;
             Runner::default().step(&engine, settings, 0).await
         };
         let _ = timeout(FIRST_START_TIMEOUT, start).await;

@@ -2,7 +2,6 @@
 //! begins with the id of the boot, since a runtime directory may be on a disk.
 
 use std::fs;
-use std::os::unix::fs::DirBuilderExt;
 
 use tracing::warn;
 use wharfie_api::settings::Settings;
@@ -20,9 +19,7 @@ pub(super) fn read(settings: &Settings, marker: &str) -> Option<String> {
 /// Writes a marker.
 pub(super) fn write(settings: &Settings, marker: &str, text: &str) {
     let path = settings.socket.with_extension(marker);
-    let mut builder = fs::DirBuilder::new();
-    builder.recursive(true).mode(0o755);
-    let created = path.parent().map_or(Ok(()), |dir| builder.create(dir));
+    let created = path.parent().map_or(Ok(()), crate::runtime_dir::create);
     if let Err(e) = created.and_then(|()| fs::write(&path, boot_id() + text)) {
         warn!("cannot write {}: {e}", path.display());
     }

@@ -1,6 +1,7 @@
 //! The things that a host starts by itself, in this order: host name and hook, dom0, the stacks of stack files.
 //! [`wharfie_core::boot`] makes the decisions.
 
+mod activation;
 mod command;
 mod dom0;
 mod files;
@@ -20,6 +21,7 @@ use wharfie_core::boot::{BootReport, ReportedFile};
 
 use crate::context::Context;
 
+pub(crate) use activation::connect_engine;
 pub(crate) use dom0::start_first as start_dom0;
 pub(crate) use host::prepare as prepare_host;
 

@@ -23,8 +23,9 @@ pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
     let mut was_away = false;
     let mut last_reason = String::new();
     loop {
-        let host = settings.borrow_and_update().engine.clone();
-        match Engine::connect(host.as_deref()).await {
+        let current = settings.borrow_and_update().clone();
+        let host = current.engine.clone();
+        match crate::boot::connect_engine(&current).await {
             Ok(engine) => {
                 let engine = match settings.borrow().socket.parent() {
                     Some(dir) => engine.with_runtime_dir(dir),

@@ -9,6 +9,8 @@ use crate::failure::Failure;
 pub const PREPARED_MARKER: &str = "prepared";
 /// Extension of the file beside the agent's socket which says that dom0 was started.
 pub const DOM0_MARKER: &str = "dom0";
+/// Extension of the file beside the agent's socket which says that systemd has started the Engine. It has its address.
+pub const ENGINE_MARKER: &str = "engine";
 
 /// Settings of stack files and dom0.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,7 +6,7 @@ use anstyle::Style;
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_api::settings::default_state_dir;
+use wharfie_api::settings::{Given, default_state_dir};
 use wharfie_host::doctor::{self, Finding, Settings, Verdict};
 
 use crate::context::Context;
@@ -14,7 +14,8 @@ use crate::output::{self, Listing, style};
 
 /// Checks whether this host meets Wharfie's requirements, and shows how to fix problems.
 ///
-/// The command changes nothing. The exit code is 1 if something is broken; warnings do not count.
+/// If the host's firewall blocks a port that Wharfie needs, the fix is the command that opens it.
+/// `doctor` itself changes nothing. The exit code is 1 if something is broken; warnings do not count.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie doctor\n  wharfie doctor --format json | jq '.[] | select(.verdict != \"ok\")'"
@@ -31,6 +32,14 @@ pub(crate) struct Doctor {
     /// Socket of the agent [default: /run/wharfie/wharfie.sock]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// The agent's settings file [default: /etc/wharfie/wharfie.toml]
+    #[arg(
+        long,
+        env = "WHARFIE_CONFIG",
+        hide_env_values = true,
+        value_name = "FILE"
+    )]
+    config: Option<PathBuf>,
     /// Output format
     #[arg(long, value_enum, default_value = "table")]
     format: Listing,
@@ -38,10 +47,19 @@ pub(crate) struct Doctor {
 
 impl Doctor {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let socket = self.socket.clone().unwrap_or_else(|| context.socket());
+        let given = Given::read(self.config.as_deref());
+        let settings = given
+            .and_then(|given| given.resolve(socket.clone()))
+            .or_else(|failure| {
+                output::warn(&format!("checking the default ports: {}", failure.text()));
+                Given::default().resolve(socket.clone())
+            })?;
         let findings = doctor::examine(&Settings {
             engine: context.global.host.clone(),
             state_dir: self.state_dir.clone().unwrap_or_else(default_state_dir),
-            socket: self.socket.clone().unwrap_or_else(|| context.socket()),
+            socket,
+            exposure: crate::exposure::find(&settings).await,
         })
         .await;
         match self.format {
@@ -88,6 +106,9 @@ fn table(findings: &[Finding]) -> String {
             let (on, off) = (style::HELP.render(), style::HELP.render_reset());
             text.push_str(&format!("{:9}{:<width$}  {on}fix:{off} {mend}\n", "", ""));
         }
+        if let Some(note) = &finding.note {
+            text.push_str(&format!("{:9}{:<width$}  {note}\n", "", ""));
+        }
     }
     text
 }
@@ -103,6 +124,8 @@ mod tests {
             verdict,
             seen: "seen".to_owned(),
             mend: mend.map(str::to_owned),
+            commands: Vec::new(),
+            note: None,
         };
         let findings = [
             finding("Engine", Verdict::Ok, None),

@@ -15,7 +15,7 @@ use wharfie_core::report::Report;
 pub(crate) struct Facts {
     /// `uname -s`.
     pub(crate) os: String,
-    /// `uname -m`.
+    /// The architecture of the user space, in the words of `uname -m`.
     pub(crate) machine: String,
     pub(crate) host_name: String,
     /// `ID` and `ID_LIKE` of `/etc/os-release`.
@@ -111,7 +111,7 @@ impl Facts {
         });
         Ok(Self {
             os: lines.text("os"),
-            machine: lines.text("machine"),
+            machine: user_space(&lines.text("machine"), lines.text("elf_class").trim()).to_owned(),
             host_name: lines.text("host_name"),
             distribution: distribution.split_whitespace().map(Into::into).collect(),
             sudo: lines.get("sudo").is_some(),
@@ -145,6 +145,18 @@ impl Facts {
     pub(crate) fn is_among(&self, members: &[Member]) -> bool {
         let id = self.agent.as_ref().map(|agent| &agent.me.id);
         members.iter().any(|member| Some(&member.id) == id)
+    }
+}
+
+/// The architecture of a host's programs. `uname -m` names that of the kernel, which may have another width: the 32-bit
+/// Raspberry Pi OS has a 64-bit kernel. `elf_class` is that of the installed Wharfie, or else of the shell.
+fn user_space<'a>(machine: &'a str, elf_class: &str) -> &'a str {
+    match (machine, elf_class) {
+        ("aarch64", "1") => "armv7l",
+        ("x86_64", "1") => "i686",
+        ("armv7l" | "armv8l", "2") => "aarch64",
+        ("i686", "2") => "x86_64",
+        _ => machine,
     }
 }
 
@@ -188,6 +200,15 @@ impl From<&Node> for Member {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_user_space_determines_the_architecture() {
+        let machine = |output| Facts::parse(output).unwrap().machine;
+        assert_eq!(machine("machine=aarch64\nelf_class=   1"), "armv7l");
+        assert_eq!(machine("machine=aarch64\nelf_class=   2"), "aarch64");
+        assert_eq!(machine("machine=x86_64\nelf_class=   1"), "i686");
+        assert_eq!(machine("machine=x86_64\nelf_class="), "x86_64");
+    }
 
     #[test]
     fn the_output_of_the_scripts_is_parsed() {

@@ -133,16 +133,28 @@ impl Host {
         let _ = self.step("remove the program", "discard_sent").await;
     }
 
-    /// Runs `wharfie doctor`. `engine` says whether the Engine must work.
-    pub(crate) async fn doctor(&self, engine: bool) -> Result<(), Failure> {
+    /// Runs `wharfie doctor`, and fails if the host cannot be a node. `engine` says whether the Engine must work.
+    pub(crate) async fn doctor(&self, engine: bool) -> Result<Vec<Finding>, Failure> {
+        let findings = self.findings().await?;
+        checks::doctor(&self.facts, &findings, engine).map_err(|failure| self.blame(failure))?;
+        Ok(findings)
+    }
+
+    /// The findings of `wharfie doctor`.
+    pub(crate) async fn findings(&self) -> Result<Vec<Finding>, Failure> {
         let address = self.facts.settings.engine.as_deref().unwrap_or_default();
         let script = self.script("check the host", include_str!("scripts/doctor.sh"));
         let output = self.run(script.set("engine", address)).await?;
-        let findings: Vec<Finding> = serde_json::from_str(&output).map_err(|e| {
+        serde_json::from_str(&output).map_err(|e| {
             let what = format!("cannot parse the output of `wharfie doctor`: {e}");
             self.blame(Failure::failed(what))
-        })?;
-        checks::doctor(&self.facts, &findings, engine).map_err(|failure| self.blame(failure))
+        })
+    }
+
+    /// Runs a command that the host's own `wharfie doctor` has named for its firewall.
+    pub(crate) async fn open_firewall(&self, command: &str) -> Result<(), Failure> {
+        let script = Script::new("open the firewall", r#"quietly sh -c "$command""#);
+        self.run(script.set("command", command)).await.map(drop)
     }
 
     /// Starts the distribution's Engine unless one runs. `installation` is the command that installs it first.

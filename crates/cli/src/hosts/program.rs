@@ -67,7 +67,7 @@ impl Programs {
         Ok(Self(programs))
     }
 
-    /// The program for a host. `machine` is its `uname -m`.
+    /// The program for a host. `machine` is the architecture of its user space.
     pub(crate) fn for_machine(&self, machine: &str) -> Result<&Program, Failure> {
         let arch = match machine {
             "i386" | "i486" | "i586" => "i686",

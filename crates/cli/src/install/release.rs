@@ -4,7 +4,7 @@ use std::path::Path;
 
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
-use wharfie_api::settings::boot::{DOM0_MARKER, PREPARED_MARKER};
+use wharfie_api::settings::boot::{DOM0_MARKER, ENGINE_MARKER, PREPARED_MARKER};
 use wharfie_cluster::{STORE_FILE, Store};
 use wharfie_core::Stack;
 use wharfie_core::boot::may_start_without_agent;
@@ -46,7 +46,7 @@ impl Host<'_> {
         let swept = network::remove_everything(self.engine, self.dry).await?;
         lines.extend(swept.removed.iter().map(|r| format!("remove {r}")));
         lines.extend(swept.kept.iter().map(|k| format!("keep {k}")));
-        for marker in [PREPARED_MARKER, DOM0_MARKER] {
+        for marker in [PREPARED_MARKER, DOM0_MARKER, ENGINE_MARKER] {
             let path = std::path::absolute(self.socket.with_extension(marker))?;
             super::remove(Path::new("/"), &path, self.dry)?;
         }

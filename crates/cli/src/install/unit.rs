@@ -69,53 +69,8 @@ RemainAfterExit=yes
 ExecStart=-@PROGRAM@ agent --prepare-host
 ";
 
-/// The agent's unit.
-pub(super) const AGENT: &str = "\
-# Written by `wharfie install`. Put changes into a drop-in file: systemctl edit wharfie
-[Unit]
-Description=Wharfie, orchestrator for Docker containers
-Documentation=man:wharfie(1) man:wharfie-agent(1)
-# The agent keeps running when the Engine stops, so it does not require the Engine.
-Wants=docker.service network-online.target
-After=docker.service network-online.target
-Wants=wharfie-boot.service
-RequiresMountsFor=@DIRECTORIES@
-StartLimitIntervalSec=0
-
-[Service]
-Type=exec
-ExecStart=@PROGRAM@ agent
-ExecReload=/bin/kill -HUP $MAINPID
-Restart=always
-RestartSec=1s
-TimeoutStopSec=20s
-# Stop only the agent. Containers belong to the Engine and keep running.
-KillMode=process
-OOMScoreAdjust=-500
-LimitNOFILE=1048576
-UMask=0077
-StateDirectory=wharfie
-StateDirectoryMode=0700
-RuntimeDirectory=wharfie
-RuntimeDirectoryMode=0755
-RuntimeDirectoryPreserve=yes
-
-# No option may give the agent a mount namespace of its own (ProtectSystem=, PrivateTmp= and the
-# like): the Engine would not see what the agent mounts for containers.
-NoNewPrivileges=yes
-LockPersonality=yes
-MemoryDenyWriteExecute=yes
-RestrictRealtime=yes
-RestrictSUIDSGID=yes
-RestrictNamespaces=net mnt
-RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK AF_PACKET
-SystemCallArchitectures=native
-SystemCallFilter=~@clock @cpu-emulation @obsolete @reboot @swap
-CapabilityBoundingSet=CAP_CHOWN CAP_DAC_OVERRIDE CAP_DAC_READ_SEARCH CAP_FOWNER CAP_KILL CAP_NET_ADMIN CAP_NET_BIND_SERVICE CAP_NET_RAW CAP_SYS_ADMIN CAP_SYS_CHROOT CAP_SYS_PTRACE
-
-[Install]
-WantedBy=multi-user.target
-";
+/// The agent's unit. The end-to-end tests read the file too, and run their agents with its restrictions.
+pub(super) const AGENT: &str = include_str!("wharfie.service");
 
 #[cfg(test)]
 mod tests {

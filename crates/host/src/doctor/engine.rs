@@ -87,6 +87,9 @@ pub(super) fn judge(facts: &Result<Facts, Error>) -> Vec<Finding> {
                 _ => text.rsplit_once("; "),
             };
             let finding = match cut {
+                Some((seen, mend)) if matches!(error, Error::Starting { .. }) => {
+                    Finding::warning("Engine", seen).with_fix(mend)
+                }
                 Some((seen, mend)) => Finding::broken("Engine", seen).with_fix(mend),
                 None => Finding::broken("Engine", text),
             };
@@ -188,6 +191,14 @@ mod tests {
         };
         let findings = judge(&Err(refused));
         assert!(findings[0].seen.ends_with("giving up") && findings[0].mend.is_none());
+    }
+
+    #[test]
+    fn an_engine_that_is_starting_is_not_broken() {
+        let address = "unix:///x".to_owned();
+        let findings = judge(&Err(Error::Starting { address }));
+        assert_eq!(findings[0].verdict, Verdict::Warning);
+        assert!(findings[0].mend.as_ref().unwrap().starts_with("wait"));
     }
 
     #[test]

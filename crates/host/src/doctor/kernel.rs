@@ -11,6 +11,7 @@ use super::netlink::{Support, probe_features};
 pub(super) struct Facts {
     /// Kernel release.
     pub(super) release: String,
+    pub(super) is_root: bool,
     pub(super) bridge: Support,
     pub(super) veth: Support,
     pub(super) vxlan: Support,
@@ -34,6 +35,7 @@ pub(super) fn probe() -> Facts {
             .unwrap_or_default()
             .trim()
             .to_owned(),
+        is_root: super::is_root(),
         bridge: link(0),
         veth: link(1),
         vxlan: link(2),
@@ -62,6 +64,7 @@ fn tun_support(opened: Result<(), io::ErrorKind>) -> Support {
 }
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
+    let unknown = |what: &str| unknown(what, facts.is_root);
     let mut findings = vec![Finding::ok("kernel", &facts.release)];
     let mut needed = |what: &str, can: Support, module: &str, use_of_it: &str| {
         findings.push(match can {
@@ -137,8 +140,14 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     findings
 }
 
-fn unknown(what: &str) -> Finding {
-    Finding::unknown(what, "only root can check this").with_fix("run `wharfie doctor` as root")
+fn unknown(what: &str, is_root: bool) -> Finding {
+    match is_root {
+        true => Finding::unknown(
+            what,
+            "even root may not check this here, as in a container without privileges",
+        ),
+        false => super::needs_root(what),
+    }
 }
 
 #[cfg(test)]
@@ -149,6 +158,7 @@ mod tests {
     fn all(can: Support) -> Facts {
         Facts {
             release: "6.1.0".to_owned(),
+            is_root: false,
             bridge: can,
             veth: can,
             vxlan: can,
@@ -184,6 +194,15 @@ mod tests {
         assert_eq!(verdict(&none, "wireguard"), Verdict::Warning);
         assert_eq!(verdict(&none, "tun"), Verdict::Ok);
         assert_eq!(verdict(&all(Support::Unknown), "veth"), Verdict::Unknown);
+    }
+
+    #[test]
+    fn root_is_not_told_to_become_root() {
+        let facts = Facts {
+            is_root: true,
+            ..all(Support::Unknown)
+        };
+        assert!(judge(&facts).iter().all(|f| f.mend.is_none()));
     }
 
     #[test]

@@ -5,6 +5,7 @@
 
 mod clock;
 mod engine;
+mod firewall;
 mod kernel;
 mod netlink;
 mod paths;
@@ -17,6 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::compiled_here;
 
+pub use firewall::{Exposure, FIREWALL_CHECK, Port};
+pub use ports::is_in_use;
+pub use wharfie_hostnet::{ENCRYPTION_PORT, VXLAN_PORT};
+
 /// What to check.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -26,6 +31,8 @@ pub struct Settings {
     pub state_dir: PathBuf,
     /// The agent's socket.
     pub socket: PathBuf,
+    /// The ports that the host's firewall must leave open.
+    pub exposure: Exposure,
 }
 
 /// Severity of a finding, from good to bad.
@@ -54,6 +61,12 @@ pub struct Finding {
     /// How to fix it, if there is something to fix.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mend: Option<String>,
+    /// Shell commands for root that fix it, if `mend` consists of such.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub commands: Vec<String>,
+    /// What is left to do after the commands.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub note: Option<String>,
 }
 
 impl Finding {
@@ -63,6 +76,8 @@ impl Finding {
             verdict,
             seen: seen.into(),
             mend: None,
+            commands: Vec::new(),
+            note: None,
         }
     }
 
@@ -88,6 +103,14 @@ impl Finding {
     }
 }
 
+fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+fn needs_root(check: &str) -> Finding {
+    Finding::unknown(check, "only root can check this").with_fix("run `wharfie doctor` as root")
+}
+
 /// Runs all checks.
 #[compiled_here]
 pub async fn examine(settings: &Settings) -> Vec<Finding> {
@@ -96,6 +119,7 @@ pub async fn examine(settings: &Settings) -> Vec<Finding> {
     findings.extend(kernel::judge(&kernel::probe()));
     let ports = ports::probe(engine.as_ref().ok().map(|e| &e.published));
     findings.extend(ports::judge(&ports));
+    findings.extend(firewall::judge(&firewall::probe(&settings.exposure)));
     let absolute = |p: &Path| std::path::absolute(p).unwrap_or_else(|_| p.to_owned());
     let (state_dir, socket) = (absolute(&settings.state_dir), absolute(&settings.socket));
     findings.extend(paths::judge(&paths::probe(&state_dir, &socket)));

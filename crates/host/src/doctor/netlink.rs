@@ -2,7 +2,7 @@
 //! kernel may have everything built in.
 //!
 //! Links are created in a separate network namespace. Nobody else sees it, and it disappears with
-//! the thread that created it.
+//! the thread that created it. The check of the firewall lists nftables through this module too.
 
 use std::thread;
 
@@ -31,7 +31,14 @@ const IFLA_INFO_KIND: u16 = 1;
 const NLM_F_REQUEST: u16 = 1;
 const NLM_F_ACK: u16 = 4;
 const NLM_F_CREATE: u16 = 0x400;
+const NLM_F_DUMP: u16 = 0x300;
+const NLM_F_DUMP_INTR: u16 = 0x10;
 const NLMSG_ERROR: u16 = 2;
+const NLMSG_DONE: u16 = 3;
+const NLA_TYPE_MASK: u16 = 0x3fff;
+const NFNL_SUBSYS_NFTABLES: u16 = 10;
+/// The number of attempts for a list that changes interrupt.
+const DUMP_ATTEMPTS: usize = 5;
 /// `NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETGEN`.
 const NFT_GETGEN: u16 = 10 << 8 | 16;
 
@@ -112,6 +119,79 @@ fn send_request(protocol: Option<Protocol>, message: &[u8]) -> Result<Option<i32
     Ok(parse_error(buffer.get(..length).unwrap_or_default()))
 }
 
+/// Lists objects of nftables, each as its attributes. `filter` are the attributes of the request.
+pub(super) fn dump_nftables(kind: u16, family: u8, filter: &[u8]) -> Result<Vec<Vec<u8>>, Errno> {
+    let body = [&[family, 0, 0, 0], filter].concat();
+    let request = message(NFNL_SUBSYS_NFTABLES << 8 | kind, NLM_F_DUMP, &body);
+    let mut attempts = (0..DUMP_ATTEMPTS).map(|_| dump(&request));
+    attempts
+        .find(|result| *result != Err(Errno::INTR))
+        .unwrap_or(Err(Errno::INTR))
+}
+
+fn dump(request: &[u8]) -> Result<Vec<Vec<u8>>, Errno> {
+    let (family, protocol) = (AddressFamily::NETLINK, Some(netlink::NETFILTER));
+    let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+    send(&socket, request, SendFlags::empty())?;
+    let (mut objects, mut buffer) = (Vec::new(), vec![0_u8; 64 << 10]);
+    loop {
+        // The kernel prepares the next part while one is read.
+        let (length, _) = recv(&socket, buffer.as_mut_slice(), RecvFlags::DONTWAIT)?;
+        let mut rest = &buffer[..length];
+        while let Some(&[l0, l1, l2, l3, k0, k1, f0, f1]) = rest.first_chunk::<8>() {
+            let length = u32::from_ne_bytes([l0, l1, l2, l3]) as usize;
+            if u16::from_ne_bytes([f0, f1]) & NLM_F_DUMP_INTR != 0 {
+                return Err(Errno::INTR);
+            }
+            match u16::from_ne_bytes([k0, k1]) {
+                NLMSG_DONE => return Ok(objects),
+                NLMSG_ERROR => {
+                    return Err(parse_error(rest).map_or(Errno::PROTO, Errno::from_raw_os_error));
+                }
+                // The attributes follow the headers of netlink and of netfilter.
+                _ => objects.push(rest.get(20..length).ok_or(Errno::PROTO)?.to_vec()),
+            }
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+/// A list of attributes, or the value of one.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Attributes<'a>(pub(super) &'a [u8]);
+
+impl<'a> Attributes<'a> {
+    /// The type and the value of each attribute, up to the first malformed one.
+    pub(super) fn all(self) -> impl Iterator<Item = (u16, Attributes<'a>)> {
+        let mut rest = self.0;
+        std::iter::from_fn(move || {
+            let &[l0, l1, k0, k1] = rest.first_chunk::<4>()?;
+            let length = usize::from(u16::from_ne_bytes([l0, l1]));
+            let value = rest.get(4..length)?;
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+            Some((u16::from_ne_bytes([k0, k1]) & NLA_TYPE_MASK, Self(value)))
+        })
+    }
+
+    pub(super) fn get(self, kind: u16) -> Option<Self> {
+        self.all()
+            .find_map(|(found, value)| (found == kind).then_some(value))
+    }
+
+    /// A number of 32 bits in network byte order.
+    pub(super) fn number(self, kind: u16) -> Option<u32> {
+        Some(u32::from_be_bytes(self.get(kind)?.0.try_into().ok()?))
+    }
+
+    /// A string; empty if the attribute is missing.
+    pub(super) fn text(self, kind: u16) -> String {
+        let bytes = self.get(kind).map_or(&[][..], |value| value.0);
+        String::from_utf8_lossy(bytes)
+            .trim_end_matches('\0')
+            .to_owned()
+    }
+}
+
 /// The error number in an answer, if it has one. 0 is an acknowledgement.
 fn parse_error(answer: &[u8]) -> Option<i32> {
     let kind = u16::from_ne_bytes(answer.get(4..6)?.try_into().ok()?);
@@ -129,7 +209,7 @@ fn message(kind: u16, flags: u16, body: &[u8]) -> Vec<u8> {
     out
 }
 
-fn attribute(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
+pub(super) fn attribute(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
     let length = u16::try_from(4 + value.len()).unwrap_or(u16::MAX);
     out.extend(length.to_ne_bytes());
     out.extend(kind.to_ne_bytes());

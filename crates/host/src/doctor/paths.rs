@@ -108,6 +108,10 @@ fn judge_directory(
     forbidden: u32,
 ) -> Finding {
     let path = path.display();
+    let write_fix = match user {
+        0 => "mount its file system for writing, or set another directory",
+        _ => "run `wharfie` as root, or set another directory",
+    };
     match place {
         DirectoryState::Other(why) => Finding::broken(check, format!("{path}: {why}")).with_fix(
             format!("move {path} out of the way, or set another directory"),
@@ -120,11 +124,12 @@ fn judge_directory(
             check,
             format!("{path} does not exist, and the current user may not create it"),
         )
-        .with_fix("run `wharfie` as root, or set another directory"),
+        .with_fix(write_fix),
         DirectoryState::Directory {
             writable: false, ..
-        } => Finding::broken(check, format!("no permission to write to {path}"))
-            .with_fix("run `wharfie` as root, or set another directory"),
+        } => {
+            Finding::broken(check, format!("no permission to write to {path}")).with_fix(write_fix)
+        }
         DirectoryState::Directory { mode, .. } if mode & forbidden != 0 => Finding::warning(
             check,
             format!("{path} has mode {mode:04o}: other users have access to Wharfie's files"),
@@ -183,10 +188,9 @@ mod tests {
             state(DirectoryState::Nothing { creatable: true }).verdict,
             Verdict::Ok
         );
-        assert_eq!(
-            state(DirectoryState::Nothing { creatable: false }).verdict,
-            Verdict::Broken
-        );
+        let read_only = state(DirectoryState::Nothing { creatable: false });
+        assert_eq!(read_only.verdict, Verdict::Broken);
+        assert!(!read_only.mend.unwrap().contains("as root"));
         let open = state(DirectoryState::Directory {
             owner: 0,
             mode: 0o755,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
-use crate::port_owner::{self, Listener};
+use crate::port_owner::{self, Listener, Scope};
 
 /// A port and its purpose.
 #[derive(Debug, Clone, Copy)]
@@ -17,6 +17,7 @@ struct Port {
     other: Option<&'static str>,
 }
 
+const DNS_PORT: u16 = 53;
 const CHANGE_CLUSTER_PORT: &str = "set `cluster-listen` in /etc/wharfie/wharfie.toml";
 const CHANGE_DNS_PORT: &str = "choose another one with `wharfie director init --dns-port`";
 
@@ -30,14 +31,14 @@ const PORTS: [Port; 5] = [
         Some(CHANGE_CLUSTER_PORT),
     ),
     port(
-        53,
+        DNS_PORT,
         "udp",
         "the director's zone",
         false,
         Some(CHANGE_DNS_PORT),
     ),
     port(
-        53,
+        DNS_PORT,
         "tcp",
         "the director's zone",
         false,
@@ -82,13 +83,28 @@ pub(super) fn probe(published: Option<&BTreeMap<String, String>>) -> Facts {
         if let Some(container) = published.and_then(|p| p.get(&key)) {
             return Owner::Container(container.clone());
         }
-        let tables = match port.protocol {
-            "udp" => port_owner::UDP_TABLES,
-            _ => port_owner::TCP_TABLES,
+        // The zone is not served on the loopback, so it works beside a local resolver, such as systemd's stub.
+        let scope = match port.number {
+            DNS_PORT => Scope::Outside,
+            _ => Scope::AnyAddress,
         };
-        port_owner::listener(port.number, &tables).map_or(Owner::Nobody, Owner::Listens)
+        port_owner::listener(port.number, &tables(port.protocol), scope)
+            .map_or(Owner::Nobody, Owner::Listens)
     };
     Facts(PORTS.iter().map(|p| (*p, owner(p))).collect())
+}
+
+fn tables(protocol: &str) -> [&'static str; 2] {
+    match protocol {
+        "udp" => port_owner::UDP_TABLES,
+        _ => port_owner::TCP_TABLES,
+    }
+}
+
+/// Whether something on this host listens on a port for other hosts.
+#[must_use]
+pub fn is_in_use(port: super::Port) -> bool {
+    port_owner::listener(port.number, &tables(port.protocol()), Scope::Outside).is_some()
 }
 
 pub(super) fn judge(Facts(ports): &Facts) -> Vec<Finding> {
@@ -105,7 +121,7 @@ fn judge_port(port: Port, owner: &Owner) -> Finding {
             return Finding::ok(check, format!("free; Wharfie uses it for {}", port.purpose));
         }
         Owner::Listens(Listener::Process { name, .. }) if name == "wharfie" => {
-            return Finding::ok(check, format!("the agent uses it for {}", port.purpose));
+            return Finding::ok(check, format!("Wharfie uses it for {}", port.purpose));
         }
         Owner::Listens(Listener::Process { name, pid }) => format!("{name} (process {pid})"),
         Owner::Listens(Listener::Kernel) => {
@@ -127,9 +143,12 @@ fn judge_port(port: Port, owner: &Owner) -> Finding {
     let seen = format!("{who} has it; Wharfie uses it for {}", port.purpose);
     let mend = match owner {
         Owner::Listens(Listener::Process { name, .. }) if name == "systemd-resolve" => {
-            "put `DNSStubListener=no` into /etc/systemd/resolved.conf and `systemctl restart systemd-resolved`".to_owned()
+            let advice = "remove `DNSStubListenerExtra` from /etc/systemd/resolved.conf and `systemctl restart systemd-resolved`";
+            join_advice(advice.to_owned(), port.other)
         }
-        Owner::Container(name) => join_advice(format!("publish another port for {name}"), port.other),
+        Owner::Container(name) => {
+            join_advice(format!("publish another port for {name}"), port.other)
+        }
         _ => join_advice("stop it".to_owned(), port.other),
     };
     let finding = if port.needed {
@@ -189,7 +208,7 @@ mod tests {
         let mend = taken.mend.unwrap();
         assert!(mend.contains("set `cluster-listen` in"), "{mend}");
         let resolved = judge_port_with(53, process("systemd-resolve"));
-        assert!(resolved.mend.unwrap().contains("DNSStubListener"));
+        assert!(resolved.mend.unwrap().contains("DNSStubListenerExtra"));
         let container = judge_port_with(53, Owner::Container("shop-web-1".to_owned()));
         assert!(container.seen.contains("container shop-web-1"));
     }

@@ -31,12 +31,17 @@ pub(super) fn pack(root: &Path, writer: impl Write) -> io::Result<()> {
     volume.archive.into_inner()?.flush()
 }
 
+/// Puts the path of a file before an error.
+pub(super) fn about(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
+    move |e| io::Error::new(e.kind(), format!("{}: {e}", path.display()))
+}
+
 /// Total size of all files in a directory in bytes. This blocks the thread.
 pub(super) fn size(root: &Path) -> io::Result<u64> {
     let mut all = 0;
-    for entry in fs::read_dir(root)? {
-        let entry = entry?;
-        let meta = entry.metadata()?;
+    for entry in fs::read_dir(root).map_err(about(root))? {
+        let entry = entry.map_err(about(root))?;
+        let meta = entry.metadata().map_err(about(&entry.path()))?;
         if meta.is_dir() {
             all += size(&entry.path())?;
         } else if meta.is_file() {
@@ -54,7 +59,7 @@ struct VolumeArchive<W: Write> {
 
 impl<W: Write> VolumeArchive<W> {
     fn append_tree(&mut self, path: &Path, name: &Path) -> io::Result<()> {
-        let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
+        let named = about(path);
         let meta = fs::symlink_metadata(path).map_err(named)?;
         self.append(path, name, &meta).map_err(named)?;
         if !meta.is_dir() {

@@ -130,6 +130,34 @@ fn nothing_is_written_outside_the_volume() {
 }
 
 #[test]
+fn a_missing_privilege_is_reported_with_the_file() {
+    let root = rustix::process::geteuid().is_root();
+    if !wharfie_lab::prerequisites::ready_if((!root).then_some("changing owners needs root")) {
+        return;
+    }
+    let (from, to) = (Scratch::new("sgid-from"), Scratch::new("sgid-to"));
+    let shared = from.0.join("shared");
+    fs::create_dir(&shared).unwrap();
+    std::os::unix::fs::chown(&shared, Some(999), Some(999)).unwrap();
+    fs::set_permissions(&shared, fs::Permissions::from_mode(0o2775)).unwrap();
+    let mut archive = Vec::new();
+    pack::pack(&from.0, &mut archive).unwrap();
+    let into = to.0.clone();
+    // Each thread has its own capabilities.
+    let unpacked = std::thread::spawn(move || {
+        let mut sets = rustix::thread::capabilities(None).unwrap();
+        sets.effective.remove(rustix::thread::CapabilitySet::FSETID);
+        rustix::thread::set_capabilities(None, sets).unwrap();
+        unpack::unpack(&into, archive.as_slice())
+    });
+    let error = unpacked.join().unwrap().unwrap_err().to_string();
+    assert!(
+        error.contains("/shared: cannot set its mode to 2775"),
+        "{error}"
+    );
+}
+
+#[test]
 fn volumes_mounted_by_their_driver_are_inaccessible() {
     let of = |driver: &str, options: &[(&str, &str)]| LocalVolume {
         driver: driver.to_owned(),

@@ -6,12 +6,15 @@ use std::os::unix::fs::{PermissionsExt, lchown, symlink};
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
+use rustix::io::Errno;
 
-use super::pack::{MTIME_KEY, ROOT_NAME, XATTR_PREFIX};
+use super::pack::{MTIME_KEY, ROOT_NAME, XATTR_PREFIX, about};
 
 /// Size in bytes of the pieces in which files are read. A piece that only contains zeros becomes a
 /// hole.
 const PIECE_BYTES: usize = 64 << 10;
+
+const SET_GROUP_ID: u32 = 0o2000;
 
 /// Attributes that are set after a file's content was written.
 #[derive(Debug)]
@@ -25,7 +28,7 @@ struct Attributes {
 /// Extracts an archive into a directory, which gets the owner and mode from the archive. This
 /// blocks the thread. Nothing is written outside the directory, whatever the archive says.
 pub(super) fn unpack(root: &Path, archive: impl Read) -> io::Result<()> {
-    let root = fs::canonicalize(root)?;
+    let root = fs::canonicalize(root).map_err(about(root))?;
     let mut archive = tar::Archive::new(archive);
     // The attributes of directories are set after their contents are complete. Until then, their
     // times change, and default attributes would be inherited by new files.
@@ -50,13 +53,24 @@ pub(super) fn unpack(root: &Path, archive: impl Read) -> io::Result<()> {
                 _ => attributes.set(&path, kind == tar::EntryType::Symlink),
             }
         });
-        done.map_err(|e| io::Error::new(e.kind(), format!("{}: {e}", written.display())))?;
+        let inside = written.strip_prefix(ROOT_NAME).unwrap_or(&written);
+        done.map_err(about(&root.join(inside)))?;
     }
     for (path, attributes) in directories.iter().rev() {
-        attributes.set(path, false)?;
+        attributes.set(path, false).map_err(about(path))?;
     }
     // The old volume may be deleted after this, so the data must be on disk.
     Ok(rustix::fs::syncfs(File::open(&root)?)?)
+}
+
+fn failed(doing: &str, error: io::Error) -> io::Error {
+    let hint = match Errno::from_io_error(&error) {
+        Some(Errno::PERM) => {
+            "; the agent may lack a privilege: check `systemctl cat wharfie` on that node for an old unit or a drop-in file"
+        }
+        _ => "",
+    };
+    io::Error::new(error.kind(), format!("cannot {doing}: {error}{hint}"))
 }
 
 /// The destination of an entry.
@@ -103,7 +117,7 @@ fn create_entry<R: Read>(
                 _ => (FileType::Fifo, 0),
             };
             let made = rustix::fs::mknodat(CWD, path, kind, Mode::from_raw_mode(0o600), device);
-            Ok(made?)
+            made.map_err(|e| failed("create the device", e.into()))
         }
         other => Err(io::Error::other(format!("unsupported type {other:?}"))),
     }
@@ -173,13 +187,15 @@ impl Attributes {
     /// The order matters: changing the owner clears mode bits and capabilities, and every change
     /// updates the time.
     fn set(&self, path: &Path, link: bool) -> io::Result<()> {
-        lchown(path, Some(self.owner.0), Some(self.owner.1))?;
+        lchown(path, Some(self.owner.0), Some(self.owner.1))
+            .map_err(|e| failed("set its owner", e))?;
         if !link {
-            fs::set_permissions(path, Permissions::from_mode(self.mode))?;
+            self.set_mode(path)
+                .map_err(|e| failed(&format!("set its mode to {:o}", self.mode), e))?;
         }
         for (name, value) in &self.more {
             rustix::fs::lsetxattr(path, name.as_str(), value, XattrFlags::empty())
-                .map_err(|e| io::Error::other(format!("its attribute {name}: {e}")))?;
+                .map_err(|e| failed(&format!("set its attribute {name}"), e.into()))?;
         }
         let time = Timespec {
             tv_sec: self.time.0,
@@ -190,6 +206,17 @@ impl Attributes {
             last_modification: time,
         };
         let set = rustix::fs::utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW);
-        Ok(set?)
+        set.map_err(|e| failed("set its time", e.into()))
+    }
+
+    fn set_mode(&self, path: &Path) -> io::Result<()> {
+        fs::set_permissions(path, Permissions::from_mode(self.mode))?;
+        // Without CAP_FSETID the kernel leaves the bit out, and reports no error.
+        if self.mode & SET_GROUP_ID != 0
+            && fs::metadata(path)?.permissions().mode() & SET_GROUP_ID == 0
+        {
+            return Err(Errno::PERM.into());
+        }
+        Ok(())
     }
 }

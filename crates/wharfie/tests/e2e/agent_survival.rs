@@ -4,7 +4,6 @@
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -78,9 +77,8 @@ fn kill_agent(stack: &Stack) {
 /// Starts an agent as `wharfie up` does, with additional arguments.
 fn start_agent(stack: &Stack, engine: &Path, more: &[&str]) -> wharfie_lab::Spawned {
     let [socket, state] = agent_env(&stack.host);
-    let mut command = Command::new(env!("CARGO_BIN_EXE_wharfie"));
+    let mut command = crate::unit::agent(&stack.host, env!("CARGO_BIN_EXE_wharfie"));
     command
-        .arg("agent")
         .arg("--engine")
         .arg(format!("unix://{}", engine.display()))
         .args(more)
@@ -277,11 +275,9 @@ fn containers_outlive_agents() {
     let copy = stack.host.dir().join("wharfie-new");
     std::fs::copy(env!("CARGO_BIN_EXE_wharfie"), &copy).unwrap();
     let [socket, state] = agent_env(&stack.host);
-    let mut command = Command::new(&copy);
+    let mut command = crate::unit::agent(&stack.host, &copy);
     let engine = format!("unix://{}", stack.host.engine().socket().display());
-    command
-        .args(["agent", "--engine", &engine])
-        .envs([socket, state]);
+    command.args(["--engine", &engine]).envs([socket, state]);
     let upgraded = stack.host.machine().spawn(command).unwrap();
     wait_until(|| agent_request(&stack, "GET", "/v1/info"));
     assert_eq!(started(&stack), before);

@@ -102,6 +102,51 @@ fn the_units_run_under_systemd_on_a_read_only_root() {
     }
 }
 
+#[test]
+#[ignore = "make test-boot"]
+fn the_engine_starts_at_boot_and_stays_stopped_when_it_is_stopped() {
+    let Some(mut system) = System::new() else {
+        return;
+    };
+    system.ok("rm /etc/wharfie/wharfie.toml; /wharfie install; touch /data/ready");
+    // A proxy to the lab's Engine takes the socket from systemd, as dockerd does. Neither unit is enabled.
+    system.ok("cp /lib/systemd/systemd-socket-proxyd /usr/local/bin/dockerd");
+    let engine = system.host.engine().socket();
+    let service = format!(
+        "[Unit]\nRequires=docker.socket\nAfter=docker.socket\n[Service]
+ExecStartPre=/bin/sh -c 'until [ -e /data/ready ]; do sleep 0.1; done'
+ExecStart=/usr/local/bin/dockerd {}",
+        engine.display()
+    );
+    system.append("/etc/systemd/system/docker.service", &service);
+    system.append(
+        "/etc/systemd/system/docker.socket",
+        "[Socket]\nListenStream=/run/docker.sock",
+    );
+    for target in ["sysinit", "basic", "multi-user"] {
+        system.append(&format!("/etc/systemd/system/{target}.target"), "[Unit]");
+    }
+    system.append("/etc/wharfie/stacks/shop.yaml", &compose("1"));
+    system.boot_systemd();
+    wait_for_versions(&system.host, "shop", &["1"]);
+    system.wait_for("wharfie status", "All is well");
+
+    for step in ["systemctl stop docker", "systemctl restart wharfie"] {
+        system.ok(step);
+        system.wait_for("wharfie status", "Engine is not running");
+        let state = system.ok("systemctl show -p ActiveState -p Job --value docker");
+        assert_eq!(state.trim(), "inactive", "{step}");
+    }
+
+    system.ok("rm /data/ready; systemctl start --no-block docker");
+    system
+        .output("wharfie doctor")
+        .says(["warning  Engine", "is still starting"])
+        .never_says("restart docker");
+    system.ok("touch /data/ready");
+    system.wait_for("wharfie status", "All is well");
+}
+
 fn check_units(mut system: System, [state_dir, runtime_dir]: [&str; 2], before_boot: &str) {
     system.ok("/wharfie install");
     for target in ["sysinit", "basic", "multi-user"] {

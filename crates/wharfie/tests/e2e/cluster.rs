@@ -175,10 +175,10 @@ impl Node {
     }
 
     fn spawn_program(&self, program: &str, environment: &[(&str, &str)]) {
-        let mut command = self.host.command(program);
+        let mut command = crate::unit::agent(&self.host, program);
         let engine = format!("unix://{}", self.host.engine().socket().display());
         command
-            .args(["agent", "--engine", &engine, "--config"])
+            .args(["--engine", &engine, "--config"])
             .arg(self.path("wharfie.toml"))
             .env_remove("DOCKER_HOST")
             .envs(environment.iter().copied())

@@ -142,6 +142,12 @@ fn traffic_between_hosts_is_encrypted() {
     );
     assert_eq!(capture.with(SECRET.as_bytes()), 0, "the secret is readable");
 
+    // The doctor recognises the tunnel and the kernel's devices.
+    let engine = format!("unix://{}", h1.host.engine().socket().display());
+    h1.run(["-H", &engine, "doctor"])
+        .says(["ok       port 4789/udp", "ok       port 4790/udp"])
+        .never_says("as root");
+
     // Traffic continues without the agents.
     cluster.nodes().iter().for_each(Node::kill_agent);
     fetch_secret_by_address(h1, h2).unwrap();

@@ -42,7 +42,8 @@ fn volume(node: &Node, name: &str) -> Option<Value> {
 fn volume_content(node: &Node, name: &str) -> String {
     let path = text(&volume(node, name).unwrap()["Mountpoint"]);
     let script = "cd $0 && find . ! -name starts -printf '%p %M %U:%G %T@ %l %n\\n' | sort \
-                  && find . -type f ! -name starts | sort | xargs sha256sum";
+                  && find . -type f ! -name starts | sort | xargs sha256sum \
+                  && stat -c '%t:%T' null && getcap -r .";
     node.program("sh", ["-c", script, &path]).stdout
 }
 
@@ -61,6 +62,7 @@ fn fill_volume(node: &Node, megabytes: u32) {
         &format!(
             "cd /data && mkdir -p a/b && chmod 1777 a && echo one >a/b/one && ln -s a/b/one link \
              && ln a/b/one same && chmod 4751 same && mkfifo pipe && chown 12:34 a/b \
+             && chmod 2775 a/b && mknod null c 1 3 && echo x >tool && chown 12:34 tool && chmod 6755 tool \
              && head -c {megabytes}000000 /dev/urandom >big && touch -d '2001-02-03 04:05:06' a/b"
         ),
     );
@@ -75,7 +77,18 @@ fn a_volume_moves_together_with_its_tasks() {
     h1.ok("up -d");
     wait_until(|| check_both_run_on(&cluster, "moves", h1));
     fill_volume(h3, 5);
+    let data = text(&volume(h1, "moves_data").unwrap()["Mountpoint"]);
+    h1.program("setcap", ["cap_net_raw=ep", &format!("{data}/tool")])
+        .has_code(0);
     let before = volume_content(h1, "moves_data");
+    for special in [
+        "drwxrwsr-x 12:34",
+        "-rwsr-sr-x 12:34",
+        "1:3",
+        "./tool cap_net_raw",
+    ] {
+        assert!(before.contains(special), "{before}");
+    }
     assert!(
         before.contains("./link") && before.lines().count() > 9,
         "{before}"

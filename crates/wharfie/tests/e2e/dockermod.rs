@@ -33,9 +33,9 @@ const TEMPLATE: &str = r#"{
 fn start_agent(name: &str) -> Option<(Stack, Spawned)> {
     let stack = Stack::on(own_host(EngineKind::default())?, name, "services: {}");
     stack.write("wharfie.toml", "log-level = \"debug\"\n");
-    let mut command = stack.host.command(wharfie());
+    let mut command = crate::unit::agent(&stack.host, wharfie());
     command
-        .args(["agent", "--config"])
+        .arg("--config")
         .arg(stack.path("wharfie.toml"))
         .arg("--engine")
         .arg(format!("unix://{}", stack.host.engine().socket().display()))

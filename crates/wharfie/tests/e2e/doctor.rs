@@ -1,6 +1,8 @@
 //! `wharfie doctor` on a host.
 
-use crate::stack::Stack;
+use anyhow::ensure;
+
+use crate::stack::{Stack, wait_until};
 
 #[test]
 fn the_doctor_reports_the_engine_and_taken_ports() {
@@ -20,6 +22,20 @@ services:
         "ok       port 53/tcp ",
     ]);
     assert!(!stack.path("state").exists());
+
+    // The zone works beside a resolver on the loopback, as systemd has one.
+    let stub = stack.spawn("busybox", &["httpd", "-f", "-p", "127.0.0.53:53"]);
+    wait_until(|| {
+        ensure!(
+            stack
+                .program("ss", "-Hltn")
+                .stdout
+                .contains("127.0.0.53:53")
+        );
+        Ok(())
+    });
+    stack.ok(doctor).says(["ok       port 53/tcp "]);
+    drop(stub);
 
     stack.ok("up -d");
     stack.ok(doctor).says([

@@ -300,6 +300,50 @@ fn hosts_that_cannot_be_added_stay_as_they_are() {
 
 #[test]
 #[ignore = "make test-nodes"]
+fn firewalls_are_opened_only_with_consent() {
+    let Some(servers) = Servers::new(2) else {
+        return;
+    };
+    let (laptop, h1) = (&servers.laptop, servers.host(1));
+    for host in &servers.hosts {
+        host.ok(
+            "nft 'table inet host { chain input { type filter hook input priority 0; policy drop
+            ct state established accept; iif lo accept; tcp dport 22 accept; }; }'",
+        );
+    }
+    let rules = |host: &System| host.ok("nft list table inet host");
+    let command = "nft insert rule inet host input udp dport 7700 accept";
+    servers.wharfie(0, "node add --yes root@h1").says([
+        "blocks 80/tcp, 443/tcp, 443/udp, 4790/udp, 7700/udp",
+        "--open-firewall",
+        command,
+    ]);
+    assert!(!rules(h1).contains("7700"));
+
+    laptop.ok("mount --mkdir -t devpts pts /dev/pts; mknod /dev/ptmx c 5 2; mknod /dev/tty c 5 0");
+    let answered = r#"answer='until grep -q "Are you sure" /root/screen; do sleep 0.1; done; echo y'
+        touch /root/screen; timeout 100 sh -c "$answer" | HOME=/root script -qefc '/wharfie node add root@h1' /root/screen"#;
+    laptop.output(answered).has_code(0).says([
+        "Going to run there",
+        command,
+        "until the next boot",
+    ]);
+    assert!(rules(h1).contains("udp dport 7700 accept"));
+
+    // The host learns the ports of the cluster when it has joined.
+    servers.wharfie(0, "ingress init --http 8080");
+    servers
+        .wharfie(0, "node add --open-firewall ada@h2")
+        .says(["has 2 nodes", &format!("ada@h2: ran {command}")])
+        .never_says("blocks");
+    assert!(rules(servers.host(2)).contains("tcp dport 8080 accept"));
+    h1.output("wharfie doctor")
+        .says(["blocks", "8080/tcp"])
+        .never_says("dport 7700");
+}
+
+#[test]
+#[ignore = "make test-nodes"]
 fn the_released_version_is_upgraded_and_comes_back() {
     let (Some(released), Some(servers)) = (released(), Servers::new(3)) else {
         return;
@@ -365,6 +409,13 @@ configs: {note: {environment: NOTE}}";
         .wharfie(0, upgrade)
         .says(["h1  Upgraded", "h3  Upgraded"]);
     assert_eq!(servers.upgraded(), [true; 3]);
+    // The agent runs under the new unit.
+    let privileges = h2.ok("capsh --decode=$(sed -n 's/^CapEff:.//p' /proc/$(systemctl show -p MainPID --value wharfie)/status)
+        systemctl show -p RestrictSUIDSGID wharfie");
+    assert!(
+        privileges.contains("cap_mknod") && privileges.contains("RestrictSUIDSGID=no"),
+        "{privileges}"
+    );
     assert_eq!(servers.containers(), containers);
     let pids = servers.agent_pids();
     servers

@@ -143,7 +143,11 @@ impl Stack {
 
     /// A command on the host, in the stack's directory.
     fn command(&self, program: &str, args: &[&str]) -> Command {
-        let mut command = self.host.command(program);
+        // On a single host, a command starts the agent.
+        let mut command = match program == self.program && !self.is_node {
+            true => crate::unit::restricted(&self.host, program),
+            false => self.host.command(program),
+        };
         command
             .args(args)
             .current_dir(&self.dir)

@@ -10,6 +10,7 @@ use wharfie_api::status::counted;
 use wharfie_api::{Client, Fault};
 
 use super::all_or_failures;
+use super::firewall::{self, Firewall};
 use crate::clusters::Contexts;
 use crate::context::Context;
 use crate::hosts::facts::{Agent, Facts, Member};
@@ -28,7 +29,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(60);
 /// sudo without a password. Run the command again to continue after an interruption.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node add localhost root@h2      this machine and another one\n  wharfie node add --yes ada@h4:2222\n  wharfie node add --program wharfie-linux-arm64 root@pi"
+    after_help = "Examples:\n  wharfie node add root@h1 root@h2 root@h3\n  wharfie node add localhost root@h2      this machine and another one\n  wharfie node add --yes --open-firewall ada@h4:2222\n  wharfie node add --program wharfie-linux-arm64 root@pi"
 )]
 pub(super) struct Add {
     /// SSH destinations; `localhost` is this machine, without SSH
@@ -44,6 +45,9 @@ pub(super) struct Add {
     /// Install a Docker Engine where there is none, without asking
     #[arg(short, long)]
     yes: bool,
+    /// Open the ports that Wharfie needs in each host's firewall, without asking
+    #[arg(long)]
+    open_firewall: bool,
 }
 
 /// A host that has passed the checks.
@@ -74,7 +78,9 @@ impl Add {
         };
         let candidates = check(&examined, &programs, &members)?;
         if context.dry_run() {
-            let steps = candidates.iter().flat_map(|c| c.steps(&members));
+            let steps = candidates
+                .iter()
+                .flat_map(|c| c.steps(&members, self.open_firewall));
             return Ok(output::lines(steps)?);
         }
         self.confirm(&candidates)?;
@@ -83,7 +89,7 @@ impl Add {
         let cluster = existing.unwrap_or(Cluster::Host(candidates[0].host));
         let progress = context.progress();
         progress.title("Adding");
-        let added = add_all(&candidates, &cluster, founder.is_some(), &progress);
+        let added = self.add_all(&candidates, &cluster, founder.is_some(), &progress);
         let added = progress.during(added).await;
         if let (Some(founder), Some(Ok(()))) = (founder, added.first()) {
             select(founder).await;
@@ -91,6 +97,86 @@ impl Add {
         all_or_failures(added)?;
         let nodes = counted(cluster.members().await?.len(), "node");
         output::say(&format!("The cluster has {nodes}"));
+        Ok(())
+    }
+
+    /// Sets up all hosts in parallel. If the first one `founds` the cluster, the others wait for it before they join.
+    async fn add_all(
+        &self,
+        candidates: &[Candidate<'_>],
+        cluster: &Cluster<'_>,
+        founds: bool,
+        progress: &Progress,
+    ) -> Vec<Result<(), Failure>> {
+        let prepared = each(candidates.iter().map(|c| c.prepare(progress))).await;
+        // A question that cannot be asked is a refusal, and the warnings have the commands.
+        let ask = || firewall::confirm(prepared.iter().flatten()).unwrap_or(false);
+        let may_open = self.open_firewall || progress.above(ask);
+        // Whether the cluster exists, once that is known.
+        let exists = watch::Sender::new((!founds).then_some(true));
+        let add = async |number: usize, prepared: Result<Firewall<'_>, Failure>| {
+            let candidate = &candidates[number];
+            let was_opened = may_open && prepared.as_ref().is_ok_and(Firewall::blocks);
+            // Only the agent of a member knows all ports and senders.
+            let checks_again =
+                was_opened || !founds && !prepared.as_ref().is_ok_and(Firewall::blocks);
+            let start = async {
+                let firewall = prepared?;
+                if self.open_firewall {
+                    firewall.warn_if_unchecked(progress);
+                }
+                if was_opened {
+                    firewall.open(progress).await?;
+                } else if !checks_again {
+                    firewall.warn(progress);
+                }
+                candidate.start(progress).await
+            };
+            let mut started = start.await;
+            if started.is_err() {
+                candidate.host.discard_sent().await;
+            }
+            if founds && number == 0 {
+                if started.is_ok() {
+                    started = cluster.create().await.and(started);
+                }
+                exists.send_replace(Some(started.is_ok()));
+            }
+            let agent = started?;
+            let known = exists
+                .subscribe()
+                .wait_for(Option::is_some)
+                .await
+                .map(|e| *e);
+            if !matches!(known, Ok(Some(true))) {
+                let failure = Failure::failed("it did not join, because the first host failed");
+                return Err(candidate.host.blame(failure.help("run the command again")));
+            }
+            candidate.join(&agent, cluster, progress).await?;
+            if checks_again {
+                self.check_firewall(candidate.host, progress).await?;
+            }
+            Ok(())
+        };
+        let all = prepared
+            .into_iter()
+            .enumerate()
+            .map(async |(number, prepared)| {
+                let added = add(number, prepared).await;
+                candidates[number].host.show_end(progress, "Added", &added);
+                added
+            });
+        each(all).await
+    }
+
+    /// Checks the firewall of a host that has joined.
+    async fn check_firewall(&self, host: &Host, progress: &Progress) -> Result<(), Failure> {
+        let mut firewall = Firewall::new(host, host.findings().await?);
+        if self.open_firewall && firewall.blocks() {
+            firewall.open(progress).await?;
+            firewall = Firewall::new(host, host.findings().await?);
+        }
+        firewall.warn(progress);
         Ok(())
     }
 
@@ -162,57 +248,18 @@ fn check<'a>(
     all_or_failures(candidates).inspect_err(|_| output::say("No host was changed"))
 }
 
-/// Sets up all hosts in parallel. If the first one `founds` the cluster, the others wait for it before they join.
-async fn add_all(
-    candidates: &[Candidate<'_>],
-    cluster: &Cluster<'_>,
-    founds: bool,
-    progress: &Progress,
-) -> Vec<Result<(), Failure>> {
-    // Whether the cluster exists, once that is known.
-    let exists = watch::Sender::new((!founds).then_some(true));
-    let add = async |number: usize, candidate: &Candidate<'_>| {
-        let mut started = candidate.start(progress).await;
-        if founds && number == 0 {
-            if started.is_ok() {
-                started = cluster.create().await.and(started);
-            }
-            exists.send_replace(Some(started.is_ok()));
-        }
-        let agent = started?;
-        let known = exists
-            .subscribe()
-            .wait_for(Option::is_some)
-            .await
-            .map(|e| *e);
-        if !matches!(known, Ok(Some(true))) {
-            let failure = Failure::failed("it did not join, because the first host failed");
-            return Err(candidate.host.blame(failure.help("run the command again")));
-        }
-        candidate.join(&agent, cluster, progress).await
-    };
-    let all = candidates
-        .iter()
-        .enumerate()
-        .map(async |(number, candidate)| {
-            let added = add(number, candidate).await;
-            candidate.host.show_end(progress, "Added", &added);
-            added
-        });
-    each(all).await
-}
-
-impl Candidate<'_> {
+impl<'a> Candidate<'a> {
     fn has_agent(&self) -> bool {
         let agent = self.host.facts.agent.as_ref();
         agent.is_some_and(|agent| agent.pid != 0)
     }
 
     /// The steps that `--dry-run` prints.
-    fn steps(&self, members: &[Member]) -> Vec<String> {
+    fn steps(&self, members: &[Member], open_firewall: bool) -> Vec<String> {
         let steps = [
             self.engine.map(|command| format!("run {command}")),
             self.program.map(|_| "copy the program".to_owned()),
+            open_firewall.then(|| "open the ports that its firewall blocks, if any".to_owned()),
             (!self.has_agent()).then(|| "install and start the agent".to_owned()),
             (!self.host.facts.is_among(members))
                 .then(|| format!("add node {}", self.host.facts.node_name())),
@@ -221,23 +268,17 @@ impl Candidate<'_> {
         steps.map(|s| format!("{}: {s}", self.host.shell)).collect()
     }
 
-    /// Sets up the host, and waits until its agent runs.
-    async fn start(&self, progress: &Progress) -> Result<Agent, Failure> {
+    /// Whether the host's agent runs, and needs no new program.
+    fn is_installed(&self) -> bool {
+        self.has_agent() && self.program.is_none()
+    }
+
+    /// Gives the host the program and an Engine, and checks it.
+    async fn prepare(&self, progress: &Progress) -> Result<Firewall<'a>, Failure> {
         let host = self.host;
         if let Some(program) = self.program {
             host.send(program, progress).await?;
         }
-        if let Err(failure) = self.install(progress).await {
-            host.discard_sent().await;
-            return Err(failure);
-        }
-        let expected = Expected::default();
-        let well = host.wait_until_well(&expected, Duration::ZERO, START_TIMEOUT);
-        well.await
-    }
-
-    async fn install(&self, progress: &Progress) -> Result<(), Failure> {
-        let host = self.host;
         if self.engine.is_some() {
             // Docker is not installed on a host that is unfit for other reasons.
             host.doctor(false).await?;
@@ -246,13 +287,24 @@ impl Candidate<'_> {
         if host.facts.settings.engine.is_none() {
             host.start_engine(self.engine).await?;
         }
-        if self.has_agent() && self.program.is_none() {
-            return Ok(());
-        }
         host.show(progress, "Checking the host");
-        host.doctor(true).await?;
-        host.show(progress, "Starting the agent");
-        host.install().await
+        let findings = match self.is_installed() {
+            true => host.findings().await?,
+            false => host.doctor(true).await?,
+        };
+        Ok(Firewall::new(host, findings))
+    }
+
+    /// Installs the agent, and waits until it runs.
+    async fn start(&self, progress: &Progress) -> Result<Agent, Failure> {
+        let host = self.host;
+        if !self.is_installed() {
+            host.show(progress, "Starting the agent");
+            host.install().await?;
+        }
+        let expected = Expected::default();
+        let well = host.wait_until_well(&expected, Duration::ZERO, START_TIMEOUT);
+        well.await
     }
 
     async fn join(

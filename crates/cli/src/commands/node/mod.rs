@@ -2,6 +2,7 @@
 
 mod add;
 mod back;
+mod firewall;
 mod upgrade;
 
 use std::collections::BTreeMap;

@@ -1,6 +1,9 @@
 # Describes the host, for `Facts::parse`. Changes nothing.
 echo "os=$(uname -s)"
 echo "machine=$(uname -m)"
+# The class of an ELF file: 1 for 32 bits, 2 for 64.
+if [ -e "$program" ]; then sample=$program; else sample=/bin/sh; fi
+echo "elf_class=$(od -An -tu1 -j4 -N1 "$sample" 2>/dev/null)"
 echo "host_name=$(uname -n)"
 echo "sudo=${SUDO_USER:-}"
 [ ! -r /etc/os-release ] || (set +u && . /etc/os-release && echo "distribution=$ID $ID_LIKE")

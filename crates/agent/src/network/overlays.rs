@@ -1,6 +1,6 @@
 //! The overlays of this node. An overlay connects the bridges that a network has on all hosts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use tracing::debug;
@@ -17,6 +17,7 @@ use super::state::NetworkState;
 pub(super) struct NodeOverlays {
     kernel: Option<Overlays>,
     applied: Vec<Overlay>,
+    last_macs: LastMacs,
     /// Endpoints that no longer exist but are still in the kernel, with the VNIs of their networks.
     departed: Vec<(u32, Endpoint)>,
     /// Endpoints that a previous agent configured on nodes that have not reported yet, by VNI. `None` until
@@ -85,9 +86,14 @@ impl NodeOverlays {
             })
         });
         let desired: Vec<Overlay> = desired.collect();
-        let changed = changed_macs(&self.applied, &desired);
+        let is_changed = desired != self.applied;
         self.configure(desired, repair)?;
-        for (bridge, neighbours) in changed {
+        if !is_changed {
+            return Ok(());
+        }
+        let vnis: BTreeSet<u32> = bridged_networks(state).map(|(_, n, _)| n.vni).collect();
+        self.last_macs.0.retain(|vni, _| vnis.contains(vni));
+        for (bridge, neighbours) in self.last_macs.update(&self.applied) {
             // If this fails, containers keep the old MAC address until their neighbour entries expire.
             if let Err(e) = announce_remote_neighbours(&Namespace::here()?, &bridge, &neighbours) {
                 debug!(bridge, "{e}");
@@ -154,27 +160,28 @@ impl NodeOverlays {
     }
 }
 
-/// Finds the addresses whose MAC address changed, by bridge. A host has new MAC addresses after each boot,
-/// and an Engine may choose one for each container.
-fn changed_macs(old: &[Overlay], new: &[Overlay]) -> BTreeMap<String, Vec<(IpAddr, Mac)>> {
-    let macs = |overlay: &Overlay| -> BTreeMap<IpAddr, Mac> {
-        let endpoints = overlay.endpoints.iter();
-        let macs = endpoints.flat_map(|e| e.addresses.iter().map(|a| (*a, e.mac)));
-        macs.collect()
-    };
-    let mut changed = BTreeMap::new();
-    for new in new {
-        let Some(old) = old.iter().find(|o| o.vni == new.vni && *o != new) else {
-            continue;
-        };
-        let before = macs(old);
-        let differs = |(ip, mac): &(IpAddr, Mac)| before.get(ip).is_some_and(|old| old != mac);
-        let neighbours: Vec<_> = macs(new).into_iter().filter(differs).collect();
-        if !neighbours.is_empty() {
-            changed.insert(new.bridge.clone(), neighbours);
+/// The last MAC address of each remote address, by VNI. Containers remember it after its owner is gone.
+#[derive(Default)]
+struct LastMacs(BTreeMap<u32, BTreeMap<IpAddr, Mac>>);
+
+impl LastMacs {
+    /// Notes the endpoints of overlays, and returns the addresses whose MAC address changed, by bridge. A host has new
+    /// MAC addresses after each boot, and Engine 28 chooses one for each container.
+    fn update(&mut self, overlays: &[Overlay]) -> BTreeMap<String, Vec<(IpAddr, Mac)>> {
+        let mut changed: BTreeMap<String, Vec<_>> = BTreeMap::new();
+        for overlay in overlays {
+            let last = self.0.entry(overlay.vni).or_default();
+            for Endpoint { mac, addresses, .. } in &overlay.endpoints {
+                for address in addresses {
+                    if last.insert(*address, *mac).is_some_and(|old| old != *mac) {
+                        let of_bridge = changed.entry(overlay.bridge.clone()).or_default();
+                        of_bridge.push((*address, *mac));
+                    }
+                }
+            }
         }
+        changed
     }
-    changed
 }
 
 /// Endpoints that differ between two configurations, with the VNIs of their networks.
@@ -254,12 +261,16 @@ mod tests {
         let old = [overlay(1, &[a, b.clone()])];
         let new = [overlay(1, &[restarted, b.clone(), endpoint(3, 3)])];
         let neighbours = [([10, 128, 0, 1].into(), Mac([2, 0, 0, 0, 0, 9]))];
+        let mut last = LastMacs::default();
+        assert_eq!(last.update(&old), BTreeMap::new());
+        assert_eq!(last.update(&old), BTreeMap::new());
+        // The address is unused in between.
+        assert_eq!(last.update(&[overlay(1, &[b])]), BTreeMap::new());
+        assert_eq!(last.update(&[]), BTreeMap::new());
         assert_eq!(
-            changed_macs(&old, &new),
+            last.update(&new),
             [(bridge_name(1), neighbours.to_vec())].into()
         );
-        assert_eq!(changed_macs(&old, &old), BTreeMap::new());
-        assert_eq!(changed_macs(&[], &new), BTreeMap::new());
     }
 
     #[test]

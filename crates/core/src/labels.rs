@@ -41,7 +41,7 @@ pub const POD: &str = "io.wharfie.pod";
 pub const RUN: &str = "io.wharfie.run";
 /// The revision of the service: [`crate::shared::revision`].
 pub const REVISION: &str = "io.wharfie.revision";
-/// On containers: the [fingerprint](crate::builds::fingerprint) of the build that they run.
+/// On containers of tasks: the [fingerprint](crate::builds::fingerprint) of the build that they run.
 pub const FINGERPRINT: &str = "io.wharfie.image";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated
 /// by spaces.
@@ -99,7 +99,7 @@ pub fn container(
     // On a node of another platform, the image stands in for the build.
     let of_build = project.builds.get(&service.name).map(|b| &b.fingerprint);
     let mut fingerprints = of_build.into_iter().chain([&image.fingerprint]);
-    if let Some(fingerprint) = fingerprints.find(|f| !f.is_empty()) {
+    if let Some(fingerprint) = fingerprints.find(|f| number.is_some() && !f.is_empty()) {
         labels.insert(FINGERPRINT.to_owned(), fingerprint.clone());
     }
     let owner = crate::pod::owner(project, &service.name);

@@ -88,6 +88,8 @@ pub struct Engine {
     runtime_dir: Arc<Path>,
     pub(crate) internal_networks: Arc<InternalNetworks>,
     pub(crate) fingerprints: Arc<Fingerprints>,
+    /// Held while an image is tagged.
+    pub(crate) tagging: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Engine {
@@ -191,6 +193,7 @@ impl Engine {
             runtime_dir: Path::new(crate::secrets::RUNTIME_DIR).into(),
             internal_networks: Arc::default(),
             fingerprints: Arc::default(),
+            tagging: Arc::default(),
         };
         if engine.api < OLDEST_API {
             let version = engine.version().await?;

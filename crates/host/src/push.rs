@@ -55,6 +55,8 @@ impl Engine {
         let options = TagImageOptionsBuilder::default()
             .repo(name)
             .tag(tag.unwrap_or("latest"));
+        // The containerd store moves a name by deleting and creating it, so one of two requests at once fails.
+        let _only = self.tagging.lock().await;
         let tagged = self.docker.tag_image(id, Some(options.build())).await;
         tagged.map_err(|e| Error::from_engine(format!("cannot tag an image as {reference}"), e))
     }

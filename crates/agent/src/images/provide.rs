@@ -24,7 +24,7 @@ struct Wanted<'a> {
 }
 
 impl ImageManager {
-    /// Makes sure that the Engine has the builds of some services, and keeps them. `seen` is a recent observation.
+    /// Makes sure that the Engine has the builds of some services. `seen` is a recent observation.
     /// Returns why a build is not available, by service. Services without a build are left out.
     pub(crate) async fn provide_builds(
         &self,
@@ -38,8 +38,7 @@ impl ImageManager {
                 continue;
             };
             let name = names::image(project, service);
-            let is_here = seen.images.get(&name).is_some_and(|image| image.is(build));
-            if !is_here || !self.report().keeps_image(&build.fingerprint) {
+            if !seen.images.get(&name).is_some_and(|image| image.is(build)) {
                 users.entry((name, &build.id)).or_default().push(service);
             }
         }
@@ -70,6 +69,29 @@ impl ImageManager {
             }
         }
         unavailable
+    }
+
+    /// Keeps the observed builds of some services at once: the next rebuild may come before the next report.
+    pub(crate) async fn keep_builds(&self, project: &Project, services: &[&str], seen: &Observed) {
+        let Ok(engine) = self.context.engine() else {
+            return;
+        };
+        let observed = services.iter().filter_map(|name| {
+            let image = seen
+                .images
+                .get(&names::image(project, project.any_service(name)?))?;
+            let is_build = image.is(project.builds.get(*name)?);
+            is_build.then_some((&image.fingerprint, &image.id))
+        });
+        let observed: BTreeMap<&String, &String> = observed.collect();
+        let report = self.report();
+        for (fingerprint, id) in observed {
+            if !report.keeps_image(fingerprint)
+                && let Err(e) = engine.keep_image(id, fingerprint).await
+            {
+                warn!("cannot keep an image for `undo`: {e}");
+            }
+        }
     }
 
     async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), Failure> {

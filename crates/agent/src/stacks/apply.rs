@@ -265,6 +265,7 @@ impl StackManager {
         cancel: Option<watch::Receiver<bool>>,
     ) -> BTreeMap<String, String> {
         let services: Vec<&str> = plan.created_services().into_iter().collect();
+        self.images.keep_builds(project, &services, seen).await;
         let cancelled = async { cancel?.wait_for(|c| *c).await.ok().map(drop) };
         tokio::select! {
             missing = self.images.provide_builds(project, &services, seen) => {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 
 use bollard::models::{ContainerCreateResponse, NetworkConnectRequest};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainerOptionsBuilder};
-use wharfie_compose::model::{Condition, Project, Service};
+use wharfie_compose::model::{Condition, ImageBuild, Project, Service};
 use wharfie_core::identity::Grant;
 use wharfie_core::{Image, builds, labels};
 
@@ -60,6 +60,29 @@ impl Executor<'_> {
         }
         let image = self.engine.image(&name).await?;
         Ok((name, image.unwrap_or_default()))
+    }
+
+    /// Removes a new container again if a build or a pull has just moved the name of its image. `found` is the image
+    /// that had the name.
+    async fn verify_build(
+        &self,
+        made: CreatedContainer,
+        (build, found): (&ImageBuild, &Image),
+        name: &str,
+    ) -> Result<CreatedContainer, Error> {
+        let id = self
+            .engine
+            .inspect(&made.id)
+            .await?
+            .image
+            .unwrap_or_default();
+        if id == found.id || self.engine.image(&id).await?.is_some_and(|i| i.is(build)) {
+            return Ok(made);
+        }
+        self.engine.remove(&made.id, false, true).await?;
+        Err(Error::Local(format!(
+            "cannot create {name}: its image was replaced at that moment; the agent tries again"
+        )))
     }
 
     /// The anonymous volumes of an old container that the compose file or the image still declares.
@@ -126,6 +149,7 @@ impl Executor<'_> {
         let service = self.known_service(service)?;
         let others = self.shareable_containers(project, (&service.name, number));
         let (reference, image) = self.find_image(project, service).await?;
+        let build = project.builds.get(&service.name).filter(|b| image.is(b));
         let (replaces, inherited) = match former {
             Some(former) => (Some(former.id), former.volumes),
             None => (None, BTreeMap::new()),
@@ -171,6 +195,10 @@ impl Executor<'_> {
         let made = self
             .create_from_request(request, service, name, initial_name, replaces)
             .await;
+        let made = match (made, build) {
+            (Ok(made), Some(build)) => self.verify_build(made, (build, &spec.image), name).await,
+            (made, _) => made,
+        };
         let made = self.engine.finish_files(made, kept).await?;
         for warning in &made.warnings {
             note(&format!("{name}: {warning}"));

@@ -104,8 +104,11 @@ impl JobManager {
                     .networks
                     .is_of_one_host(&entry.stack)
                     .then(|| self.stacks.snapshot_for(&entry.stack));
-                let mut around =
-                    SnapshotSurroundings::new(confined.as_ref().unwrap_or(&snapshot), entry);
+                let mut around = SnapshotSurroundings::new(
+                    confined.as_ref().unwrap_or(&snapshot),
+                    entry,
+                    &state.ledgers,
+                );
                 let step = of.scheduler.step(&state.ledgers, &around, now);
                 (of.wake, of.is_busy) = (step.wake, step.is_busy);
                 for (volume, node) in around.ties.take().unwrap_or_default() {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
 
-use super::{Job, Obstacle, Reported, RunState, Surroundings, stack_with};
+use super::{Job, Ledger, Ledgers, Obstacle, Reported, RunState, Surroundings, stack_with};
 use crate::presence::Partition;
 use crate::reconcile::meets_condition;
 use crate::report::{JOBS_LEVEL, ReportedContainer};
@@ -17,6 +17,7 @@ use crate::{ClusterSnapshot, State, assignment};
 pub struct SnapshotSurroundings<'a> {
     snapshot: &'a ClusterSnapshot,
     entry: &'a StackEntry,
+    ledgers: &'a Ledgers,
     cluster: OnceCell<Cluster<'a>>,
     /// Local volumes that have to be tied to nodes before a run can start: name, id of the node.
     pub ties: OnceCell<BTreeMap<String, String>>,
@@ -78,17 +79,22 @@ pub fn close_unfit_nodes(snapshot: &mut ClusterSnapshot) {
 impl<'a> SnapshotSurroundings<'a> {
     /// Reads the surroundings of a stack from a snapshot.
     #[must_use]
-    pub fn new(snapshot: &'a ClusterSnapshot, entry: &'a StackEntry) -> Self {
+    pub fn new(snapshot: &'a ClusterSnapshot, entry: &'a StackEntry, ledgers: &'a Ledgers) -> Self {
         Self {
             snapshot,
             entry,
+            ledgers,
             cluster: OnceCell::new(),
             ties: OnceCell::new(),
         }
     }
 
     /// Places the containers of a run as if its service were an ordinary one of the stack.
-    fn place_containers(&self, service: &Service) -> Result<BTreeMap<u32, String>, String> {
+    fn place_containers(
+        &self,
+        job: &Job,
+        service: &Service,
+    ) -> Result<BTreeMap<u32, String>, String> {
         let (whole, name) = (&self.entry.stack, &service.name);
         let stack = stack_with(whole, [service]);
         if self.snapshot.is_alone() {
@@ -103,17 +109,24 @@ impl<'a> SnapshotSurroundings<'a> {
         let volumes: Vec<&String> = volumes
             .filter_map(|m| Some(&whole.project.volumes.get(&m.source)?.name))
             .collect();
+        let cluster = self.cluster.get_or_init(|| self.snapshot.cluster());
+        let current = tasks(&self.entry.assignments);
+        // Runs from before the cluster grew have left their data on the stack's first node. A job that has never run
+        // starts there too, unless its constraints rule that out.
+        let belongs_at_home = || {
+            let mut runs = Ledger::of(self.ledgers, &job.key).runs.values();
+            let allowed = schedule::allowed_nodes(&stack, &current, cluster);
+            runs.any(|run| !run.tasks.is_empty())
+                || allowed
+                    .get(name)
+                    .is_none_or(|nodes| nodes.contains(&whole.home))
+        };
+        let is_untied = |volume: &&String| !self.snapshot.stored.volumes.contains_key(*volume);
         let mut preferred = Tasks::new();
-        if volumes
-            .iter()
-            .any(|volume| !self.snapshot.stored.volumes.contains_key(*volume))
-        {
-            // Runs from before the cluster grew have left their data there.
+        if volumes.iter().any(is_untied) && belongs_at_home() {
             preferred.insert(name.clone(), [(1, whole.home.clone())].into());
         }
-        let cluster = self.cluster.get_or_init(|| self.snapshot.cluster());
-        let mut placed =
-            schedule::explain(&stack, &tasks(&self.entry.assignments), &preferred, cluster);
+        let mut placed = schedule::explain(&stack, &current, &preferred, cluster);
         let mut nodes = BTreeMap::new();
         for decision in placed.decisions.into_iter().filter(|d| d.service == *name) {
             match decision.verdict {
@@ -161,7 +174,7 @@ impl<'a> SnapshotSurroundings<'a> {
                 ));
             }
         }
-        self.place_containers(service)
+        self.place_containers(job, service)
     }
 }
 

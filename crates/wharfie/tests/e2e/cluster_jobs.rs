@@ -36,7 +36,14 @@ services:
     network_mode: none
     volumes: [data:/data]
     x-wharfie: {schedule: "@yearly"}
-volumes: {data: }
+  dump:
+    <<: *base
+    command: touch /dumps/latest
+    network_mode: none
+    volumes: [dumps:/dumps]
+    deploy: {placement: {constraints: [node.hostname == h2]}}
+    x-wharfie: {schedule: "@yearly"}
+volumes: {data: , dumps: }
 secrets: {word: {environment: WORD}}
 "#;
 
@@ -83,6 +90,9 @@ fn jobs_have_the_networks_secrets_and_volumes_of_their_stack() {
     h1.ok(["volume", "move", "batch_data", target]);
     assert_eq!(h3.ok("job run batch/count").stdout, "2\n");
     assert_eq!(history(h3, "count")[0]["nodes"][0], target);
+    // A new volume is created where the constraints allow, not on the node of `up`.
+    h3.ok("job run batch/dump");
+    assert_eq!(history(h3, "dump")[0]["nodes"][0], "h2");
 }
 
 /// All hosts of a lab see the same directories, so `$OUT` collects the starts on all of them.

@@ -16,6 +16,8 @@ use crate::wire::{self, ClusterId, JoinReply, JoinRequest, Reason};
 pub const MAX_CLOCK_DIFFERENCE_MS: u64 = 60_000;
 /// Time limit of the whole exchange.
 pub(crate) const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// How often a joining node tries to reach the node of its token.
+const CONNECT_ATTEMPTS: u32 = 4;
 /// Prefix of the store keys of tokens. The token's fingerprint follows.
 pub(crate) const TOKEN_KEY_PREFIX: &str = "token/";
 
@@ -120,13 +122,20 @@ pub async fn request_join(
     let at: Vec<String> = token.addresses.iter().map(ToString::to_string).collect();
     let unreachable = |why: String| JoinError::Unreachable(issuer.clone(), at.join(", "), why);
     let broken = |why: &dyn std::fmt::Display| JoinError::Broken(issuer.clone(), why.to_string());
-    let link = transport
-        .connect(token.issuer, token.addresses.clone(), Purpose::Join)
-        .await
-        .map_err(|e| match e {
-            Unreachable::Refused(_) => JoinError::Refused(not_accepting_joins()),
-            Unreachable::Silent(why) => unreachable(why),
-        })?;
+    // The first handshake of a process can be slow, and the token is not used before it is sent.
+    let mut attempts = 1;
+    let link = loop {
+        let addresses = token.addresses.clone();
+        match transport
+            .connect(token.issuer, addresses, Purpose::Join)
+            .await
+        {
+            Ok(link) => break link,
+            Err(Unreachable::Refused(_)) => return Err(JoinError::Refused(not_accepting_joins())),
+            Err(Unreachable::Silent(_)) if attempts < CONNECT_ATTEMPTS => attempts += 1,
+            Err(Unreachable::Silent(why)) => return Err(unreachable(why)),
+        }
+    };
     let ended = |link: &dyn Link, why: &dyn std::fmt::Display| match link.has_ended() {
         Some(Ended::ByPeer(CloseReason::NotMember | CloseReason::Removed)) => {
             JoinError::Refused(not_accepting_joins())

@@ -128,3 +128,19 @@ fn the_umask_does_not_close_the_directory_of_the_socket() {
     );
     assert_eq!(dir.join("run").metadata().unwrap().mode() & 0o777, 0o755);
 }
+
+/// Without the lease the agent still updates a secret, but a reader may get a mix of both contents.
+#[test]
+fn the_unit_allows_a_lease_on_the_secret_of_another_user() {
+    let Some(host) = shared_host(EngineKind::default()) else {
+        return;
+    };
+    let file = host.dir().join("leased");
+    std::fs::write(&file, "").unwrap();
+    std::os::unix::fs::chown(&file, Some(999), Some(999)).unwrap();
+    let script =
+        "import fcntl, sys; fcntl.fcntl(open(sys.argv[1], 'r+'), fcntl.F_SETLEASE, fcntl.F_WRLCK)";
+    let mut command = restricted(&host, "/usr/bin/python3");
+    let output = command.args(["-c", script]).arg(file).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}

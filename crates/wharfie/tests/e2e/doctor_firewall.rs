@@ -1,5 +1,6 @@
 //! `wharfie doctor` and the host's firewall. Its verdicts are compared with the fate of real connections.
 
+use anyhow::ensure;
 use serde_json::Value;
 use wharfie_lab::{EngineKind, Machine};
 
@@ -19,7 +20,7 @@ const RULESETS: [(&str, bool); 22] = [
         false,
     ),
     (
-        "input 'ct state new tcp dport { 22, 2000-3000 } accept'",
+        "input 'ct state established accept; ct state new tcp dport { 22, 2000-3000 } accept'",
         true,
     ),
     (
@@ -63,7 +64,8 @@ const RULESETS: [(&str, bool); 22] = [
         false,
     ),
     (
-        "iptables -P INPUT DROP; iptables -A INPUT -m state --state NEW -p tcp --syn --dport 2376 -m comment --comment x -j ACCEPT",
+        "iptables -P INPUT DROP; iptables -A INPUT -m state --state NEW -p tcp --syn --dport 2376 -m comment --comment x -j ACCEPT
+        iptables -A INPUT -m state --state ESTABLISHED -j ACCEPT",
         true,
     ),
     (
@@ -128,7 +130,11 @@ fn the_doctor_finds_blocked_ports_and_its_commands_open_them() {
     listener.args(["nc", "-ll", "-p", "2376", "-e", "echo", "hello"]);
     server.spawn(listener).unwrap();
     let address = server.address().to_string();
-    let connect = |seconds| client.run("busybox", ["nc", "-w", seconds, &address, "2376"]);
+    let connect = |seconds| {
+        let answer = client.run("busybox", ["nc", "-w", seconds, &address, "2376"])?;
+        ensure!(answer.trim() == "hello", "{answer:?}");
+        Ok(())
+    };
     wait_until(|| connect("60"));
 
     for (ruleset, is_open) in RULESETS {

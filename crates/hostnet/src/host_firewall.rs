@@ -9,12 +9,14 @@
 //! connections whose destination was translated, and Docker puts its bridges into a zone that accepts
 //! everything. That leaves decrypted VXLAN, which a table of ours turns into translated connections.
 
+use std::os::fd::{AsFd, BorrowedFd};
+
 use wharfie_core::network::BRIDGE_PREFIX;
 
 use super::netlink::Socket;
 use super::nft::{
-    self, Chain, Expr, Family, Hook, HookPoint, ListedTable, LiveTable, Rule, TCP, Table, TableId,
-    UDP,
+    self, Chain, Expr, Family, Hook, HookPoint, ListedTable, LiveTable, Monitor, Rule, TCP, Table,
+    TableId, UDP,
 };
 use super::{ENCRYPTION_DEVICE, ENCRYPTION_PORT, Error, Namespace, VXLAN_PORT};
 
@@ -44,13 +46,15 @@ pub enum ClosedFirewall {
     Legacy,
 }
 
-/// Manages our rules in the firewall of a host.
+/// Manages our rules in the firewall of a host. Its file descriptor becomes readable when nftables
+/// changes.
 pub struct HostFirewall {
     socket: Socket,
     translation: LiveTable,
     namespace: Namespace,
-    /// The generation ID of nftables at which the rules were complete.
-    generation: Option<u32>,
+    monitor: Monitor,
+    /// Whether the firewall has changed since it was last read.
+    has_changed: bool,
     /// The owned table that was found last. It is remembered, because it is gone during a reload.
     owned: Option<String>,
 }
@@ -62,23 +66,24 @@ impl HostFirewall {
             socket: nft::connect(host)?,
             translation: LiveTable::open(host, TRANSLATION)?,
             namespace: host.clone(),
-            generation: None,
+            monitor: Monitor::open(host)?,
+            has_changed: true,
             owned: None,
         })
     }
 
-    /// Whether any program has changed nftables since the last [`Self::apply`]. Does not block.
+    /// Whether the firewall has changed since the last [`Self::apply`]. Does not block.
     pub fn may_have_changed(&mut self) -> bool {
-        self.generation.is_none() || nft::generation(&mut self.socket).ok() != self.generation
+        let matters = |table: &str| table == TRANSLATION.name || !table.starts_with("wharfie_");
+        self.has_changed |= self.monitor.has_changes(matters);
+        self.has_changed
     }
 
     /// Adds the missing rules. Returns whether there were any. A chain that fails does not stop the
     /// others; the error is the first one.
     pub fn apply(&mut self) -> Result<bool, Error> {
-        if !self.may_have_changed() {
-            return Ok(false);
-        }
-        let generation = nft::generation(&mut self.socket)?;
+        self.monitor.has_changes(|_| false);
+        self.has_changed = false;
         let (mut changed, mut first_error) = (false, None);
         for table in nft::list_filter_tables(&mut self.socket)? {
             for (chain, hook) in filter_chains(&table) {
@@ -95,8 +100,8 @@ impl HostFirewall {
                 let rules = rules(&table, chain, hook);
                 match nft::prepend_rules(&mut self.socket, (&table, chain), NOTE, rules) {
                     Ok(added) => changed |= added,
-                    // Its program has just replaced the chain, which also changed the generation.
-                    Err(error) if error.is_gone() && self.is_outdated(generation) => {}
+                    // Its program has just replaced the chain, so it will be read again.
+                    Err(error) if error.is_gone() && self.may_have_changed() => {}
                     Err(error) => drop(first_error.get_or_insert(error)),
                 }
             }
@@ -105,12 +110,7 @@ impl HostFirewall {
             Some(_) => changed |= self.translation.set(translation())?,
             None => self.translation.remove()?,
         }
-        self.generation = first_error.is_none().then_some(generation);
         first_error.map_or(Ok(changed), Err)
-    }
-
-    fn is_outdated(&mut self, generation: u32) -> bool {
-        nft::generation(&mut self.socket).is_ok_and(|now| now != generation)
     }
 
     /// A firewall that may drop our traffic although [`Self::apply`] succeeded.
@@ -125,9 +125,15 @@ impl HostFirewall {
 
     /// Removes our rules and our table.
     pub fn purge(&mut self) -> Result<(), Error> {
-        (self.generation, self.owned) = (None, None);
+        self.owned = None;
         remove_all(&self.namespace)?;
         self.translation.remove()
+    }
+}
+
+impl AsFd for HostFirewall {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.monitor.as_fd()
     }
 }
 

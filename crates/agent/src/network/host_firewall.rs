@@ -1,13 +1,17 @@
 //! Keeps the host's firewall open for the traffic on our devices, also when it is reloaded.
 
+use std::io;
+use std::os::fd::{AsFd, OwnedFd};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tracing::{debug, info};
 use wharfie_hostnet::{ClosedFirewall, Error, HostFirewall, Namespace};
 
-/// How often the agent checks whether nftables has changed. That takes one netlink request.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Debounce: a firewall loads its rules in many steps.
+const DEBOUNCE: Duration = Duration::from_millis(50);
 
 /// Our rules in the host's firewall.
 #[derive(Default, Clone)]
@@ -30,12 +34,12 @@ impl FirewallOpenings {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Adds or removes the rules. With `repair`, this also restores those that other programs removed.
-    pub(super) fn apply(&self, is_needed: bool, repair: bool) -> Result<(), Error> {
+    /// Adds or removes the rules. Returns whether any were missing. Blocks.
+    pub(super) fn apply(&self, is_needed: bool) -> Result<bool, Error> {
         let mut openings = self.lock();
         let open = || HostFirewall::open(&Namespace::here()?);
-        match (&*openings, is_needed) {
-            (Openings::Removed, false) => return Ok(()),
+        match (&mut *openings, is_needed) {
+            (Openings::Removed, false) | (Openings::Added { .. }, true) => {}
             (Openings::Unknown, false) => {
                 // An agent without root can have added none, and cannot look for them.
                 if let Err(e) = open().and_then(|mut firewall| firewall.purge()) {
@@ -43,40 +47,50 @@ impl FirewallOpenings {
                 }
                 *openings = Openings::Removed;
             }
-            (Openings::Added { .. }, false) => {
-                open()?.purge()?;
+            (Openings::Added { firewall, .. }, false) => {
+                firewall.purge()?;
                 *openings = Openings::Removed;
             }
-            (
-                Openings::Added {
-                    has_failed: false, ..
-                },
-                true,
-            ) if !repair => return Ok(()),
-            (Openings::Added { .. }, true) => {}
             (_, true) => {
-                let firewall = Box::new(open()?);
                 *openings = Openings::Added {
-                    firewall,
+                    firewall: Box::new(open()?),
                     has_failed: false,
                 };
             }
         }
-        openings.repair().map(drop)
+        openings.repair()
     }
 
     /// Restores the rules whenever another program removes them, and returns once it had to, or failed to.
     pub(super) async fn wait_for_repair(&self) {
         loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            if !self.0.try_lock().is_ok_and(|mut o| o.may_have_changed()) {
-                continue;
+            if !matches!(self.wait_for_change().await, Ok(true)) {
+                return std::future::pending().await;
             }
+            tokio::time::sleep(DEBOUNCE).await;
             let openings = self.clone();
             let repaired = tokio::task::spawn_blocking(move || openings.lock().repair());
             if !matches!(repaired.await, Ok(Ok(false))) {
                 return;
             }
+        }
+    }
+
+    /// Waits until the firewall may have changed. Returns `false` at once if we have no rules there.
+    async fn wait_for_change(&self) -> io::Result<bool> {
+        loop {
+            let notifications: OwnedFd = match self.0.try_lock().as_deref_mut() {
+                Ok(Openings::Added { firewall, .. }) => match firewall.may_have_changed() {
+                    true => return Ok(true),
+                    false => firewall.as_fd().try_clone_to_owned()?,
+                },
+                Ok(_) => return Ok(false),
+                Err(_) => return Ok(true),
+            };
+            // Tokio objects to values that change their file descriptor, which an `OwnedFd` does not.
+            #[allow(deprecated)]
+            let notifications = AsyncFd::with_interest(notifications, Interest::READABLE)?;
+            notifications.readable().await?.retain_ready();
         }
     }
 
@@ -90,13 +104,7 @@ impl FirewallOpenings {
 }
 
 impl Openings {
-    fn may_have_changed(&mut self) -> bool {
-        match self {
-            Self::Added { firewall, .. } => firewall.may_have_changed(),
-            _ => false,
-        }
-    }
-
+    /// Adds missing rules. Returns whether there were any.
     fn repair(&mut self) -> Result<bool, Error> {
         let Self::Added {
             firewall,
@@ -105,6 +113,9 @@ impl Openings {
         else {
             return Ok(false);
         };
+        if !firewall.may_have_changed() && !*has_failed {
+            return Ok(false);
+        }
         let added = firewall.apply();
         *has_failed = added.is_err();
         if matches!(added, Ok(true)) {

@@ -401,16 +401,27 @@ impl Reconciler {
             ..
         } = desired;
         let mut failed = Vec::new();
-        // Encryption comes first, so that no packet leaves in clear text that should be encrypted.
-        let encrypted = match bridged_networks(state).next() {
-            Some(_) => {
+        let has_bridges = bridged_networks(state).next().is_some();
+        let repair = match manager.host_firewall.apply(has_bridges) {
+            Ok(was_reloaded) => repair || was_reloaded,
+            Err(NetError::NotSupported { .. }) => repair,
+            Err(e) => {
+                failed.push(format!(
+                    "cannot open the host's firewall for cluster networks: {e}"
+                ));
+                repair
+            }
+        };
+        // Encryption comes before the overlays, so that no packet leaves in clear text that should be encrypted.
+        let encrypted = match has_bridges {
+            true => {
                 let overlays = &self.overlays;
                 let is_used = |address: &IpAddr| overlays.may_send_to(*address);
                 let device = encryption_device.as_ref();
                 let plans = (state, peer_plans);
                 self.encryption.apply(plans, is_used, device, repair)
             }
-            None => self.encryption.purge(encryption_device.as_ref()),
+            false => self.encryption.purge(encryption_device.as_ref()),
         };
         self.timings.record("encryption");
         let mut is_protected = encrypted.is_ok();
@@ -423,13 +434,6 @@ impl Reconciler {
             // A kernel without nftables cannot isolate networks. Its overlays work nevertheless.
             is_protected &= matches!(e, NetError::NotSupported { .. });
             failed.push(describe_error(e));
-        }
-        let has_bridges = bridged_networks(state).next().is_some();
-        match manager.host_firewall.apply(has_bridges, repair) {
-            Ok(()) | Err(NetError::NotSupported { .. }) => {}
-            Err(e) => failed.push(format!(
-                "cannot open the host's firewall for cluster networks: {e}"
-            )),
         }
         self.timings.record("isolation");
         let mut is_complete = true;

@@ -18,7 +18,7 @@ use super::{MARK, expr};
 /// The number of attempts for a dump that changes interrupt.
 const DUMP_ATTEMPTS: u32 = 5;
 /// Size of `struct nfgenmsg`.
-const HEADER_BYTES: usize = 4;
+pub(super) const HEADER_BYTES: usize = 4;
 
 /// The counter of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub(super) fn request(
 }
 
 /// The generation ID of the namespace's nftables. Each transaction increases it.
-pub(crate) fn generation(socket: &mut Socket) -> Result<u32, Error> {
+pub(super) fn generation(socket: &mut Socket) -> Result<u32, Error> {
     let about = "the generation of nftables";
     let objects = request(socket, NFT_MSG_GETGEN, 0, 0, about, |_| {})?;
     let id = objects

@@ -10,15 +10,17 @@ mod field;
 mod foreign;
 mod listing;
 mod live;
+mod monitor;
 mod rule;
 mod table;
 
-pub(crate) use dump::{RuleCounter, generation};
+pub(crate) use dump::RuleCounter;
 pub(crate) use expr::{Direction, Expr, Reject, Verdict};
 pub(crate) use field::{Field, Type, concat};
 pub(crate) use foreign::{ForeignRule, prepend_rules};
 pub(crate) use listing::{ListedTable, list_filter_tables};
 pub(crate) use live::{Edit, LiveTable, connect, list_ours, remove_ours};
+pub(crate) use monitor::Monitor;
 pub(crate) use rule::{End, Load, NewPort, Rule, SlotSelector, TCP, UDP};
 pub(crate) use table::{
     Chain, Data, Family, Hook, HookPoint, Key, Policy, Set, Table, TableId, Value, range_of, ranges,

@@ -61,13 +61,12 @@ fn every_node_answers_and_keeps_the_client_address() {
     // A task reaches the port at its own node, also when it is its turn to answer and bridges pass iptables.
     h1.program("sysctl", "-qw net.bridge.bridge-nf-call-iptables=1")
         .has_code(0);
-    let task = h1.names().remove(0);
+    let number = h1.names()[0].rsplit('-').next().unwrap().to_owned();
     let ask = format!(
         "for i in 1 2 3 4; do printf 'GET / HTTP/1.0\\r\\n\\r\\n' | nc -w 5 {} 18080 | grep -q HTTP || exit 1; done",
         h1.host.address()
     );
-    h1.program("docker", ["exec", &task, "sh", "-c", &ask])
-        .has_code(0);
+    h1.ok(["exec", "-T", "--index", &number, "web", "sh", "-c", &ask]);
     // With `mode: host`, only the nodes with a task publish the port.
     for node in [h1, h2] {
         let (tasks, clients) = ask_repeatedly(&user, node, 18081).unwrap();

@@ -13,7 +13,7 @@ use crate::output::{self, Listing};
 /// The command follows the first packet of a connection: name resolution, the service's address,
 /// the firewall of A, the path between the hosts, the firewall of B, and with --port whether a
 /// process listens on it. If B is a node, the path continues to the task behind the published port.
-/// No packet is sent. The exit code is 1 if A cannot reach B.
+/// A probe checks the path between the hosts. The exit code is 1 if A cannot reach B.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie network trace web db --port 5432\n  wharfie network trace shop/web/2 db --port 53 --protocol udp\n  wharfie network trace web 10.128.0.5\n  wharfie network trace web example.org --port 443\n  wharfie network trace 192.0.2.7 h2 --port 8080       a client of a published port"

@@ -335,6 +335,11 @@ fn forward(isolation: &Isolation) -> Vec<Rule> {
         .in_set(&both, "same", false)
         .has_no_dnat();
     let mut rules = vec![between.counter().drop().note("between networks")];
+    // A peer may have a wrong address for this host. Its packets would leave again in clear text.
+    if let Some(device) = isolation.encryption_device() {
+        let rule = Rule::new().in_interface(device).counter().drop();
+        rules.push(rule.note("decrypted, but not for this host"));
+    }
     if isolation.networks.iter().any(|network| network.internal) {
         for device in [Load::InInterface, Load::OutInterface] {
             let rule = Rule::new().in_set(&[device], "internal", true);

@@ -32,7 +32,7 @@ const RULESETS: [(&str, bool); 22] = [
         true,
     ),
     (
-        "input 'meta l4proto . th dport { tcp . 2300-2400, udp . 53 } accept'",
+        "input 'meta l4proto . th dport { tcp . 2376, udp . 53 } accept'",
         true,
     ),
     (

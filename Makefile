@@ -18,6 +18,8 @@ demo: ## bring up examples/three-tier and show it
 	@scripts/demo
 
 lint: ## check format, lints and licences
+	@scripts/prerequisites lint
+	scripts/lint-scripts
 	$(CARGO) fmt --all --check
 	$(CARGO) clippy --workspace --all-targets --locked -- -D warnings
 	@if command -v cargo-deny >/dev/null; then cargo deny --log-level error check; else echo "cargo-deny is not installed: licences not checked"; fi

@@ -1,0 +1,39 @@
+"""client.py ADDRESS ROOT_CERTIFICATE: places orders through one node until its standard input ends.
+
+It has one request open at a time, keeps its connection as browsers do, and repeats nothing. It prints one line of
+JSON for each request.
+"""
+
+import http.client
+import json
+import select
+import socket
+import ssl
+import sys
+import time
+
+HOST = "shop.lan"
+PAUSE_SECONDS = 0.3
+TIMEOUT_SECONDS = 60
+
+
+def main(address: str, root_certificate: str) -> None:
+    tls = ssl.create_default_context(cafile=root_certificate)
+    connection = http.client.HTTPSConnection(HOST, context=tls)
+    while not select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
+        began = time.monotonic()
+        try:
+            if connection.sock is None:
+                plain = socket.create_connection((address, 443), TIMEOUT_SECONDS)
+                connection.sock = tls.wrap_socket(plain, server_hostname=HOST)
+            connection.request("POST", "/orders", "product=rope", {"Content-Type": "application/x-www-form-urlencoded"})
+            response = connection.getresponse()
+            status, text = response.status, response.read().decode(errors="replace").strip()
+        except (OSError, http.client.HTTPException) as error:
+            connection.close()
+            status, text = 0, repr(error)
+        print(json.dumps({"began": began, "ended": time.monotonic(), "status": status, "text": text}), flush=True)
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

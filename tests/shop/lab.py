@@ -1,0 +1,210 @@
+"""Three hosts of the lab with an agent each, joined to a cluster, and a client beside them."""
+
+import contextlib
+import json
+import logging
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+# These only end a test that hangs. No assertion depends on them.
+COMMAND_TIMEOUT_SECONDS = 400
+WAIT_TIMEOUT_SECONDS = 180
+
+# Makes the host's Engine the default one, so that no command can reach the Engine of this machine.
+WITH_OWN_ENGINE = '[ ! -e /run/docker.sock ] || mount --bind "$0" /run/docker.sock && exec env -u DOCKER_HOST "$@"'
+
+
+class Failure(Exception):
+    """The test has found something wrong."""
+
+
+def expect(condition: object, problem: str) -> None:
+    if not condition:
+        raise Failure(problem)
+
+
+def eventually(check: Callable[[], T]) -> T:
+    """Repeats a check until it raises no Failure."""
+    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
+    reason = ""
+    while True:
+        try:
+            return check()
+        except Failure as failure:
+            if time.monotonic() > deadline:
+                raise Failure(f"still after {WAIT_TIMEOUT_SECONDS} s: {failure}") from None
+            if reason != str(failure):
+                reason = str(failure)
+                logging.info("waiting: %s", reason)
+        time.sleep(0.5)
+
+
+def run(command: list[str], *, code: int | None = 0, stdin: str = "", cwd: Path | None = None, name: str = "") -> str:
+    """Runs a command that must end with this code. Returns its output; with its errors, unless the code is 0."""
+    name = name or f"`{' '.join(command)}`"
+    try:
+        done = subprocess.run(
+            command, input=stdin, capture_output=True, text=True, cwd=cwd, timeout=COMMAND_TIMEOUT_SECONDS
+        )
+    except subprocess.TimeoutExpired as hung:
+        raise Failure(f"{name} hangs:\n{(hung.stderr or b'').decode(errors='replace')}") from None
+    both = done.stdout + done.stderr
+    expect(code in (None, done.returncode), f"{name} ended with {done.returncode}, not {code}:\n{both}")
+    return done.stdout if code == 0 else both
+
+
+@dataclass(frozen=True)
+class Container:
+    """A running container, as its Engine lists it."""
+
+    host: str
+    id: str
+    service: str
+    healthy: bool
+
+    def __repr__(self) -> str:
+        return f"{self.service} {self.id} on {self.host}{'' if self.healthy else ' (not healthy)'}"
+
+
+class Host:
+    def __init__(self, lab: "Lab", name: str, address: str, engine: str) -> None:
+        self.lab, self.name, self.address, self.engine = lab, name, address, engine
+        self.disk = lab.directory / name
+        self.memory = lab.memory / name
+        self.log = self.disk / "agent.log"
+        self.agent: subprocess.Popen[bytes] | None = None
+
+    def run(self, *command: str, stdin: str = "") -> str:
+        return run(self.lab.command("exec", self.name, "--", *command), stdin=stdin)
+
+    def wharfie_command(self, *arguments: str) -> list[str]:
+        return self.lab.command(
+            *("exec", self.name, "--", "unshare", "--mount", "--propagation", "slave"),
+            *("sh", "-c", WITH_OWN_ENGINE, self.engine.removeprefix("unix://")),
+            f"WHARFIE_SOCKET={self.memory}/wharfie.sock",
+            f"WHARFIE_STATE_DIR={self.disk}/state",
+            "WHARFIE_CONFIG=/dev/null",
+            f"DOCKER_CONFIG={self.disk}/docker",
+            str(self.lab.programs / "wharfie"),
+            *arguments,
+        )
+
+    def wharfie(self, *arguments: str, code: int | None = 0) -> str:
+        """Runs a command in the project's directory."""
+        name = f"`wharfie {' '.join(arguments)}` on {self.name}"
+        if "--format" not in arguments:
+            logging.info("%s", name)
+        return run(self.wharfie_command(*arguments), code=code, cwd=self.lab.project, name=name)
+
+    def listing(self, *arguments: str) -> list[Any]:
+        return [json.loads(line) for line in self.wharfie(*arguments, "--format", "json").splitlines()]
+
+    def containers(self) -> list[Container]:
+        columns = '{{.ID}}\t{{.Label "com.docker.compose.service"}}\t{{.Status}}'
+        rows = (line.split("\t") for line in self.run("docker", "ps", "--format", columns).splitlines())
+        return [Container(self.name, id, service, "(healthy)" in state) for id, service, state in rows]
+
+    def start_agent(self) -> None:
+        self.disk.mkdir(exist_ok=True)
+        self.memory.mkdir()
+        command = self.wharfie_command("agent", "--node-name", self.name, "--engine", self.engine)
+        with self.log.open("a") as log:
+            self.agent = subprocess.Popen(
+                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+            )
+        eventually(lambda: expect((self.memory / "wharfie.sock").exists(), f"the agent of {self.name} has no socket"))
+
+    def power_off(self) -> None:
+        run(self.lab.command("power-off", self.name))
+        if self.agent:
+            self.agent.wait()
+        self.agent = None
+        shutil.rmtree(self.memory)
+
+    def power_on(self) -> None:
+        run(self.lab.command("power-on", self.name))
+        self.start_agent()
+
+    def processes(self) -> set[int]:
+        """The processes in the host's network namespace and their descendants, which include its containers."""
+        namespace = self.run("readlink", "/proc/self/ns/net").strip()
+        expect(namespace != os.readlink("/proc/self/ns/net"), f"{self.name} has no network namespace of its own")
+        found, parents = set(), {}
+        for process in Path("/proc").glob("[0-9]*"):
+            with contextlib.suppress(OSError):
+                parents[int(process.name)] = int((process / "stat").read_text().rpartition(")")[2].split()[1])
+                if os.readlink(process / "ns/net") == namespace:
+                    found.add(int(process.name))
+        while children := {pid for pid, parent in parents.items() if parent in found} - found:
+            found |= children
+        return found
+
+    @contextlib.contextmanager
+    def frozen(self) -> Iterator[None]:
+        """Pauses the host as a hypervisor does: no process runs, and its kernel answers no packet."""
+        stopped: set[int] = set()
+        run(self.lab.command("cut", self.name))
+        try:
+            while running := self.processes() - stopped:
+                stopped |= running
+                send(signal.SIGSTOP, running)
+            yield
+        finally:
+            try:
+                run(self.lab.command("heal", self.name))
+            finally:
+                send(signal.SIGCONT, stopped)
+
+
+def send(number: signal.Signals, pids: set[int]) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)
+
+
+class Lab:
+    """Creates nothing before `start`. `remove` works at any stage."""
+
+    def __init__(self, programs: Path) -> None:
+        self.programs = programs
+        # The lab is alone in this directory, so it can be removed even if `up` has not yet printed its name.
+        parent = Path(os.environ.get("WHARFIE_LAB_DIR", "/var/tmp"))
+        parent.mkdir(parents=True, exist_ok=True)
+        self.directory = Path(tempfile.mkdtemp(prefix="shop-", dir=parent))
+        # Like /run. An Engine would not see a tmpfs that its agent mounts for secrets in a mount namespace of its own.
+        self.memory = Path("/dev/shm", self.directory.name)
+        self.project = self.directory / "project"
+        self.hosts: dict[str, Host] = {}
+
+    def command(self, *arguments: str) -> list[str]:
+        labs = f"WHARFIE_LAB_DIR={self.directory}/lab"
+        return ["env", "-u", "WHARFIE_LAB_NAME", labs, str(self.programs / "wharfie-lab"), *arguments]
+
+    def start(self, engines: list[str]) -> None:
+        self.memory.mkdir(mode=0o700)
+        created = run(self.command("up", "3", "--client", "c1", *(f"--engine={engine}" for engine in engines)))
+        rows = [line.split() for line in created.splitlines()[1:]]
+        self.hosts = {row[0]: Host(self, *row) for row in rows if row[0] != "c1"}
+        for host in self.hosts.values():
+            host.start_agent()
+        first, *others = self.hosts.values()
+        for host in others:
+            host.wharfie("join", first.wharfie("token").strip())
+
+    def remove(self) -> None:
+        run(self.command("down", "--all"))
+        for host in self.hosts.values():
+            if host.agent:
+                host.agent.wait()
+        shutil.rmtree(self.memory, ignore_errors=True)
+        shutil.rmtree(self.directory)

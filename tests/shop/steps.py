@@ -1,0 +1,275 @@
+"""An operator's week, in order.
+
+To add a step, write a function with `@step`. It gets the shop as the previous step left it, while customers place
+orders. After every step the test checks that
+
+- no request failed, except within `shop.outage(reason)`;
+- every order that was ever acknowledged is in the database, except within `shop.losing_orders(reason)`;
+- every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
+"""
+
+import time
+from collections.abc import Callable
+
+from lab import Host, eventually, expect, run
+from shop import NO_DATABASE, Shop
+
+Step = Callable[[Shop], None]
+STEPS: list[Step] = []
+
+NIGHTLY = 'cron: "0 3 * * *"'
+# Half a day from now, so that no dump starts in the middle of another step.
+NOT_DURING_THE_TEST = f'cron: "0 {(time.gmtime().tm_hour + 12) % 24} * * *"'
+OFTEN = 'cron: "@every 15s"'
+
+# The proxy repeats no POST, and each client has one open at a time.
+OPEN_REQUEST = "one for each node may be open at the silent replica"
+
+# The ports of docs/cluster.md that the shop needs.
+IPTABLES_FIREWALL = """*filter
+:INPUT DROP
+-A INPUT -i lo -j ACCEPT
+-A INPUT -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
+-A INPUT -p udp -m multiport --dports 7700,4790 -j ACCEPT
+-A INPUT -p tcp -m multiport --dports 80,443 -j ACCEPT
+COMMIT
+"""
+NFTABLES_FIREWALL = """table inet firewall {
+    chain input {
+        type filter hook input priority filter; policy drop
+        iif lo accept
+        ct state established,related accept
+        udp dport { 7700, 4790 } accept
+        tcp dport { 80, 443 } accept
+    }
+}
+"""
+NO_CONTAINER_TRAFFIC = """table ip cut {
+    chain input {
+        type filter hook input priority filter
+        ip saddr %s udp dport 4790 drop
+    }
+}
+"""
+
+
+def step(function: Step) -> Step:
+    STEPS.append(function)
+    return function
+
+
+def spread_replicas(shop: Shop) -> None:
+    def check() -> None:
+        hosts = sorted(container.host for container in shop.check_status() if container.service == "web")
+        expect(hosts == list(shop.lab.hosts), f"after `rebalance` the replicas run on {hosts}")
+
+    shop.hosts()[0].wharfie("rebalance")
+    eventually(check)
+
+
+def host_without_database(shop: Shop) -> Host:
+    return shop.hosts(but=shop.host_of("db"))[0]
+
+
+@step
+def deploy(shop: Shop) -> None:
+    """The commands of the example's README."""
+    h1 = shop.lab.hosts["h1"]
+    shop.edit("compose.yaml", NIGHTLY, NOT_DURING_THE_TEST)
+    h1.wharfie("node", "label", "h3", "dumps=true")
+    h1.wharfie("secret", "create", "shop/db_password", "--random", "32")
+    h1.wharfie("up", "-d", "--wait")
+    h1.wharfie("image", "push", "shop/postgres")
+    h1.wharfie("image", "push", "shop/redis")
+    shop.traffic.root_certificate.write_text(h1.wharfie("ingress", "ca"))
+    for host in shop.hosts():
+        shop.traffic.start(host)
+
+
+@step
+def unchanged_up(shop: Shop) -> None:
+    """On the nodes that built nothing."""
+    h1 = shop.lab.hosts["h1"]
+    history = h1.wharfie("history", "--quiet")
+    migrations = h1.listing("job", "history", "web-before-rollout")
+    with shop.untouched():
+        for host in shop.hosts(but=h1):
+            host.wharfie("up", "-d", "--wait")
+    expect(h1.wharfie("history", "--quiet") == history, f"there is a new revision:\n{h1.wharfie('history')}")
+    expect(h1.listing("job", "history", "web-before-rollout") == migrations, "the migration ran again")
+
+
+@step
+def good_deploy(shop: Shop) -> None:
+    """A rebuild under the same name. Its orders fail unless the migration has run first."""
+    (shop.lab.project / "web/migrations/002-channel.sql").write_text("ALTER TABLE orders ADD channel text;\n")
+    shop.edit("web/app.py", "cents) VALUES (%s, %s, %s)", "cents, channel) VALUES (%s, %s, %s, 'web')")
+    shop.edit("web/app.py", 'VERSION = "1"', 'VERSION = "2"')
+    with shop.untouched("db", "cache"):
+        shop.lab.hosts["h1"].wharfie("up", "-d", "--wait", "--build")
+    shop.version = "2"
+
+
+@step
+def undo(shop: Shop) -> None:
+    with shop.untouched("db", "cache"):
+        shop.lab.hosts["h3"].wharfie("undo")
+        shop.version = "1"
+
+
+@step
+def bad_deploy(shop: Shop) -> None:
+    """Another node builds a version that crashes at its start."""
+    h2 = shop.lab.hosts["h2"]
+    shop.edit("web/app.py", "import redis\n", "import reddis\n")
+    with shop.untouched("db", "cache"):
+        h2.wharfie("build", "web")
+        output = h2.wharfie("up", "-d", "--wait", code=1)
+        expect("rolled back" in output, f"`up` does not mention the rollback:\n{output}")
+    shop.edit("web/app.py", "import reddis\n", "import redis\n")
+
+
+@step
+def drain(shop: Shop) -> None:
+    """Replicas start elsewhere before they stop. The database stays with its volume."""
+    host = shop.host_of("db")
+    with shop.untouched("db"):
+        host.wharfie("node", "drain", host.name)
+        eventually(lambda: expect([c.service for c in host.containers()] == ["db"], f"{host.containers()} stay"))
+
+
+@step
+def volume_move(shop: Shop) -> None:
+    """The database leaves the drained host."""
+    old = shop.host_of("db")
+    new = host_without_database(shop)
+    with shop.untouched("web"), shop.outage("the database is stopped while its volume is copied", answer=NO_DATABASE):
+        new.wharfie("volume", "move", "shop_data", new.name)
+    expect(shop.host_of("db") is new and not old.containers(), f"the Engines run {shop.containers()}")
+    expect("shop_data" not in old.run("docker", "volume", "ls"), f"the volume is still on {old.name}")
+
+
+@step
+def undrain(shop: Shop) -> None:
+    host = shop.hosts()[0]
+    host.wharfie("node", "undrain", *(node["Name"] for node in host.listing("node", "ls") if node["Drained"]))
+    with shop.untouched("db"):
+        spread_replicas(shop)
+
+
+def pause(shop: Shop, host: Host) -> None:
+    """Freezes a host until the others have noticed, which takes them at least 3 s, and for 2 s more."""
+    with host.frozen():
+        shop.wait_until_reported(f"node {host.name} ", but=host)
+        time.sleep(2)
+
+
+@step
+def pause_of_a_host(shop: Shop) -> None:
+    host = host_without_database(shop)
+    with shop.untouched("db"), shop.outage(OPEN_REQUEST, per_node=1):
+        pause(shop, host)
+    spread_replicas(shop)
+
+
+@step
+def pause_of_the_database(shop: Shop) -> None:
+    host = shop.host_of("db")
+    with shop.untouched("db"), shop.outage("the only database is frozen"):
+        pause(shop, host)
+    spread_replicas(shop)
+
+
+@step
+def host_loss(shop: Shop) -> None:
+    host = host_without_database(shop)
+    shop.traffic.stop(host)
+    with shop.untouched("db"), shop.outage(OPEN_REQUEST, per_node=1):
+        host.power_off()
+        shop.wait_until_reported(f"node {host.name} ")
+
+
+@step
+def host_return(shop: Shop) -> None:
+    """Tasks that were started elsewhere stay there, until `rebalance`."""
+    (host,) = set(shop.lab.hosts.values()) - set(shop.hosts())
+    with shop.untouched():
+        host.power_on()
+        eventually(shop.check_status)
+    shop.traffic.start(host)
+    spread_replicas(shop)
+
+
+@step
+def power_cut_of_the_database(shop: Shop) -> None:
+    """The database waits for its host, instead of starting elsewhere with an empty volume."""
+    host = shop.host_of("db")
+    shop.traffic.stop(host)
+    with shop.outage("the database waits for the host with its volume"):
+        host.power_off()
+        shop.wait_until_reported(f"node {host.name} ")
+        shop.wait_until_reported("db waits", host.name, "shop_data")
+        expect(all(request.failed for request in shop.traffic.next_requests(1)), "orders succeed without a database")
+        expect(not shop.containers("db"), "the database runs without its volume")
+        host.power_on()
+    shop.traffic.start(host)
+    spread_replicas(shop)
+
+
+@step
+def dump(shop: Shop) -> None:
+    """The job runs on its schedule, and keeps its dump on the labelled host."""
+    host = shop.hosts()[0]
+
+    def check() -> None:
+        runs = host.wharfie("job", "history", "dump")
+        expect("succeeded" in runs, f"no dump has succeeded:\n{runs}")
+
+    with shop.untouched("web", "db", "cache"):
+        shop.edit("compose.yaml", NOT_DURING_THE_TEST, OFTEN)
+        host.wharfie("up", "-d", "dump")
+        eventually(check)
+        shop.edit("compose.yaml", OFTEN, NOT_DURING_THE_TEST)
+        host.wharfie("up", "-d", "dump")
+    expect("shop_dumps" in shop.lab.hosts["h3"].run("docker", "volume", "ls"), "the dumps are not on h3")
+
+
+@step
+def restore(shop: Shop) -> None:
+    """Somebody deletes all orders. The latest dump has those that were acknowledged before it began."""
+    host = shop.hosts()[0]
+    with shop.untouched("web", "db", "cache"), shop.losing_orders("orders after the dump are not in it"):
+        host.wharfie("job", "run", "dump")
+        shop.traffic.next_requests(1)
+        shop.sql("DELETE FROM orders")
+        host.wharfie("job", "run", "restore")
+
+
+@step
+def firewalls(shop: Shop) -> None:
+    """Every host drops all but the documented ports: one with iptables, as ufw does, the others with nftables."""
+    first, *others = shop.hosts()
+    with shop.untouched():
+        first.run("iptables-restore", "--noflush", stdin=IPTABLES_FIREWALL)
+        for host in others:
+            host.run("nft", "-f", "-", stdin=NFTABLES_FIREWALL)
+        for host in shop.hosts():
+            run(shop.lab.command("exec", "c1", "--", "busybox", "ping", "-c1", "-W1", host.address), code=1)
+        shop.traffic.next_requests(20)
+
+
+@step
+def data_path_cut(shop: Shop) -> None:
+    """The agents of two hosts reach each other, but their containers do not."""
+    one = shop.host_of("db")
+    other, third = shop.hosts(but=one)
+    (replica,) = (container for container in shop.containers("web") if container.host == other.name)
+    trace = ("network", "trace", replica.id, "db", "--port", "5432")
+    with shop.untouched(), shop.outage("one replica cannot reach the database"):
+        one.run("nft", "-f", "-", stdin=NO_CONTAINER_TRAFFIC % other.address)
+        shop.wait_until_reported(one.name, other.name, "4790")
+        problems = third.listing("status")[0]["Troubles"]
+        expect(third.name not in " ".join(problems), f"`status` also blames {third.name}: {problems}")
+        third.wharfie(*trace, code=1)
+        one.run("nft", "delete", "table", "ip", "cut")
+    third.wharfie(*trace)

@@ -42,6 +42,7 @@ mod network;
 mod nodes;
 mod observe;
 mod rest;
+mod runtime_dir;
 mod secrets;
 mod stacks;
 mod templates;
@@ -66,7 +67,6 @@ use wharfie_api::failure::Failure;
 use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Options, Replica, Store};
-use wharfie_host::Engine;
 
 use crate::access::AccessManager;
 use crate::context::Context;
@@ -177,18 +177,20 @@ impl Agent {
         });
         let of = Arc::clone(&context);
         proxy::offer_engine(&context.nodes, move || of.engine_address());
-        images::offer(&context.nodes, images);
+        images::offer(&context.nodes, Arc::clone(&images));
         volumes::offer(&context.nodes, &agent.volumes);
         let api = http::router(Arc::clone(&agent));
         proxy::offer_agent(&context.nodes, api.clone());
         tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
         tokio::spawn(Arc::clone(&agent.jobs).run());
+        tokio::spawn(images::keep_images(images));
         tokio::spawn(Arc::clone(&secrets.identity).run());
         tokio::spawn(secrets::run(secrets));
         tokio::spawn(metrics::export_traces(Arc::clone(&context)));
         tokio::spawn(metrics::record_history(Arc::clone(&agent.metrics)));
         tokio::spawn(observe::publish(Arc::clone(&context)));
         tokio::spawn(network::reconcile(Arc::clone(&networks)));
+        tokio::spawn(network::probe_peers(Arc::clone(&networks)));
         tokio::spawn(network::track_underlay(Arc::clone(&networks)));
         tokio::spawn(zone::reconcile(Arc::clone(&zone)));
         tokio::spawn(lan::reconcile(Arc::clone(&lan)));
@@ -497,7 +499,7 @@ async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Resul
     {
         return Ok(());
     }
-    let engine = Engine::connect(settings.engine.as_deref()).await.ok();
+    let engine = boot::connect_engine(settings).await.ok();
     dockermod.configure(listen, token, engine.as_ref()).await
 }
 

@@ -70,12 +70,11 @@ impl Cluster {
 
     /// Starts hosts with another version of the program, and joins them to one cluster.
     pub(crate) fn with_program(
-        hosts: usize,
+        lab: LabBuilder,
         name: &str,
         compose: &str,
         program: &str,
     ) -> Option<Self> {
-        let lab = Lab::builder().hosts(hosts);
         Self::start_program(lab, name, compose, program)?.join()
     }
 
@@ -175,10 +174,10 @@ impl Node {
     }
 
     fn spawn_program(&self, program: &str, environment: &[(&str, &str)]) {
-        let mut command = self.host.command(program);
+        let mut command = crate::unit::agent(&self.host, program);
         let engine = format!("unix://{}", self.host.engine().socket().display());
         command
-            .args(["agent", "--engine", &engine, "--config"])
+            .args(["--engine", &engine, "--config"])
             .arg(self.path("wharfie.toml"))
             .env_remove("DOCKER_HOST")
             .envs(environment.iter().copied())

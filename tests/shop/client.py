@@ -14,7 +14,8 @@ import time
 
 HOST = "shop.lan"
 PAUSE_SECONDS = 0.3
-TIMEOUT_SECONDS = 60
+# Far above the 30 s after which the proxy gives up on a silent host.
+TIMEOUT_SECONDS = 120
 
 
 def main(address: str, root_certificate: str) -> None:

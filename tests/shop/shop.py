@@ -29,7 +29,9 @@ class Exemption:
     per_node: float = math.inf
 
     def covers(self, request: Request) -> bool:
-        return request.ended >= self.began and request.began <= self.ended and self.answer in request.text
+        overlaps = request.ended >= self.began and request.began <= self.ended
+        # Whatever happens to the tasks, the proxy answers.
+        return overlaps and request.status != 0 and self.answer in request.text
 
 
 @dataclass

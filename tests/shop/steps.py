@@ -3,7 +3,7 @@
 To add a step, write a function with `@step`. It gets the shop as the previous step left it, while customers place
 orders. After every step the test checks that
 
-- no request failed, except within `shop.outage(reason)`;
+- every request was answered, and none failed except within `shop.outage(reason)`;
 - every order that was ever acknowledged is in the database, except within `shop.losing_orders(reason)`;
 - every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
 """

@@ -52,13 +52,17 @@ pub(crate) struct NetworkState {
     pub(super) bridges: BTreeSet<String>,
     /// MTU of this host's link to the other nodes, if it is known.
     pub(super) link_mtu: Option<u32>,
+    /// Whether the first observation of the Engine has ended, with or without an answer.
+    is_observed: bool,
 }
 
 impl NetworkState {
     /// Whether the containers of this node are known. `uptime` is the time since the agent started. After a
-    /// timeout the agent goes on without its Engine.
+    /// timeout the agent goes on without an Engine that is away. It waits for one that is only slow, since it would cut
+    /// off that Engine's containers.
     pub(super) fn is_node_known(&self, uptime: Duration) -> bool {
-        uptime >= ENGINE_STARTUP_TIMEOUT || self.this_node().is_none_or(|n| n.heard)
+        (self.is_observed && uptime >= ENGINE_STARTUP_TIMEOUT)
+            || self.this_node().is_none_or(|n| n.heard)
     }
 
     /// Whether the containers of the other nodes are known too. Until then the kernel keeps the configuration
@@ -170,11 +174,19 @@ impl NetworkManager {
     /// Whether a starting agent knows enough of the cluster to configure the kernel. `uptime` is the time
     /// since its start.
     pub(crate) fn is_cluster_known(&self, uptime: Duration) -> bool {
-        uptime >= ENGINE_STARTUP_TIMEOUT || self.state().is_cluster_known(uptime)
+        (self.is_observed() && uptime >= ENGINE_STARTUP_TIMEOUT)
+            || self.state().is_cluster_known(uptime)
+    }
+
+    fn is_observed(&self) -> bool {
+        let report = self.context.nodes.report();
+        let report = report.borrow();
+        !report.engine.is_empty() || report.engine_away.is_some()
     }
 
     /// The current state of all networks.
     pub(crate) fn state(&self) -> NetworkState {
+        let is_observed = self.is_observed();
         // The phases are read before the reports, so that a service that is awake again has its tasks.
         let sleepers = self.context.sleepers.all();
         let members = self.context.nodes.members();
@@ -235,6 +247,7 @@ impl NetworkManager {
             director,
             bridges: super::host::bridges().into_keys().collect(),
             link_mtu: self.link_mtu(),
+            is_observed,
         }
     }
 

@@ -12,7 +12,7 @@ use crate::signals::Interrupts;
 /// Restores an earlier desired state of a stack.
 ///
 /// This restores the services, their number and their settings, as in the compose files at that
-/// time. It does not change images or the content of volumes.
+/// time. It also restores their images, but not the content of volumes.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie undo                  undo the last change of the stack in ./compose.yaml\n  wharfie undo shop --to 3      restore revision 3 (see `wharfie history shop`)"

@@ -45,7 +45,14 @@ fn broken_containers_are_restored() {
 
     // After a kill the same container is started, and keeps its files.
     stack.sh("web", "echo written >/note");
+    let started = || stack.inspect("web-1")["State"]["StartedAt"].clone();
+    let first_start = started();
     api("POST", "/containers/broken-web-1/kill", None);
+    // The Engine's list shows it as running for a moment.
+    wait_until(|| {
+        ensure!(started() != first_start, "not yet started again");
+        Ok(())
+    });
     wait_until(|| running_container(&stack, "web-1").map(|id| assert_eq!(id, web)));
     assert_eq!(stack.sh("web", "cat /note").trim(), "written");
 

@@ -180,9 +180,14 @@ networks:
     stack.ok("up -d");
     let before = stack.ids();
 
-    // The same tag now names another image.
+    // The same tag now names another image: first one with the same content.
+    let mut files = wharfie_lab::base().unwrap();
+    let same = wharfie_lab::base_archive().unwrap();
+    engine.import_image(&same, "mine/changing", "1").unwrap();
+    stack.ok("up -d").says(["Nothing to do"]);
+    files.file("etc/changed", 0o644, b"yes");
     engine
-        .import_image(&wharfie_lab::base_archive().unwrap(), "mine/changing", "1")
+        .import_image(&files.finish(), "mine/changing", "1")
         .unwrap();
     stack
         .ok("up -d")

@@ -358,7 +358,7 @@ fn containers_are_exported_and_committed() {
     );
     stack
         .fails(1, "commit -c NONSENSE web x:1")
-        .says(["nonsense"]);
+        .says(["NONSENSE is not a valid"]);
     stack.fails(1, "commit web UPPER").says(["UPPER"]);
     stack.fails(2, "commit nope").says(["nope"]);
     for tag in ["1", "2"] {
@@ -369,7 +369,8 @@ fn containers_are_exported_and_committed() {
 
 #[test]
 fn images_are_pushed() {
-    let Some(host) = crate::engines::shared_host(wharfie_lab::EngineKind::default()) else {
+    // The containerd store does not accept the fake registry. `builds` pushes from it to a real one.
+    let Some(host) = crate::engines::shared_host(wharfie_lab::EngineKind::Debian) else {
         return;
     };
     let registry = crate::registry::Registry::start(host.machine());
@@ -443,12 +444,12 @@ services:
 
 #[test]
 fn ps_shows_sizes() {
-    let Some(stack) = Stack::new(
-        "sized",
-        "services: {a: {image: busybox, init: true, command: sleep 1000}}",
-    ) else {
+    // The containerd store counts blocks, so its sizes depend on the file system.
+    let Some(host) = crate::engines::shared_host(wharfie_lab::EngineKind::Debian) else {
         return;
     };
+    let compose = "services: {a: {image: busybox, init: true, command: sleep 1000}}";
+    let stack = Stack::on(host, "sized", compose);
     stack.ok("up -d");
     stack.sh("a", "head -c 2000000 /dev/zero >/big");
     let table = stack.ok("ps --size");

@@ -449,7 +449,8 @@ impl From<Failure> for Fault {
             Failure::Failed(words) | Failure::TimedOut(words) | Failure::Interrupted(words) => {
                 (FaultKind::Failed, words)
             }
-            other => (FaultKind::Failed, Words::new(format!("{other:?}"))),
+            Failure::NoAgent => (FaultKind::Engine, crate::failure::no_agent()),
+            other => (FaultKind::Failed, Words::new(other.text())),
         };
         Self {
             kind,

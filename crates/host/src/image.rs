@@ -73,8 +73,11 @@ impl Engine {
         let mut removed = remove(name).await?;
         match remove(kept).await {
             Ok(more) => removed.add(more),
-            Err(refusal) => {
+            Err(mut refusal) => {
                 self.tag(kept, name).await?;
+                if let Error::Refused { message, .. } = &mut refusal {
+                    *message = message.replace(kept, name);
+                }
                 return Err(refusal);
             }
         }

@@ -395,6 +395,17 @@ impl Rm {
             return Err(Failure::failed(format!("no node has {}", self.image))
                 .help("`wharfie image ls` lists the images"));
         }
+        let is_only_kept = |node: &&Node| {
+            let image = reference(node).and_then(|r| node.report.as_ref()?.image(&r));
+            image.is_some_and(|image| image.is_kept() && image.tags.len() == 1)
+        };
+        if !self.force && on_these.iter().any(is_only_kept) {
+            return Err(Failure::failed(format!(
+                "image {} is kept for a version of a stack, which `undo` could not restore without it",
+                self.image
+            ))
+            .help("`wharfie image prune` removes those that no version needs; --force removes this one"));
+        }
         let image = self.image.clone();
         let wanted = |node: &Node| RemoveImage {
             image: reference(node).unwrap_or_else(|| self.image.clone()),

@@ -96,6 +96,8 @@ fn a_build_is_the_same_on_nodes_with_both_stores() {
     h2.ok("history").says(["web image built-web rebuilt"]);
     h2.ok("image prune --all");
     h2.ok("image ls").says(["<kept for undo>"]);
+    h2.fails(1, ["image", "rm", &text(&listed[0]["ID"])])
+        .says(["`undo` could not restore"]);
     h2.ok("undo");
     wait_for_versions(&all, &["1"; 3]);
     h1.ok("status").says(["All is well"]);

@@ -161,12 +161,14 @@ fn nodes_are_upgraded_one_by_one() {
 
     // The last one takes over its store: nothing changes, and nothing is forgotten.
     let ids = |cluster: &Cluster| Vec::from_iter(cluster.nodes().iter().map(|n| n.ids()));
-    let before = (history(cluster.node(1)), ids(&cluster));
+    let mut before = (history(cluster.node(1)), ids(&cluster));
+    // The released program lists this version, which has the same state as the one before it.
+    before.0.retain(|(_, command)| command != "identify-images");
     assert!(before.0.len() >= 5, "{before:?}");
     cluster.upgrade(1, wharfie());
     let h1 = cluster.node(1);
-    h1.write("compose.yaml", &of_version("3-new"));
-    h1.ok("up -d");
+    let deployed = cluster.node(2).path("compose.yaml").display().to_string();
+    h1.ok(["-f", &deployed, "up", "-d"]);
     assert_eq!((history(h1), ids(&cluster)), before);
     h1.ok("exec -T data cat /note").says(["swordfish-old-4711"]);
     h1.ok("undo");

@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages sim bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-stock sim bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -56,6 +56,12 @@ test-packages: package ## install the packages on bare Debian 12 systems, and ti
 	@scripts/prerequisites test-packages
 	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
 	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
+
+test-stock: ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
+	@scripts/prerequisites stock
+	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins --profile $(or $(PROFILE),dev))
+	WHARFIE_BIN=$${WHARFIE_BIN:-$${CARGO_TARGET_DIR:-target}/$(or $(filter-out dev,$(PROFILE)),debug)} \
+		python3 -B tests/stock/run.py $(STOCK)
 
 test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, and hold 20,000 idle connections
 	@scripts/prerequisites ingress

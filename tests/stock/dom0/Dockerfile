@@ -1,0 +1,3 @@
+FROM wharfie
+COPY compose.yaml /kiosk/
+CMD ["-f", "/kiosk/compose.yaml", "up", "-d"]

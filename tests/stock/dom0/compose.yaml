@@ -1,0 +1,5 @@
+services:
+  page:
+    image: stock/ping
+    init: true
+    ports: ["8090:80"]

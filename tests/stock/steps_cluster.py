@@ -1,0 +1,81 @@
+"""Steps that make a cluster of two stock servers, and ask it how it is."""
+
+import json
+from pathlib import Path
+
+from checks import COMMAND_TIMEOUT_S, check, check_contains, check_equal, note, run, wait_until
+from machines import SOURCES, Bed, Vm
+
+# An emulated server that starts a container may not answer for longer than the default of 3 s.
+SETTINGS = 'cluster-failure-timeout = "30s"\n'
+SETTINGS_FILE = "/etc/wharfie/wharfie.toml"
+
+
+def wait_for_boot(vm: Vm, previous_boot: str = "") -> None:
+    def logged_in() -> None:
+        check(boot_id(vm) != previous_boot, f"{vm.name} has not rebooted")
+
+    wait_until(logged_in, COMMAND_TIMEOUT_S)
+    state = vm.sh("systemctl is-system-running --wait || systemctl --failed --no-legend")
+    check_equal(f"the state of {vm.name}", state, "running")
+
+
+def boot_id(vm: Vm) -> str:
+    return vm.sh("cat /proc/sys/kernel/random/boot_id")
+
+
+def wait_until_well(bed: Bed, nodes: int = 2) -> None:
+    wait_until(lambda: check_contains(bed.wharfie("status"), "All is well", f"{nodes} up of {nodes} nodes"))
+
+
+def boot(bed: Bed) -> None:
+    """Two servers boot."""
+    image = Path(run([SOURCES / "build-image"]))
+    bed.set_up_laptop(image)
+    for vm in bed.vms:
+        vm.start(image, lan=f"{bed.name}-lan")
+    for vm in bed.vms:
+        wait_for_boot(vm)
+
+
+def facts(bed: Bed) -> None:
+    """They are what this test claims to cover."""
+    for vm, engine, store in [(bed.vm1, "28.", "overlayfs"), (bed.vm2, "26.", "overlay2")]:
+        check_contains(vm.sh("cat /etc/os-release"), "Debian GNU/Linux 13")
+        check_contains(vm.sh("cat /proc/version"), "Debian 6.12.")
+        vm.sh("for unit in systemd-networkd systemd-resolved apparmor ufw; do systemctl is-active $unit; done")
+        check_contains(vm.sh("cat /etc/resolv.conf"), "nameserver 127.0.0.53")
+
+        firewall = vm.sh("ufw status verbose")
+        check_contains(firewall, "Status: active", "deny (incoming)", "deny (routed)")
+        check_equal(
+            "ufw's open ports", {line.split()[0] for line in firewall.splitlines() if "ALLOW" in line}, {"22/tcp"}
+        )
+
+        info = json.loads(vm.sh("docker info --format json"))
+        check(info["ServerVersion"].startswith(engine), f"{vm.name} has Engine {info['ServerVersion']}, not {engine}x")
+        check_equal("the storage driver", info["Driver"], store)
+        check_equal("the cgroups", (info["CgroupVersion"], info["CgroupDriver"]), ("2", "systemd"))
+        check_contains(" ".join(info["SecurityOptions"]), "name=apparmor")
+        note(f"{vm.name}: Linux {info['KernelVersion']}, Engine {info['ServerVersion']}, {store}")
+
+
+def node_add(bed: Bed) -> None:
+    """`node add` installs Wharfie over SSH, opens the firewalls, and joins the servers."""
+    for vm in bed.vms:
+        vm.sh(f"mkdir -p /etc/wharfie; cat >{SETTINGS_FILE}", stdin=SETTINGS)
+    added = bed.wharfie("node add --open-firewall root@vm1 root@vm2")
+    note(added)
+    check_contains(added, "The cluster has 2 nodes")
+    for vm in bed.vms:
+        vm.sh("systemctl is-enabled wharfie; systemctl is-active wharfie")
+        check_contains(vm.sh("ufw status verbose"), "Status: active", "deny (incoming)")
+    wait_until_well(bed)
+
+
+def doctor(bed: Bed) -> None:
+    """`doctor` and `status` find nothing wrong with servers that work."""
+    for vm in bed.vms:
+        findings = json.loads(vm.sh("wharfie doctor --format json"))
+        check_equal(f"what doctor objects to on {vm.name}", [f for f in findings if f["verdict"] != "ok"], [])
+        check_contains(vm.sh("wharfie status"), "All is well")

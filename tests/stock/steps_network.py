@@ -1,0 +1,158 @@
+"""Steps about the encrypted network between the servers."""
+
+import re
+import time
+from functools import partial
+
+import pings
+from checks import check, check_contains, check_equal, note, wait_until
+from machines import SPARE_HOST, Bed, Vm
+from steps_app import check_ingress, check_web, names
+from steps_cluster import SETTINGS, SETTINGS_FILE, wait_until_well
+
+PING_DURATION_S = 600
+# Longer than three periods of the agent's repairs, and shorter than the two minutes of a WireGuard session.
+QUIET_DURATION_S = 35
+
+# The first byte of a WireGuard message is its type, and 1 begins a handshake.
+COUNT_PACKETS = """
+table ip stock {
+    chain output {
+        type filter hook output priority 0
+        oifname != "wwg0" udp dport 4790 @th,64,8 1 counter comment "handshakes"
+        oifname != "wwg0" udp dport 4790 @th,64,8 4 counter comment "encrypted"
+    }
+    chain postrouting {
+        type filter hook postrouting priority 500
+        oifname != "wwg0" udp dport 4789 counter comment "plain"
+    }
+}
+"""
+BLOCK_WIREGUARD = "table ip stock { chain input { type filter hook input priority -10; udp dport 4790 drop; }; }"
+
+
+def public_key(vm: Vm) -> str:
+    return vm.sh("wg show wwg0 public-key")
+
+
+def restart_agent(bed: Bed, vm: Vm, command: str = "systemctl restart wharfie") -> None:
+    main_pid = "systemctl show --property MainPID --value wharfie"
+    previous = vm.sh(f"{main_pid}; {command}")
+    wait_until(lambda: check(vm.sh(main_pid) not in (previous, "0"), f"{vm.name} has no new agent"))
+    wait_until(partial(vm.sh, "test -S /run/wharfie/wharfie.sock; wharfie node ls"))
+    wait_until_well(bed)
+
+
+def start_pings(bed: Bed) -> None:
+    """Containers on the two servers begin to ping each other."""
+    bed.wharfie("-f pings.yaml up -d")
+    pings.start(bed)
+
+
+def wireguard(bed: Bed) -> None:
+    """The kernel encrypts all traffic, and keeps its session while nothing changes."""
+    for vm in bed.vms:
+        check_contains(vm.sh("ip -details link show wwg0"), "wireguard")
+        vm.sh("pgrep -f '^[^ ]*wharfie tunnel'", code=1)
+    packets = {"handshakes": 0, "encrypted": 0, "plain": 0}
+    with pings.none_lost(bed):
+        for vm in bed.vms:
+            vm.sh("nft -f -", stdin=COUNT_PACKETS)
+        time.sleep(QUIET_DURATION_S)
+        for vm in bed.vms:
+            table = vm.sh("nft list table ip stock; nft delete table ip stock")
+            for count, kind in re.findall(r'packets (\d+) bytes \d+ comment "(\w+)"', table):
+                packets[kind] += int(count)
+        note(f"packets: {packets}")
+        check(packets["encrypted"] and not packets["plain"], "the pings are not all encrypted")
+        # The session may have been due for renewal.
+        check(packets["handshakes"] <= 1, f"{packets['handshakes']} handshakes began although nothing changed")
+
+
+def key_rotation(bed: Bed) -> None:
+    """No ping is lost while both agents restart and replace their keys."""
+    with pings.none_lost(bed):
+        keys = {vm: public_key(vm) for vm in bed.vms}
+        for vm in bed.vms:
+            vm.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS + 'network-key-lifetime = "60s"\n')
+            restart_agent(bed, vm)
+        for vm, key in keys.items():
+            wait_until(partial(check_new_key, vm, key))
+
+
+def check_new_key(vm: Vm, previous: str) -> None:
+    check(public_key(vm) != previous, f"{vm.name} still has its first key")
+
+
+def agent_restarts(bed: Bed) -> None:
+    """No ping is lost while agents are killed, and systemd starts them again."""
+    with pings.none_lost(bed):
+        for vm in bed.vms:
+            vm.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS)
+            restart_agent(bed, vm, "systemctl kill --kill-whom=main --signal=KILL wharfie")
+
+
+def join(bed: Bed) -> None:
+    """No ping is lost while a third node joins the network and leaves it."""
+    home = bed.home / SPARE_HOST
+    with pings.none_lost(bed):
+        agent = 'wharfie agent --engine "$DOCKER_HOST" >>~/log 2>&1 </dev/null & echo $! >~/pid'
+        bed.spare_host("setsid", "sh", "-c", f'echo "$0" >"$WHARFIE_CONFIG"; {agent}', SETTINGS)
+        try:
+            wait_until(lambda: check((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
+            token = bed.laptop("wharfie", "token")
+            joined = bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", token)
+            check_contains(joined, "3 nodes")
+            for vm in bed.vms:
+                ping = f"docker exec $(docker ps -q --filter name=pings-ping) ping -c 1 -W 10 {pings.container(vm)}"
+                wait_until(partial(bed.spare_host, "sh", "-c", ping))
+            wait_until_well(bed, nodes=3)
+            bed.wharfie(f"node drain {SPARE_HOST}")
+            bed.wharfie(f"node rm {SPARE_HOST}")
+        finally:
+            bed.spare_host("sh", "-c", "kill $(cat ~/pid)")
+        wait_until_well(bed)
+
+
+def check_traffic(bed: Bed) -> None:
+    names(bed)
+    check_web(bed)
+    check_ingress(bed)
+
+
+def ufw_reload(bed: Bed) -> None:
+    """`ufw reload` interrupts no traffic."""
+    with pings.none_lost(bed):
+        for vm in bed.vms:
+            check_equal("ufw's answer", vm.sh("ufw reload"), "Firewall reloaded")
+        check_traffic(bed)
+
+
+def networkd_restart(bed: Bed) -> None:
+    """A restart of systemd-networkd interrupts no traffic."""
+    with pings.none_lost(bed):
+        for vm in bed.vms:
+            vm.sh("systemctl restart systemd-networkd; /usr/lib/systemd/systemd-networkd-wait-online")
+        check_traffic(bed)
+
+
+def count_pings(bed: Bed) -> None:
+    """Not one ping was lost in ten minutes."""
+    for vm in bed.vms:
+        remaining = PING_DURATION_S * pings.PINGS_PER_SECOND - max(pings.replies(vm))
+        time.sleep(max(0, remaining / pings.PINGS_PER_SECOND))
+        pings.wait_for_reply(vm, PING_DURATION_S * pings.PINGS_PER_SECOND)
+        note(f"{vm.name}: all {pings.check_none_lost(vm)} pings were answered")
+    for vm in bed.vms:
+        pings.stop(vm)
+
+
+def blocked_path(bed: Bed) -> None:
+    """`status` names two servers whose containers cannot reach each other."""
+    bed.vm2.sh("nft -f -", stdin=BLOCK_WIREGUARD)
+    try:
+        wait_until(lambda: check_contains(bed.wharfie("status"), "problem", "vm1", "vm2", "4790"))
+        note(bed.wharfie("status"))
+    finally:
+        bed.vm2.sh("nft delete table ip stock")
+    wait_until_well(bed)

@@ -3,6 +3,7 @@
 All processes run in the lab's namespaces and all files are in its directory, so `wharfie-lab down` removes them.
 """
 
+import json
 import os
 import shlex
 import shutil
@@ -19,6 +20,8 @@ LAB = PROGRAMS / "wharfie-lab"
 
 LAPTOP_ADDRESS = "10.99.0.101"
 SPARE_HOST = "h1"
+# The last two only save time under emulation.
+KERNEL_ARGUMENTS = "root=/dev/vda rw console=ttyS0 quiet mitigations=off init_on_alloc=0"
 
 # The empty /run hides this machine's own Engine and agent from the laptop.
 LAPTOP_SCRIPT = """\
@@ -37,6 +40,10 @@ UserKnownHostsFile {image}/known_hosts
 BatchMode yes
 ConnectTimeout 120
 ServerAliveInterval 30
+# A login takes seconds, so all commands share one.
+ControlMaster auto
+ControlPersist yes
+ControlPath {home}/%n.ssh
 """
 
 
@@ -60,9 +67,12 @@ class Vm:
         return self.home / f"{self.name}.console"
 
     def ssh(self, *arguments: str) -> list[object]:
-        """A command line for `ssh`. All share one connection, since a login takes seconds."""
-        shared = ["-o", "ControlMaster=auto", "-o", "ControlPersist=yes", "-S", self.home / f"{self.name}.ssh"]
-        return [self.home / "laptop", "ssh", *shared, self.name, *arguments]
+        return [self.home / "laptop", "ssh", self.name, *arguments]
+
+    def pipe(self, source: list[object], script: str) -> None:
+        """Runs a script as root, with the output of a command of this machine as its input."""
+        line = " | ".join(shlex.join(map(str, command)) for command in (source, self.ssh(script)))
+        run(["bash", "-o", "pipefail", "-c", line])
 
     def sh(self, script: str, *, code: int | None = 0, stdin: str = "") -> str:
         """Runs a script as root. It ends at the first command that fails."""
@@ -73,25 +83,29 @@ class Vm:
 
     def container(self, stack: str, service: str) -> str:
         """The id of the service's running container on this server, or an empty string."""
-        label = "--filter label=com.docker.compose"
-        return self.sh(f"docker ps -q {label}.project={stack} {label}.service={service}")
+        labels = {"com.docker.compose.project": stack, "com.docker.compose.service": service}
+        listed = json.loads(self.sh("curl -fsS --unix-socket /run/docker.sock http://engine/containers/json"))
+        return " ".join(entry["Id"][:12] for entry in listed if labels.items() <= entry["Labels"].items())
+
+    def in_container(self, container: str, script: str) -> str:
+        """Runs a script with a container's files and network. `docker exec` would take seconds longer."""
+        pid = f"$(cat /run/containerd/io.containerd.runtime.v2.task/moby/{container}*/init.pid)"
+        return self.sh(f"nsenter --target {pid} --mount --net --pid /bin/sh -ec {shlex.quote(script)}")
 
     def start(self, image: Path, lan: str) -> None:
         disk = self.home / f"{self.name}.img"
         run(["cp", "--sparse=always", image / disk.name, disk])
-        run(
-            ["ip", "-n", lan, "-batch", "-"],
-            stdin=f"tuntap add {self.name} mode tap\nlink set {self.name} master lan0 up\n",
-        )
+        run(["ip", "-n", lan, "tuntap", "add", self.name, "mode", "tap"])
+        run(["ip", "-n", lan, "link", "set", self.name, "master", "lan0", "up"])
         qemu = f"""
-            qemu-system-x86_64 -accel tcg,tb-size=512 -cpu Nehalem -smp 1 -m 1536 -nodefaults -display none -daemonize
-            -device virtio-rng-pci -device virtio-net-pci,netdev=lan,mac=52:54:00:77:00:0{self.number}
+            -accel tcg,tb-size=1024 -cpu Nehalem -smp 1 -m 1536 -nodefaults -display none -daemonize
+            -device virtio-rng-pci -device virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:77:00:0{self.number}
             -netdev tap,id=lan,ifname={self.name},script=no,downscript=no
         """.split()
         qemu += ["-kernel", f"{image}/vmlinuz", "-initrd", f"{image}/initrd", "-serial", f"file:{self.console}"]
-        qemu += ["-append", f"root=/dev/vda rw console=ttyS0 quiet mitigations=off systemd.hostname={self.name}"]
+        qemu += ["-append", f"{KERNEL_ARGUMENTS} systemd.hostname={self.name}"]
         qemu += ["-drive", f"file={disk},format=raw,if=virtio,cache=unsafe", "-pidfile", f"{self.home}/{self.name}.pid"]
-        run(["nsenter", f"--net=/var/run/netns/{lan}", *qemu])
+        run(["nsenter", f"--net=/var/run/netns/{lan}", image / "qemu", *qemu])
 
 
 class Bed:
@@ -118,9 +132,8 @@ class Bed:
 
     def set_up_laptop(self, image: Path) -> None:
         shutil.copytree(SOURCES / "app", self.home / "app")
-        shutil.copy("/bin/busybox", self.home / "app")
         hosts = "".join(f"Host {vm.name}\n  HostName {vm.address}\n" for vm in self.vms)
-        (self.home / "ssh_config").write_text(SSH_CONFIG.format(image=image) + hosts)
+        (self.home / "ssh_config").write_text(SSH_CONFIG.format(image=image, home=self.home) + hosts)
 
         ssh = shutil.which("ssh")
         check(ssh, "ssh is missing: run `scripts/prerequisites stock`")

@@ -23,7 +23,7 @@ def start(bed: Bed) -> None:
     for vm in bed.vms:
         source, target = container(vm), container(bed.other(vm))
         # The first packet starts WireGuard's session.
-        wait_until(partial(vm.sh, f"docker exec {source} ping -c 1 -W 10 {target}"))
+        wait_until(partial(vm.in_container, source, f"ping -c 1 -W 10 {target}"))
         stop(vm)
         ping = f"ping -i {1 / PINGS_PER_SECOND} {target}"
         vm.sh(f"docker exec -d {source} sh -c 'echo $$ >/ping.pid; exec {ping} >/ping.log'")
@@ -32,12 +32,12 @@ def start(bed: Bed) -> None:
 
 
 def stop(vm: Vm) -> None:
-    vm.sh(f"docker exec {container(vm)} sh -c '[ ! -f /ping.pid ] || kill $(cat /ping.pid); rm -f /ping.pid /ping.log'")
+    vm.in_container(container(vm), "[ ! -f /ping.pid ] || kill $(cat /ping.pid); rm -f /ping.pid /ping.log")
 
 
 def replies(vm: Vm) -> set[int]:
     """The sequence numbers of the answered pings."""
-    log = vm.sh(f"docker exec {container(vm)} cat /ping.log")
+    log = vm.in_container(container(vm), "cat /ping.log")
     numbers = {int(number) for number in re.findall(r"seq=(\d+) ttl", log)}
     check(numbers, f"no ping from {vm.name} was answered:\n{log}")
     return numbers

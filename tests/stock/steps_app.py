@@ -1,10 +1,11 @@
 """Steps that run an application on the cluster and change it."""
 
+import shutil
 from dataclasses import dataclass
 from functools import partial
 
-from checks import check, check_contains, check_equal, wait_until
-from machines import LAPTOP_ADDRESS, Bed, Vm
+from checks import check, check_contains, check_equal, run, wait_until
+from machines import LAPTOP_ADDRESS, SOURCES, Bed, Vm
 from steps_cluster import wait_until_well
 
 WHOAMI = "/cgi-bin/whoami"
@@ -25,7 +26,7 @@ LIST_VOLUME = "stat -c '%n %F %a %u:%g %t,%T %Y' *; getcap capable; cat orders"
 
 @dataclass(frozen=True)
 class Answer:
-    """What `app/whoami` prints."""
+    """What the program `whoami` prints."""
 
     container: str
     client: str
@@ -40,7 +41,7 @@ class Answer:
 
 def fetch_in(vm: Vm, container: str, host: str) -> Answer:
     """Asks a task from inside a container."""
-    return Answer.parse(vm.sh(f"docker exec {container} wget -T 60 -qO- http://{host}{WHOAMI}"))
+    return Answer.parse(vm.in_container(container, f"wget -qO- http://{host}{WHOAMI}"))
 
 
 def fetch(bed: Bed, vm: Vm, port: int) -> Answer:
@@ -73,24 +74,35 @@ def check_web(bed: Bed, version: str | None = None) -> None:
 
 def check_password(bed: Bed, expected: str) -> None:
     for vm, container in web_containers(bed).items():
-        check_equal(f"the secret on {vm.name}", vm.sh(f"docker exec {container} cat /run/secrets/password"), expected)
+        check_equal(f"the secret on {vm.name}", vm.in_container(container, "cat /run/secrets/password"), expected)
+
+
+def base_image(bed: Bed) -> None:
+    """vm1 gets an image with busybox's web server."""
+    root = bed.home / "base"
+    for folder in ("bin", "www/cgi-bin"):
+        (root / folder).mkdir(parents=True, exist_ok=True)
+    shutil.copy(SOURCES / "whoami", root / "www/cgi-bin")
+    shutil.copy("/bin/busybox", root / "bin")
+    run(["chroot", root, "/bin/busybox", "--install", "-s", "/bin"])
+    command = 'CMD ["httpd", "-f", "-p", "0.0.0.0:80", "-h", "/www"]'
+    bed.vm1.pipe(["tar", "-cC", root, "."], f"docker import --change '{command}' - stock/base")
 
 
 def up(bed: Bed) -> None:
-    """`up` on the laptop builds the images and starts tasks on both servers."""
+    """`up` on the laptop builds an image and starts tasks on both servers. Another one on vm2 changes nothing."""
     if "password" not in bed.wharfie("secret ls"):
         bed.wharfie("secret create password -", stdin="first")
     bed.wharfie("up -d --wait")
     containers = web_containers(bed)
     for vm, container in containers.items():
-        profile = vm.sh(f"docker exec {container} cat /proc/self/attr/current")
+        profile = vm.in_container(container, "cat /proc/1/attr/current")
         check_equal("the AppArmor profile", profile, "docker-default (enforce)")
     wait_until_well(bed)
 
-    # The servers keep images in different stores.
-    bed.vm2.sh("wharfie image ls | grep stock/web")
-    bed.wharfie("up -d")
-    check_equal("the containers after an unchanged `up`", web_containers(bed), containers)
+    # The same image has another id in vm2's store.
+    bed.vm2.pipe(["tar", "-cC", bed.home, "app"], "tar -x && cd app && wharfie up -d")
+    check_equal("the containers after an unchanged `up` on vm2", web_containers(bed), containers)
 
 
 def names(bed: Bed) -> None:
@@ -146,7 +158,7 @@ def secrets(bed: Bed) -> None:
         wait_until(partial(check_password, bed, value))
     check_equal("the containers after the change", web_containers(bed), containers)
     for vm, container in containers.items():
-        check_equal("the file system", vm.sh(f"docker exec {container} stat -f -c %T /run/secrets/password"), "tmpfs")
+        check_equal("the file system", vm.in_container(container, "stat -f -c %T /run/secrets/password"), "tmpfs")
 
 
 def check_orders(bed: Bed) -> None:

@@ -73,9 +73,25 @@ def node_add(bed: Bed) -> None:
     wait_until_well(bed)
 
 
+def objections(vm: Vm) -> dict[str, dict[str, str]]:
+    """The findings of `doctor` by their checks, apart from those that are true of these servers."""
+    findings = json.loads(vm.sh("wharfie doctor --format json"))
+    expected = ("live restore", "time server")
+    return {f["check"]: f for f in findings if f["verdict"] != "ok" and f["check"] not in expected}
+
+
 def doctor(bed: Bed) -> None:
     """`doctor` and `status` find nothing wrong with servers that work."""
     for vm in bed.vms:
-        findings = json.loads(vm.sh("wharfie doctor --format json"))
-        check_equal(f"what doctor objects to on {vm.name}", [f for f in findings if f["verdict"] != "ok"], [])
+        check_equal(f"what doctor objects to on {vm.name}", objections(vm), {})
         check_contains(vm.sh("wharfie status"), "All is well")
+
+
+def closed_port(bed: Bed) -> None:
+    """`doctor` names a port that ufw blocks, and its fix works."""
+    vm = bed.vm2
+    vm.sh("ufw delete allow 443/tcp")
+    firewall = objections(vm).get("firewall", {})
+    check_contains(firewall.get("seen", ""), "ufw", "443/tcp")
+    vm.sh(firewall["mend"])
+    check_equal("what doctor objects to after its fix", objections(vm), {})

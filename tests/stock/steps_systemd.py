@@ -1,7 +1,5 @@
 """Steps that stop the Engine and reboot the servers."""
 
-import shlex
-import shutil
 import time
 from functools import partial
 
@@ -36,21 +34,18 @@ def wait_for_dom0(bed: Bed) -> None:
     state = "docker inspect --format '{{.State.Status}} {{.State.ExitCode}}' wharfie-dom0"
     for vm in bed.vms:
         wait_until(partial(fetch, bed, vm, KIOSK_PORT))
-    wait_until(lambda: check_equal("dom0", bed.vm1.sh(state), "exited 0"))
+    wait_until(lambda: check_equal("dom0", bed.vm2.sh(state), "exited 0"))
 
 
 def dom0(bed: Bed) -> None:
     """dom0 starts a stack. The stack is then taken down, so that only dom0 can bring it back."""
-    folder = bed.home / "dom0"
-    shutil.copytree(SOURCES / "dom0", folder, dirs_exist_ok=True)
     archive = bed.home / "wharfie.tar"
     run(["env", f"WHARFIE={bed.home}/bin/wharfie", REPOSITORY / "scripts/image", archive])
-    for source, command in [(["cat", archive], "docker load"), (["tar", "-cC", folder, "."], "docker build -t dom0 -")]:
-        pipe = " | ".join(shlex.join(map(str, words)) for words in (source, bed.vm1.ssh(command)))
-        run(["bash", "-o", "pipefail", "-c", pipe])
-    bed.vm1.sh("wharfie install --dom0; wharfie reload")
+    bed.vm2.pipe(["cat", archive], "docker load")
+    bed.vm2.pipe(["tar", "-cC", SOURCES / "dom0", "."], "docker build -t dom0 -")
+    bed.vm2.sh("wharfie install --dom0; wharfie reload")
     wait_for_dom0(bed)
-    bed.vm1.sh("wharfie -p kiosk down")
+    bed.vm2.sh("wharfie -p kiosk down")
     check_equal("the stack's containers", [vm.container("kiosk", "page") for vm in bed.vms], ["", ""])
 
 

@@ -1,22 +1,21 @@
 name: shop
 services:
   web:
-    build: {context: ., target: web}
+    build: .
     image: stock/web
     init: true
     restart: always
     ports: ["8080:80"]
     secrets: [password]
-    # Each check costs an emulated server half a second.
-    healthcheck: {test: [CMD, wget, -qO-, 127.0.0.1/cgi-bin/whoami], interval: 30s, start_period: 5m, start_interval: 3s}
+    # Each check costs an emulated server seconds.
+    healthcheck: {test: [CMD, wget, -qO-, 127.0.0.1/cgi-bin/whoami], interval: 1m, start_period: 5m, start_interval: 5s}
     deploy:
       replicas: 2
       placement: {max_replicas_per_node: 1}
       update_config: {failure_action: rollback}
     x-wharfie: {ingress: {host: shop.lan, port: 80}}
   db:
-    build: {context: ., target: base}
-    image: stock/db
+    image: stock/base
     init: true
     restart: always
     ports: ["8081:80", {target: 80, published: "8082", mode: host}]

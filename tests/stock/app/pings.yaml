@@ -2,8 +2,7 @@
 name: pings
 services:
   ping:
-    build: {context: ., target: base}
-    image: stock/ping
+    image: stock/base
     init: true
     restart: always
     deploy: {mode: global}

@@ -1,5 +1,5 @@
 services:
   page:
-    image: stock/ping
+    image: stock/base
     init: true
     ports: ["8090:80"]

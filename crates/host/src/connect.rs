@@ -5,11 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::{API_DEFAULT_VERSION, ClientVersion, Docker};
+use bollard::{API_DEFAULT_VERSION, BollardRequest, ClientVersion, Docker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::Error;
 use crate::build::Builder;
+use crate::builds::Fingerprints;
 use crate::compiled_here;
 use crate::dial::{self, BoxedStream, Dialer};
 use crate::internal_networks::InternalNetworks;
@@ -86,6 +87,9 @@ pub struct Engine {
     dialer: Dialer,
     runtime_dir: Arc<Path>,
     pub(crate) internal_networks: Arc<InternalNetworks>,
+    pub(crate) fingerprints: Arc<Fingerprints>,
+    /// Held while an image is tagged.
+    pub(crate) tagging: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Engine {
@@ -111,6 +115,10 @@ impl Engine {
                 });
             }
             Err(e) if e.kind() == std::io::ErrorKind::TimedOut => {
+                if crate::activation::is_starting(path).await {
+                    let address = address.to_owned();
+                    return Err(Error::Starting { address });
+                }
                 return Err(Error::Hangs {
                     address: address.to_owned(),
                     seconds: PING_TIMEOUT_SECS,
@@ -122,11 +130,12 @@ impl Engine {
                 });
             }
         };
-        // The client's own transport keeps connections open, which is faster.
-        let client = |version: &ClientVersion| {
-            Docker::connect_with_unix(path, REQUEST_TIMEOUT_SECS, version)
+        // The client's own transport would connect without the dialer's check.
+        let client = |version: &ClientVersion| match crate::activation::is_guarded(path) {
+            true => dial::client(dialer.clone(), REQUEST_TIMEOUT_SECS, version),
+            false => Docker::connect_with_unix(path, REQUEST_TIMEOUT_SECS, version),
         };
-        Self::negotiate_api(client, pong, address, dialer).await
+        Self::negotiate_api(client, pong, address, dialer.clone()).await
     }
 
     /// Connects to an Engine through `dialer`, and negotiates the newest API version that both
@@ -176,11 +185,15 @@ impl Engine {
             } else {
                 Builder::BuildKit(api)
             },
-            docker: docker.with_request_modifier(crate::registry::encode_logins_for_url),
+            docker: docker.with_request_modifier(move |request| {
+                with_version(crate::registry::encode_logins_for_url(request), api)
+            }),
             dialer,
             address: address.into(),
             runtime_dir: Path::new(crate::secrets::RUNTIME_DIR).into(),
             internal_networks: Arc::default(),
+            fingerprints: Arc::default(),
+            tagging: Arc::default(),
         };
         if engine.api < OLDEST_API {
             let version = engine.version().await?;
@@ -273,6 +286,21 @@ impl Engine {
     }
 }
 
+/// Puts the API version before the path of a request. `bollard` 0.21 drops it when it joins the parts of the URL, and the
+/// Engine then answers in its newest version, which the client's types may not match.
+fn with_version(mut request: BollardRequest, api: ApiVersion) -> BollardRequest {
+    let mut parts = request.uri().clone().into_parts();
+    let target = parts.path_and_query.as_ref().map_or("/", |t| t.as_str());
+    if target.starts_with("/v1.") {
+        return request;
+    }
+    parts.path_and_query = format!("/v{api}{target}").parse().ok();
+    if let Ok(uri) = http::Uri::from_parts(parts) {
+        *request.uri_mut() = uri;
+    }
+    request
+}
+
 /// The answer to a ping.
 struct Pong {
     /// Newest API version that the Engine supports.
@@ -335,6 +363,35 @@ fn api_version(answer: &str) -> Option<ClientVersion> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn requests_name_the_negotiated_version() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("engine.sock");
+        let listener = tokio::net::UnixListener::bind(&socket).unwrap();
+        let engine = async {
+            let mut lines = Vec::new();
+            for _ in ["ping", "list"] {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                let mut head = Vec::new();
+                while !head.ends_with(b"\r\n\r\n") {
+                    head.push(stream.read_u8().await.unwrap());
+                }
+                let answer = "HTTP/1.1 200 OK\r\nApi-Version: 1.44\r\nContent-Length: 2\r\n\r\n[]";
+                stream.write_all(answer.as_bytes()).await.unwrap();
+                lines.push(String::from_utf8(head).unwrap());
+            }
+            lines
+        };
+        let client = async {
+            let address = format!("unix://{}", socket.display());
+            let engine = Engine::connect(Some(&address)).await.unwrap();
+            engine.all_containers(false).await.unwrap();
+        };
+        let (requests, ()) = tokio::join!(engine, client);
+        let list = requests[1].lines().next().unwrap();
+        assert!(list.contains("/v1.44/containers/json?all=true"), "{list}");
+    }
 
     #[test]
     fn api_versions() {

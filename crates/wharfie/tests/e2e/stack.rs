@@ -76,7 +76,7 @@ pub(crate) fn ask_agent(socket: &Path, method: &str, path: &str) -> Result<Value
 }
 
 impl Stack {
-    /// A stack on an Engine 20.10, with a single file `compose.yaml`. No other test may use the same name.
+    /// A stack on the lab's default Engine, with a single file `compose.yaml`. No other test may use the same name.
     /// `None` if labs are skipped.
     pub(crate) fn new(name: &str, compose: &str) -> Option<Self> {
         Some(Self::on(shared_host(EngineKind::default())?, name, compose))
@@ -143,7 +143,11 @@ impl Stack {
 
     /// A command on the host, in the stack's directory.
     fn command(&self, program: &str, args: &[&str]) -> Command {
-        let mut command = self.host.command(program);
+        // On a single host, a command starts the agent.
+        let mut command = match program == self.program && !self.is_node {
+            true => crate::unit::restricted(&self.host, program),
+            false => self.host.command(program),
+        };
         command
             .args(args)
             .current_dir(&self.dir)

@@ -47,6 +47,11 @@ ControlPath {home}/%n.ssh
 """
 
 
+def init_pid(container: str) -> str:
+    """A word for a server's shell: the id of the container's first process."""
+    return f"$(cat /run/containerd/io.containerd.runtime.v2.task/moby/{container}*/init.pid)"
+
+
 @dataclass(frozen=True)
 class Vm:
     """A server. `build-image` has written its disk, with the same name and addresses."""
@@ -89,8 +94,7 @@ class Vm:
 
     def in_container(self, container: str, script: str) -> str:
         """Runs a script with a container's files and network. `docker exec` would take seconds longer."""
-        pid = f"$(cat /run/containerd/io.containerd.runtime.v2.task/moby/{container}*/init.pid)"
-        return self.sh(f"nsenter --target {pid} --mount --net --pid /bin/sh -ec {shlex.quote(script)}")
+        return self.sh(f"nsenter --target {init_pid(container)} --mount --net --pid /bin/sh -ec {shlex.quote(script)}")
 
     def start(self, image: Path, lan: str) -> None:
         disk = self.home / f"{self.name}.img"

@@ -1,16 +1,20 @@
 """Pings in both directions between containers on the two servers. They run in the background of other steps."""
 
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial
+from itertools import pairwise
 
 from checks import check, wait_until
-from machines import Bed, Vm
+from machines import Bed, Vm, init_pid
 
 PINGS_PER_SECOND = 5
 # Replies may overtake each other, so a ping only counts as lost once this many later ones were answered.
 REORDER_MARGIN = 10
+LOG = "/run/ping.log"
 
 
 def container(vm: Vm) -> str:
@@ -21,43 +25,57 @@ def container(vm: Vm) -> str:
 
 def start(bed: Bed) -> None:
     for vm in bed.vms:
-        source, target = container(vm), container(bed.other(vm))
-        # The first packet starts WireGuard's session.
+        source, other = container(vm), bed.other(vm)
+        target = other.in_container(container(other), "hostname -i")
         wait_until(partial(vm.in_container, source, f"ping -c 1 -W 10 {target}"))
         stop(vm)
-        ping = f"ping -i {1 / PINGS_PER_SECOND} {target}"
-        vm.sh(f"docker exec -d {source} sh -c 'echo $$ >/ping.pid; exec {ping} >/ping.log'")
+        # The server's own ping: that of busybox has a small buffer, and drops replies that arrive in a burst.
+        ping = f"nsenter --target {init_pid(source)} --net ping -Dn -i {1 / PINGS_PER_SECOND} {target}"
+        vm.sh(f"systemd-run --unit stock-ping --collect --property StandardOutput=truncate:{LOG} {ping}")
     for vm in bed.vms:
-        wait_for_reply(vm, 0)
+        wait_for_reply(vm, 1)
 
 
 def stop(vm: Vm) -> None:
-    vm.in_container(container(vm), "[ ! -f /ping.pid ] || kill $(cat /ping.pid); rm -f /ping.pid /ping.log")
+    vm.sh("! systemctl is-active stock-ping || systemctl stop stock-ping")
 
 
-def replies(vm: Vm) -> set[int]:
-    """The sequence numbers of the answered pings."""
-    log = vm.in_container(container(vm), "cat /ping.log")
-    numbers = {int(number) for number in re.findall(r"seq=(\d+) ttl", log)}
-    check(numbers, f"no ping from {vm.name} was answered:\n{log}")
-    return numbers
+@dataclass(frozen=True)
+class Reply:
+    arrived_at: float
+    round_trip_ms: float
 
 
-def wait_for_reply(vm: Vm, number: int) -> set[int]:
-    def answered() -> set[int]:
-        numbers = replies(vm)
-        check(max(numbers) >= number, f"the last ping from {vm.name} that was answered is {max(numbers)}, not {number}")
-        return numbers
+def replies(vm: Vm) -> dict[int, Reply]:
+    """The answered pings by their sequence numbers, which begin at 1."""
+    log = vm.sh(f"cat {LOG}")
+    found = re.findall(r"\[([\d.]+)\] .* icmp_seq=(\d+) ttl=\d+ time=([\d.]+) ms", log)
+    check(found, f"no ping from {vm.name} was answered:\n{log}")
+    return {int(number): Reply(float(arrived), float(round_trip)) for arrived, number, round_trip in found}
+
+
+def wait_for_reply(vm: Vm, number: int) -> dict[int, Reply]:
+    def answered() -> dict[int, Reply]:
+        found = replies(vm)
+        check(max(found) >= number, f"the last ping from {vm.name} that was answered is {max(found)}, not {number}")
+        return found
 
     return wait_until(answered)
 
 
-def check_none_lost(vm: Vm, first: int = 0) -> int:
-    """Checks all pings from number `first` until now, and returns how many those are."""
+def check_none_lost(vm: Vm, first: int = 1) -> str:
+    """Checks all pings from number `first` until now, and returns a summary."""
     last = max(replies(vm)) + REORDER_MARGIN
-    lost = sorted(set(range(first, last)) - wait_for_reply(vm, last + REORDER_MARGIN))
-    check(not lost, f"{len(lost)} of the pings {first} to {last} from {vm.name} were lost: {lost}")
-    return last - first
+    found = wait_for_reply(vm, last + REORDER_MARGIN)
+    numbers = sorted(number for number in found if number >= first)
+    gaps = [
+        f"{after - before - 1} before {time.strftime('%T', time.gmtime(found[after].arrived_at))}"
+        for before, after in pairwise([first - 1, *numbers])
+        if before < last and after - before > 1
+    ]
+    check(not gaps, f"pings from {vm.name} were lost: {', '.join(gaps)}")
+    slowest = max(found[number].round_trip_ms for number in numbers)
+    return f"{vm.name}: all {last - first + 1} pings were answered, the slowest after {slowest:.0f} ms"
 
 
 @contextmanager

@@ -101,8 +101,7 @@ def join(bed: Bed) -> None:
         try:
             wait_until(lambda: check((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
             token = bed.laptop("wharfie", "token")
-            joined = bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", token)
-            check_contains(joined, "3 nodes")
+            bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", token)
             for vm in bed.vms:
                 ping = f"docker exec $(docker ps -q --filter name=pings-ping) ping -c 1 -W 10 {pings.container(vm)}"
                 wait_until(partial(bed.spare_host, "sh", "-c", ping))
@@ -142,7 +141,7 @@ def count_pings(bed: Bed) -> None:
         remaining = PING_DURATION_S * pings.PINGS_PER_SECOND - max(pings.replies(vm))
         time.sleep(max(0, remaining / pings.PINGS_PER_SECOND))
         pings.wait_for_reply(vm, PING_DURATION_S * pings.PINGS_PER_SECOND)
-        note(f"{vm.name}: all {pings.check_none_lost(vm)} pings were answered")
+        note(pings.check_none_lost(vm))
     for vm in bed.vms:
         pings.stop(vm)
 

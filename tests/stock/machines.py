@@ -94,7 +94,9 @@ class Vm:
 
     def in_container(self, container: str, script: str) -> str:
         """Runs a script with a container's files and network. `docker exec` would take seconds longer."""
-        return self.sh(f"nsenter --target {init_pid(container)} --mount --net --pid --uts /bin/sh -ec {shlex.quote(script)}")
+        return self.sh(
+            f"nsenter --target {init_pid(container)} --mount --net --pid --uts /bin/sh -ec {shlex.quote(script)}"
+        )
 
     def start(self, image: Path, lan: str) -> None:
         disk = self.home / f"{self.name}.img"

@@ -70,25 +70,26 @@ def wireguard(bed: Bed) -> None:
 
 
 def key_rotation(bed: Bed) -> None:
-    """No ping is lost while both agents restart and replace their keys."""
+    """No ping is lost while an agent restarts with a short lifetime of its key, and replaces the key."""
+    first = public_key(bed.vm1)
+
+    def replaced() -> None:
+        key = public_key(bed.vm1)
+        check(key != first, "vm1 still has its first key")
+        check_equal("vm2's peer", bed.vm2.sh("wg show wwg0 peers"), key)
+
     with pings.none_lost(bed):
-        keys = {vm: public_key(vm) for vm in bed.vms}
-        for vm in bed.vms:
-            vm.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS + 'network-key-lifetime = "60s"\n')
-            restart_agent(bed, vm)
-        for vm, key in keys.items():
-            wait_until(partial(check_new_key, vm, key))
-
-
-def check_new_key(vm: Vm, previous: str) -> None:
-    check(public_key(vm) != previous, f"{vm.name} still has its first key")
+        bed.vm1.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS + 'network-key-lifetime = "90s"\n')
+        restart_agent(bed, bed.vm1)
+        wait_until(replaced)
+        bed.vm1.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS)
+        restart_agent(bed, bed.vm1)
 
 
 def agent_restarts(bed: Bed) -> None:
     """No ping is lost while agents are killed, and systemd starts them again."""
     with pings.none_lost(bed):
         for vm in bed.vms:
-            vm.sh(f"cat >{SETTINGS_FILE}", stdin=SETTINGS)
             restart_agent(bed, vm, "systemctl kill --kill-whom=main --signal=KILL wharfie")
 
 

@@ -12,7 +12,9 @@ services:
     deploy:
       replicas: 2
       placement: {max_replicas_per_node: 1}
-      update_config: {failure_action: rollback}
+      # Both at once, so that both image stores go back.
+      update_config: {parallelism: 2, failure_action: rollback}
+      rollback_config: {parallelism: 2}
     x-wharfie: {ingress: {host: shop.lan, port: 80}}
   db:
     image: stock/base

@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop sim bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock sim bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -63,6 +63,12 @@ test-shop: ## take examples/shop through deploys and failures on three hosts (SH
 	@scripts/prerequisites shop
 	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
 	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/shop/run $(SHOP)
+
+test-stock: ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
+	@scripts/prerequisites stock
+	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins --profile $(or $(PROFILE),dev))
+	WHARFIE_BIN=$${WHARFIE_BIN:-$${CARGO_TARGET_DIR:-target}/$(or $(filter-out dev,$(PROFILE)),debug)} \
+		python3 -B tests/stock/run.py $(STOCK)
 
 test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, and hold 20,000 idle connections
 	@scripts/prerequisites ingress

@@ -1,0 +1,5 @@
+services:
+  page:
+    image: stock/base
+    init: true
+    ports: ["8090:80"]

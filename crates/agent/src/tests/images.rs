@@ -59,7 +59,7 @@ async fn images_are_transferred_between_nodes() {
             .host(number)
             .engine()
             .api("GET", "/images/shop/web:1/json", None);
-        found.ok().map(|image| image["Id"].to_string())
+        found.ok().map(|image| image["RootFS"].to_string())
     };
 
     // The request is sent to alpha and meant for gamma, which fetches the image from a node that has it.

@@ -138,16 +138,16 @@ fn a_failed_start_reports_the_reason_and_leaves_nothing() -> Result<()> {
     }
     let failed = Lab::builder()
         .hosts(2)
-        .dockerd_args(["--no-such-flag"])
+        .dockerd_args(["--log-level=no-such-level"])
         .start();
     let error = format!("{:#}", failed.err().context("must fail")?);
-    assert!(error.contains("no-such-flag"), "{error}");
+    assert!(error.contains("no-such-level"), "{error}");
     // The names of this process's labs contain its pid, so labs of other tests are listed too. This
     // one must not be.
     for name in Lab::names()? {
         let started_by_this_test =
             std::fs::read_to_string(Lab::open(&name)?.dir().join("state.json"))
-                .is_ok_and(|state| state.contains("no-such-flag"));
+                .is_ok_and(|state| state.contains("no-such-level"));
         assert!(!started_by_this_test, "{name}");
     }
     Ok(())

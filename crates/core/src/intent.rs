@@ -1,11 +1,13 @@
 //! A change that a user requests, and its result: the new desired state and a plan.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
 
 use crate::desired::{Definition, Stack, service_of, task};
 use crate::names;
-use crate::observed::Observed;
+use crate::observed::{Container, Observed};
 use crate::plan::{Operation, Plan};
 use crate::reconcile::{DownOptions, Refusal, UpOptions, down, lifecycle, selection, up};
 use crate::share::LocalTasks;
@@ -303,7 +305,7 @@ fn restore(
     } else {
         up(&stack.project, observed, &options)?
     };
-    let mut stopped: Vec<String> = stack
+    let mut stopped: BTreeSet<String> = stack
         .halted
         .iter()
         .filter_map(|t| {
@@ -331,23 +333,24 @@ fn restore(
     if !dropped.is_empty() {
         plan.append(&lifecycle::remove(observed, &dropped, true, false));
     }
-    let running = |t: &&String| {
-        let mut containers = observed.containers.iter();
-        containers.any(|c| c.is_running() && task(&c.service, c.number) == **t)
-    };
-    for key in stack.halted.iter().filter(running) {
-        for c in &observed.containers {
-            if task(&c.service, c.number) == *key && !c.oneoff {
-                let operation = Operation::StopContainer {
-                    service: c.service.clone(),
-                    id: c.id.clone(),
-                    name: c.name.clone(),
-                    reason: String::new(),
-                    timeout: None,
-                };
-                plan.push(operation, Vec::new());
-            }
-        }
+    let mut by_task: BTreeMap<String, Vec<&Container>> = BTreeMap::new();
+    for c in &observed.containers {
+        by_task
+            .entry(task(&c.service, c.number))
+            .or_default()
+            .push(c);
+    }
+    let halted = stack.halted.iter().filter_map(|key| by_task.get(key));
+    let running = halted.filter(|containers| containers.iter().any(|c| c.is_running()));
+    for c in running.flatten().filter(|c| !c.oneoff) {
+        let operation = Operation::StopContainer {
+            service: c.service.clone(),
+            id: c.id.clone(),
+            name: c.name.clone(),
+            reason: String::new(),
+            timeout: None,
+        };
+        plan.push(operation, Vec::new());
     }
     Ok(plan)
 }
@@ -390,12 +393,10 @@ fn mark_started(stack: &mut Stack, services: &[String]) {
 
 /// The task whose container a step removes.
 fn removed_task(observed: &Observed) -> impl Fn(&crate::Step) -> Option<String> {
-    |step| match &step.operation {
-        Operation::RemoveContainer { id, .. } => observed
-            .containers
-            .iter()
-            .find(|c| c.id == *id)
-            .map(|c| task(&c.service, c.number)),
+    let by_id = observed.containers.iter().map(|c| (&c.id, c));
+    let by_id: BTreeMap<&String, &Container> = by_id.collect();
+    move |step| match &step.operation {
+        Operation::RemoveContainer { id, .. } => by_id.get(id).map(|c| task(&c.service, c.number)),
         _ => None,
     }
 }

@@ -6,6 +6,7 @@ mod adoption;
 mod assignment;
 mod desired;
 mod director;
+mod growth;
 mod heal;
 mod jobs;
 mod model;

@@ -16,7 +16,7 @@ use wharfie_compose::model::Condition;
 
 use crate::desired::{Stack, service_of, task};
 use crate::names;
-use crate::observed::{Container, Health, Observed};
+use crate::observed::{Container, Health, Observed, State};
 use crate::plan::{Operation, Plan};
 use crate::reason::{Cause, Reason};
 use crate::reconcile::{Refusal, UpOptions, lifecycle, up};
@@ -115,6 +115,10 @@ pub fn heal(
     let updated: BTreeSet<&String> = updates
         .filter_map(|o| tasks.get(o.container()?.1))
         .collect();
+    // Reversed, so that the first of several containers with one name is kept.
+    let by_name = seen.containers.iter().rev().map(|c| (c.name.as_str(), c));
+    let by_name: BTreeMap<&str, &Container> = by_name.collect();
+    let is_paused = |name: &str| by_name.get(name).is_some_and(|c| c.state == State::Paused);
     let plan = lifecycle::filter_map(&whole, |operation| {
         let key = operation.container().and_then(|(_, name)| tasks.get(name));
         let Some(key) = key else {
@@ -127,7 +131,7 @@ pub fn heal(
             return Some(operation.clone());
         }
         // Healing leaves paused containers alone: only `up` unpauses them.
-        if matches!(operation, Operation::StartContainer { name, .. } if seen.is_paused(name)) {
+        if matches!(operation, Operation::StartContainer { name, .. } if is_paused(name)) {
             return None;
         }
         // An updated container is started too, however the former one ended.
@@ -163,7 +167,7 @@ pub fn heal(
             _ if history.tasks.get(key).is_some_and(|r| r.slept) => {
                 Reason::new(Cause::New, "it wakes up")
             }
-            _ => why(operation, seen),
+            _ => why(operation, &by_name),
         };
         healing.attempts.entry(key.clone()).or_insert(reason);
         Some(operation.clone())
@@ -451,8 +455,8 @@ fn is_update(operation: &Operation) -> bool {
 }
 
 /// The reason for a step of a repair.
-fn why(operation: &Operation, seen: &Observed) -> Reason {
-    let named = |name: &str| seen.containers.iter().find(|c| c.name == name);
+fn why(operation: &Operation, by_name: &BTreeMap<&str, &Container>) -> Reason {
+    let named = |name: &str| by_name.get(name).copied();
     match operation {
         Operation::CreateContainer { .. } => "it was gone".into(),
         Operation::RecreateContainer { reason, .. } => reason.clone(),
@@ -466,7 +470,7 @@ fn why(operation: &Operation, seen: &Observed) -> Reason {
 
 fn ended(container: &Container) -> String {
     match container.exit_code {
-        Some(code) if container.state != crate::State::Created => {
+        Some(code) if container.state != State::Created => {
             format!("it exited with code {code}")
         }
         _ => "it had not been started".to_owned(),

@@ -1,6 +1,6 @@
 //! Plans `down`: stops and removes everything that belongs to a project.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
@@ -160,7 +160,8 @@ fn remove_resources(
     if options.volumes {
         // The Engine does not remove an anonymous volume with a container that took it over when it
         // was recreated.
-        let removed = |c: &&Container| plan_removes(plan, &c.id);
+        let ids = removed_ids(plan);
+        let removed = |c: &&Container| ids.contains(c.id.as_str());
         let mut anonymous: Vec<String> = observed
             .containers
             .iter()
@@ -192,8 +193,11 @@ fn remove_resources(
     }
 }
 
-fn plan_removes(plan: &Plan, id: &str) -> bool {
-    plan.steps.iter().any(
-        |s| matches!(&s.operation, Operation::RemoveContainer { id: removed, .. } if removed == id),
-    )
+/// Ids of the containers that a plan removes.
+fn removed_ids(plan: &Plan) -> BTreeSet<&str> {
+    let ids = plan.steps.iter().filter_map(|step| match &step.operation {
+        Operation::RemoveContainer { id, .. } => Some(id.as_str()),
+        _ => None,
+    });
+    ids.collect()
 }

@@ -62,6 +62,7 @@ pub fn stop_including(
     timeout: Option<i64>,
     starting: &[String],
 ) -> Plan {
+    let starting: BTreeSet<&String> = starting.iter().collect();
     filter_map(
         &down(observed, services, timeout, false),
         |operation| match operation {
@@ -193,7 +194,7 @@ pub fn restart(observed: &Observed, services: &[String], timeout: Option<i64>) -
 }
 
 /// Adds steps that wait until the containers of a dependency meet a condition, unless the condition
-/// is only that they have started. `counts` selects the containers. The new steps are added to
+/// is only that they have started. `counts` selects the containers. The last new step is added to
 /// `before`.
 fn wait_for(
     plan: &mut Plan,
@@ -205,6 +206,8 @@ fn wait_for(
     if condition == Condition::Started {
         return;
     }
+    // Each wait comes after the one before it, so the last one stands for all.
+    let mut last = None;
     let others = observed.containers.iter();
     for other in others.filter(|c| c.service == dependency && !c.oneoff && counts(c)) {
         let wait = Operation::Wait {
@@ -214,8 +217,10 @@ fn wait_for(
             required,
             elsewhere: false,
         };
-        before.push(plan.push(wait, before.clone()));
+        let after = last.map_or_else(|| before.clone(), |step| vec![step]);
+        last = Some(plan.push(wait, after));
     }
+    before.extend(last);
 }
 
 /// Calls `f` for each service, dependencies first: with its containers, and with the last steps of

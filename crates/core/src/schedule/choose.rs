@@ -207,7 +207,7 @@ impl Placer<'_> {
                     .unwrap_or(0),
             };
             if let Some(reasons) = &mut self.reasons {
-                let why = why_best(&open, best, counts, &self.specs[index]);
+                let why = why_best(&mut open, best, counts, &self.specs[index]);
                 reasons.chosen.insert((index, slot as u32 + 1), why);
             }
             let Branch { path, heap } = &mut open[best];
@@ -327,14 +327,18 @@ impl Placer<'_> {
 }
 
 /// Why the best candidate is preferred to the next one, as shown to users.
-fn why_best(open: &[Branch], best: usize, counts: &[u32], spec: &ServiceSpec<'_>) -> String {
+fn why_best(open: &mut [Branch], best: usize, counts: &[u32], spec: &ServiceSpec<'_>) -> String {
     let path = |b: &Branch| b.path.iter().map(|c| counts[*c]).collect::<Vec<_>>();
-    let all = open.iter().enumerate();
-    let others = all.flat_map(|(i, b)| b.heap.iter().map(move |c| (path(b), c.0, i)));
-    let Some(top) = open[best].heap.peek().map(|c| c.0) else {
+    // Without the best candidate, the next one is at the top of some branch.
+    let Some(Reverse(top)) = open[best].heap.pop() else {
         return String::new();
     };
-    let Some(next) = others.filter(|(_, c, _)| *c != top).min() else {
+    let tops = open
+        .iter()
+        .filter_map(|b| Some((path(b), b.heap.peek()?.0)));
+    let next = tops.min();
+    open[best].heap.push(Reverse(top));
+    let Some(next) = next else {
         return "is the only one that fits".to_owned();
     };
     let differ = path(&open[best])

@@ -1,5 +1,7 @@
 //! Texts that explain placement decisions to users.
 
+use std::collections::BTreeMap;
+
 use super::capacity::Refusal;
 use super::choose::Rank;
 use super::needs::{ALL, Needs};
@@ -279,6 +281,8 @@ impl Placer<'_> {
             let before = self.current.get(spec.name);
             let blocked = self.blocked[group_of[index]].as_ref();
             let waits = || blocked.or(reasons.waits.get(&index)).cloned();
+            // All tasks of a service that leave one node have the same reason.
+            let mut why_moved: BTreeMap<u32, String> = BTreeMap::new();
             for (slot, node) in (1..).zip(&self.assigned[index]) {
                 let was = before.and_then(|b| b.get(&slot));
                 let on = match *node {
@@ -318,15 +322,13 @@ impl Placer<'_> {
                             None => Verdict::Stays { on },
                         },
                     },
-                    (Some(to), Some(from)) => Verdict::Moved {
-                        from: from.clone(),
-                        why: self.explain_move(
-                            group_of[index],
-                            index,
-                            self.cluster.index(from).unwrap_or(REMOVED_NODE),
-                        ),
-                        to,
-                    },
+                    (Some(to), Some(from)) => {
+                        let left = self.cluster.index(from).unwrap_or(REMOVED_NODE);
+                        let explain = || self.explain_move(group_of[index], index, left);
+                        let why = why_moved.entry(left).or_insert_with(explain).clone();
+                        let from = from.clone();
+                        Verdict::Moved { from, to, why }
+                    }
                     (Some(on), None) => {
                         let why = reasons.chosen.get(&(index, slot)).cloned();
                         let why = why.unwrap_or_else(|| "it already runs there".to_owned());

@@ -1,8 +1,10 @@
 //! Moves that spread tasks evenly over the nodes. Only users request them: placement itself never
 //! moves a task to balance nodes.
 
+use std::collections::{BTreeMap, BinaryHeap};
+
 use super::choose::Branches;
-use super::placer::{NO_NODE, Placer, REMOVED_NODE};
+use super::placer::{Placer, REMOVED_NODE};
 use super::{Cluster, Move, Tasks};
 use crate::desired::Stack;
 
@@ -18,8 +20,7 @@ pub fn rebalance(stack: &Stack, current: &Tasks, cluster: &Cluster<'_>) -> Vec<M
         let index = placer.groups[group].members[0];
         let spec = &placer.specs[index];
         if !(placer.groups[group].is_pinned() || spec.global || spec.colocate) {
-            let mut own = Vec::new();
-            placer.even_out(index, &mut own);
+            let own = placer.even_out(index);
             for service in placer.specs[index].services() {
                 moves.extend(own.iter().map(|m| Move {
                     service: service.to_owned(),
@@ -32,10 +33,15 @@ pub fn rebalance(stack: &Stack, current: &Tasks, cluster: &Cluster<'_>) -> Vec<M
 }
 
 impl Placer<'_> {
-    fn even_out(&mut self, index: usize, moves: &mut Vec<Move>) {
+    /// Spreads the tasks of one service, and returns their moves.
+    fn even_out(&mut self, index: usize) -> Vec<Move> {
         let mut branches = Branches::new(&self.specs[index], &self.capacity);
         let mut own = vec![0_u32; self.cluster.nodes.len()];
-        for node in self.assigned[index].iter().filter(|n| **n < REMOVED_NODE) {
+        // The tasks of each node. The one with the highest number moves first.
+        let mut slots = vec![BinaryHeap::new(); own.len()];
+        let assigned = self.assigned[index].iter().enumerate();
+        for (slot, node) in assigned.filter(|(_, n)| **n < REMOVED_NODE) {
+            slots[*node as usize].push(slot);
             own[*node as usize] += 1;
             branches.count(*node);
         }
@@ -47,37 +53,34 @@ impl Placer<'_> {
                     .is_none()
         };
         let open: Vec<bool> = (0..own.len() as u32).map(open).collect();
+        let mut moves: Vec<Move> = Vec::new();
+        let mut move_of_slot = BTreeMap::new();
         // Each move reduces the imbalance, so the loop ends.
         while let Some((from, to)) = self.best_move(index, &own, &branches, &open) {
-            let slots = &mut self.assigned[index];
-            let Some(slot) = slots.iter().rposition(|n| *n == from) else {
-                return;
+            let Some(slot) = slots[from as usize].pop() else {
+                break;
             };
-            slots[slot] = NO_NODE;
+            slots[to as usize].push(slot);
             self.capacity.release(from, &self.specs[index], 1);
             self.assign(index, slot, to);
             own[from as usize] -= 1;
             own[to as usize] += 1;
             branches.uncount(from);
             branches.count(to);
-            self.record_move(moves, index, slot, from, to);
+            let id = |node: u32| self.cluster.node(node).id.clone();
+            // If the task has already moved, the earlier move gets the new destination.
+            let position = *move_of_slot.entry(slot).or_insert(moves.len());
+            match moves.get_mut(position) {
+                Some(earlier) => earlier.to = id(to),
+                None => moves.push(Move {
+                    service: self.specs[index].name.to_owned(),
+                    slot: slot as u32 + 1,
+                    from: id(from),
+                    to: id(to),
+                }),
+            }
         }
-    }
-
-    /// Records a move. If the task has already moved, the earlier move gets the new destination.
-    fn record_move(&self, moves: &mut Vec<Move>, index: usize, slot: usize, from: u32, to: u32) {
-        let (service, slot) = (self.specs[index].name, slot as u32 + 1);
-        let id = |node: u32| self.cluster.node(node).id.clone();
-        let same = |m: &&mut Move| m.service == service && m.slot == slot;
-        match moves.iter_mut().find(same) {
-            Some(first) => first.to = id(to),
-            None => moves.push(Move {
-                service: service.to_owned(),
-                slot,
-                from: id(from),
-                to: id(to),
-            }),
-        }
+        moves
     }
 
     /// The move of one task of a service that helps most; `None` if none helps. `open` says which

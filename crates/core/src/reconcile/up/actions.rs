@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharfie_compose::job::is_job;
 use wharfie_compose::model::{MountKind, Service};
 
-use super::{Planner, Task, TaskAction};
+use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, State};
 use crate::reason::Reason;
 use crate::reconcile::Refusal;
@@ -82,18 +82,19 @@ impl<'a> Planner<'a> {
         } else {
             hash(1)
         };
+        let revision = shared::revision(self.project, service);
         let outdated = |c: &Container| {
             let own = is_sidecar.then(|| hash(c.number)).flatten();
-            self.why_recreate(service, own.as_deref().or(common.as_deref()), c, before)
+            let hash = own.as_deref().or(common.as_deref());
+            self.why_recreate(service, hash, &revision, c, before)
         };
         let local = self.options.local_tasks.as_ref();
         let is_aside = |c: &Container| local.is_some_and(|s| s.is_aside(&c.service, c.number));
         let mut present: Vec<(&Container, Option<Reason>)> = self
-            .observed
-            .containers
+            .containers_of(&service.name)
             .iter()
-            .filter(|c| c.service == service.name && !c.oneoff && !is_aside(c))
-            .map(|c| (c, outdated(c)))
+            .filter(|c| !is_aside(c))
+            .map(|&c| (c, outdated(c)))
             .collect();
         // If two containers have the same number, the outdated one is removed.
         present.sort_by_key(|(c, outdated)| (outdated.is_some(), c.number));
@@ -177,8 +178,8 @@ impl<'a> Planner<'a> {
             }
             None => c.config_hash == hash,
         };
-        let mut running = self.observed.containers.iter().filter(|c| c.is_running());
-        running.any(|c| c.service == of.name && !c.oneoff && is_current(c))
+        let mut containers = self.containers_of(&of.name).iter();
+        containers.any(|c| c.is_running() && is_current(c))
     }
 
     /// The task whose namespaces or volumes a container uses: the first one of the other service
@@ -188,8 +189,8 @@ impl<'a> Planner<'a> {
         (service, number): (&Service, u32),
         (other, tasks): (&str, &'t [Task<'a>]),
     ) -> Option<&'t Task<'a>> {
-        let same_pod = pod::share_pods(self.project, &service.name, other);
-        tasks.iter().find(|t| !same_pod || t.number == number)
+        let partner = self.partner_number((&service.name, number), other);
+        tasks[positions_of(tasks, partner, |t| t.number)].first()
     }
 
     /// The hash of an up-to-date container with this number; `None` if it uses a container that
@@ -207,21 +208,20 @@ impl<'a> Planner<'a> {
             }
             // The service is not part of this plan, so its existing container counts.
             None => {
-                let same_pod = pod::share_pods(self.project, &service.name, other);
-                let others = self.observed.containers.iter();
-                others
-                    .filter(|c| c.service == other && !c.oneoff)
-                    .filter(|c| !same_pod || c.number == number)
-                    .min_by_key(|c| c.number)
-                    .map(|c| c.id.clone())
+                let partner = self.partner_number((&service.name, number), other);
+                let others = self.containers_of(other);
+                let first = others[positions_of(others, partner, |c| c.number)].first();
+                first.map(|c| c.id.clone())
             }
         })
     }
 
-    pub(super) fn why_recreate(
+    /// Why a container is recreated, if it is. `desired` is the revision of its service.
+    fn why_recreate(
         &self,
         service: &Service,
         hash: Option<&str>,
+        desired: &str,
         container: &Container,
         before: &BTreeMap<&str, Vec<Task<'a>>>,
     ) -> Option<Reason> {
@@ -240,7 +240,6 @@ impl<'a> Planner<'a> {
             return Some("forced".into());
         }
         let revision = container.labels.get(labels::REVISION);
-        let desired = shared::revision(self.project, service);
         let adopted = self
             .options
             .adopt
@@ -251,7 +250,7 @@ impl<'a> Planner<'a> {
             None => {
                 hash.is_some_and(|h| container.config_hash != h)
                     || revision.is_some_and(|r| {
-                        builds::split_revision(r).0 != builds::split_revision(&desired).0
+                        builds::split_revision(r).0 != builds::split_revision(desired).0
                     })
             }
         };
@@ -272,7 +271,7 @@ impl<'a> Planner<'a> {
         if self.is_of_another_image(
             service,
             container,
-            build != builds::split_revision(&desired).1,
+            build != builds::split_revision(desired).1,
         ) {
             return Some(Reason::update("its image changed"));
         }
@@ -310,8 +309,8 @@ impl<'a> Planner<'a> {
 
     /// Whether a container shares the network namespace of another service's container that no longer exists.
     fn has_lost_network_owner(&self, service: &Service, container: &Container) -> bool {
-        let mut all = self.observed.containers.iter();
-        service.network_mode.starts_with("service:") && all.all(|c| c.id != container.joined)
+        service.network_mode.starts_with("service:")
+            && !self.container_ids.contains(container.joined.as_str())
     }
 
     /// Whether a container was created from another image than the one that its service uses now.

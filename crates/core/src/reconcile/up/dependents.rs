@@ -3,10 +3,24 @@
 
 use std::collections::BTreeMap;
 
-use super::{Planner, Task, TaskAction, starts_first};
+use wharfie_compose::model::Service;
+
+use super::{Planner, Task, TaskAction, positions_of, starts_first};
 use crate::observed::{Container, State};
 use crate::plan::Operation;
-use crate::pod;
+
+/// The services that restart when a service is recreated, by its name.
+pub(super) fn restarted_with<'a>(
+    services: &BTreeMap<&'a str, &'a Service>,
+) -> BTreeMap<&'a str, Vec<&'a str>> {
+    let mut dependents: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    for (name, service) in services {
+        for (dependency, _) in service.depends_on.iter().filter(|(_, how)| how.restart) {
+            dependents.entry(dependency).or_default().push(name);
+        }
+    }
+    dependents
+}
 
 impl<'a> Planner<'a> {
     /// The running containers that must stop while a task's container is recreated, with their
@@ -17,18 +31,16 @@ impl<'a> Planner<'a> {
         tasks: &'t BTreeMap<&str, Vec<Task<'a>>>,
     ) -> impl Iterator<Item = (&'t Task<'a>, &'a Container)> {
         let name = task.service.name.as_str();
-        let project = self.project;
         let recreated =
-            matches!(task.action, TaskAction::Recreate { .. }) && !starts_first(project, task);
-        let all = tasks.values().flatten().filter(move |t| {
-            let dependency = t.service.depends_on.get(name);
-            let same_pod = || pod::share_pods(project, &t.service.name, name);
-            recreated
-                && dependency.is_some_and(|d| d.restart)
-                && t.action != TaskAction::Elsewhere
-                && (t.number == task.number || !same_pod())
+            matches!(task.action, TaskAction::Recreate { .. }) && !starts_first(self.project, task);
+        let services = self.restarted_with.get(name).filter(|_| recreated);
+        let all = services.into_iter().flatten().flat_map(move |other| {
+            let others = tasks.get(other).map_or(&[][..], Vec::as_slice);
+            let partner = self.partner_number((name, task.number), other);
+            &others[positions_of(others, partner, |t| t.number)]
         });
-        all.filter_map(|t| Some((t, t.container?)))
+        all.filter(|t| t.action != TaskAction::Elsewhere)
+            .filter_map(|t| Some((t, t.container?)))
             .filter(|(_, c)| c.is_running() && c.state != State::Paused)
     }
 

@@ -1,12 +1,14 @@
 //! What a new container takes over from a removed one: a port, a name, an address or data. Only one
 //! container can have these at a time, so the new one starts after the old one is gone.
 
+use std::collections::BTreeMap;
+
 use wharfie_compose::model::{MountKind, Port, Project, Service};
 
-use super::Task;
 use crate::observed::Container;
 
 /// A container that the plan removes.
+#[derive(Clone, Copy)]
 pub(super) struct Removal<'a> {
     /// The step that removes it.
     pub(super) step: usize,
@@ -17,28 +19,34 @@ pub(super) struct Removal<'a> {
     pub(super) is_final: bool,
 }
 
-/// Steps that free the name of a container that is about to be created.
-pub(super) fn free_name(removals: &[Removal<'_>], name: &str) -> Vec<usize> {
-    let own = removals.iter().filter(|r| r.container.name == name);
-    own.map(|r| r.step).collect()
-}
+/// The containers that the plan removes, by name.
+#[derive(Default)]
+pub(super) struct Removals<'a>(BTreeMap<&'a str, Vec<Removal<'a>>>);
 
-/// Steps that free what a task needs in order to start.
-pub(super) fn before_start(
-    project: &Project,
-    removals: &[Removal<'_>],
-    task: &Task<'_>,
-) -> Vec<usize> {
-    let service = task.service;
-    let holds = |removal: &&Removal<'_>| {
-        let old = removal.container;
-        let own = task.container.is_some_and(|c| c.id == old.id);
-        !own && old.is_running()
-            && (service.ports.iter().any(|port| has_port(old, port))
-                || has_address(project, service, old)
-                || removal.is_final && shares_data(project, service, old))
-    };
-    removals.iter().filter(holds).map(|r| r.step).collect()
+impl<'a> Removals<'a> {
+    pub(super) fn push(&mut self, removal: Removal<'a>) {
+        self.0
+            .entry(&removal.container.name)
+            .or_default()
+            .push(removal);
+    }
+
+    /// Steps that free the name of a container that is about to be created.
+    pub(super) fn free_name(&self, name: &str) -> impl Iterator<Item = usize> {
+        self.0.get(name).into_iter().flatten().map(|r| r.step)
+    }
+
+    /// Removals that free what the tasks of a service need in order to start.
+    pub(super) fn before_start(&self, project: &Project, service: &Service) -> Vec<Removal<'a>> {
+        let holds = |removal: &&Removal<'_>| {
+            let old = removal.container;
+            old.is_running()
+                && (service.ports.iter().any(|port| has_port(old, port))
+                    || has_address(project, service, old)
+                    || removal.is_final && shares_data(project, service, old))
+        };
+        self.0.values().flatten().filter(holds).copied().collect()
+    }
 }
 
 /// Whether a container publishes one of the host ports in `port`.

@@ -5,10 +5,11 @@ mod dependents;
 mod handover;
 mod starts;
 
-use handover::Removal;
+use handover::{Removal, Removals};
 pub use starts::meets_condition;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use wharfie_compose::model::{Condition, Port, Project, Service};
 use wharfie_compose::{network_hash, volume_hash};
@@ -20,7 +21,7 @@ use crate::labels;
 use crate::names;
 use crate::network::publish::{self, PublishedPort};
 use crate::observed::{Container, Observed};
-use crate::plan::{Operation, Plan, Step};
+use crate::plan::{Operation, Plan};
 use crate::pod;
 use crate::pre_start;
 use crate::reason::Reason;
@@ -47,6 +48,34 @@ struct Task<'a> {
     container: Option<&'a Container>,
 }
 
+/// Positions of the items with a task number, in a list that is sorted by it; all positions if there is no number.
+fn positions_of<T>(
+    items: &[T],
+    number: Option<u32>,
+    number_of: impl Fn(&T) -> u32,
+) -> Range<usize> {
+    let Some(number) = number else {
+        return 0..items.len();
+    };
+    let first = items.partition_point(|item| number_of(item) < number);
+    first..items.partition_point(|item| number_of(item) <= number)
+}
+
+/// The containers of each service without one-off ones, sorted by number.
+fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
+    let mut groups: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
+    for container in observed.containers.iter().filter(|c| !c.oneoff) {
+        groups
+            .entry(&container.service)
+            .or_default()
+            .push(container);
+    }
+    for containers in groups.values_mut() {
+        containers.sort_by_key(|c| c.number);
+    }
+    groups
+}
+
 /// Plans `up`.
 ///
 /// # Errors
@@ -59,7 +88,10 @@ pub fn up(project: &Project, observed: &Observed, options: &UpOptions) -> Result
         options,
         plan: Plan::default(),
         changed_networks: BTreeSet::new(),
-        removals: Vec::new(),
+        removals: Removals::default(),
+        containers: group_by_service(observed),
+        container_ids: observed.containers.iter().map(|c| c.id.as_str()).collect(),
+        restarted_with: dependents::restarted_with(&services),
     };
     planner.handle_orphans();
     let image_steps = planner.plan_images(&services)?;
@@ -87,10 +119,26 @@ struct Planner<'a> {
     /// Names of networks that are recreated. Their containers have to be recreated too.
     changed_networks: BTreeSet<&'a str>,
     /// Containers that the plan removes.
-    removals: Vec<Removal<'a>>,
+    removals: Removals<'a>,
+    /// The observed containers of each service, sorted by number.
+    containers: BTreeMap<&'a str, Vec<&'a Container>>,
+    /// Ids of all observed containers.
+    container_ids: BTreeSet<&'a str>,
+    /// The services that restart when a service is recreated, by its name.
+    restarted_with: BTreeMap<&'a str, Vec<&'a str>>,
 }
 
 impl<'a> Planner<'a> {
+    /// The observed containers of a service without one-off ones, sorted by number.
+    fn containers_of(&self, service: &str) -> &[&'a Container] {
+        self.containers.get(service).map_or(&[], Vec::as_slice)
+    }
+
+    /// The task number of `other` that matters to a task: its own if both services share pods. `None` means all.
+    fn partner_number(&self, (service, number): (&str, u32), other: &str) -> Option<u32> {
+        pod::share_pods(self.project, service, other).then_some(number)
+    }
+
     fn handle_orphans(&mut self) {
         let orphans: Vec<&Container> = self
             .observed
@@ -306,7 +354,16 @@ impl<'a> Planner<'a> {
         let mut made: BTreeMap<&str, Vec<Option<usize>>> = BTreeMap::new();
         for &name in order {
             let mut steps = Vec::new();
+            // A job that the service depends on has to end before a new container starts.
+            let awaits_job = services[name].depends_on.iter().any(|(other, how)| {
+                let mut steps = made.get(other.as_str()).into_iter().flatten();
+                how.condition == Condition::CompletedSuccessfully && steps.any(Option::is_some)
+            });
             for task in &tasks[name] {
+                if matches!(task.action, TaskAction::Keep { .. } | TaskAction::Elsewhere) {
+                    steps.push(None);
+                    continue;
+                }
                 let mut after: Vec<usize> = image_steps.get(name).copied().into_iter().collect();
                 after.extend(removed.get(name).into_iter().flatten());
                 after.extend(
@@ -327,16 +384,15 @@ impl<'a> Planner<'a> {
                     let (Some(others), Some(made)) = (tasks.get(other), made.get(other)) else {
                         continue;
                     };
-                    let same_pod = pod::share_pods(self.project, name, other);
-                    let made = others.iter().zip(made);
-                    let made = made.filter(|(t, _)| !same_pod || t.number == task.number);
-                    after.extend(made.filter_map(|(_, step)| *step));
+                    let partner = self.partner_number((name, task.number), other);
+                    let partners = positions_of(others, partner, |t| t.number);
+                    after.extend(made[partners].iter().flatten());
                 }
-                after.extend(handover::free_name(&self.removals, &task.name));
+                after.extend(self.removals.free_name(&task.name));
                 let dependents = self.dependents(task, tasks);
                 let dependents = dependents.filter_map(|(_, container)| stopped.get(&container.id));
                 after.extend(dependents);
-                let step = self.plan_container(task, after, &stopped);
+                let step = self.plan_container(task, after, &stopped, awaits_job);
                 if let (Some(step), Some(container)) = (step, task.container) {
                     self.removals.push(Removal {
                         step,
@@ -483,24 +539,11 @@ impl<'a> Planner<'a> {
         task: &Task,
         mut after: Vec<usize>,
         stopped: &BTreeMap<String, usize>,
+        awaits_job: bool,
     ) -> Option<usize> {
         let service = task.service.name.clone();
         let name = task.name.clone();
         let number = task.number;
-        // A job that the task depends on has to end before the new container starts.
-        let awaits = task.service.depends_on.iter().any(|(other, how)| {
-            let makes = |s: &Step| {
-                let made = matches!(
-                    s.operation,
-                    Operation::CreateContainer { .. } | Operation::RecreateContainer { .. }
-                );
-                made && s
-                    .operation
-                    .container()
-                    .is_some_and(|(service, _)| service == other)
-            };
-            how.condition == Condition::CompletedSuccessfully && self.plan.steps.iter().any(makes)
-        });
         let operation = match &task.action {
             TaskAction::Keep { .. } | TaskAction::Elsewhere => return None,
             TaskAction::Create => Operation::CreateContainer {
@@ -517,7 +560,7 @@ impl<'a> Planner<'a> {
                     old: old.clone(),
                     reason: reason.clone(),
                     renew_volumes: self.options.renew_anonymous_volumes,
-                    start_first: starts_first(self.project, task) && !awaits,
+                    start_first: starts_first(self.project, task) && !awaits_job,
                     timeout: self.options.timeout,
                 }
             }

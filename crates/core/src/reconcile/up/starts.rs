@@ -4,12 +4,16 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::Condition;
 
-use super::{Planner, Task, TaskAction, handover};
+use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, Health, State};
 use crate::plan::Operation;
 use crate::{pod, pre_start};
 
-/// Steps that start tasks, by service, with the task numbers.
+/// A wait comes after the start of its own container and after this many of its service's last starts. A wait that fails
+/// ends the plan, so the other replicas should have started. With all starts, the plan would grow quadratically.
+const STARTS_BEFORE_WAIT: usize = 32;
+
+/// Steps that start tasks, by service, sorted by their task numbers.
 type Started<'a> = BTreeMap<&'a str, Vec<(u32, usize)>>;
 /// Steps that wait for a service, or for one task of it: by service, task number, condition, and
 /// whether the condition is required.
@@ -29,7 +33,14 @@ impl<'a> Planner<'a> {
         let mut waits = Waits::new();
         for &name in order {
             let is_sidecar = pod::owner(self.project, name) != name;
+            let is_busy = tasks[name].iter().any(|t| {
+                !matches!(
+                    t.action,
+                    TaskAction::Keep { running: true } | TaskAction::Elsewhere
+                )
+            });
             let mut known = None;
+            let mut handovers = None;
             let mut steps = Vec::new();
             for (task, step) in tasks[name].iter().zip(&made[name]) {
                 let is_kept = matches!(task.action, TaskAction::Keep { .. });
@@ -42,30 +53,33 @@ impl<'a> Planner<'a> {
                     known = None;
                 }
                 let (before, recreated) = known.get_or_insert_with(|| {
-                    self.find_prerequisites(task, tasks, &started, &mut waits)
+                    self.find_prerequisites(task, is_busy, tasks, &started, &mut waits)
                 });
-                let mut after = before.clone();
-                after.extend(step);
-                after.extend(handover::before_start(self.project, &self.removals, task));
-                let number = task.number;
                 let service = task.service.name.clone();
                 let name = task.name.clone();
                 let is_paused = task.container.is_some_and(|c| c.state == State::Paused);
                 let is_stopped = task.container.is_some_and(|c| stopped.contains_key(&c.id));
-                if is_paused || is_stopped || task.action != (TaskAction::Keep { running: true }) {
-                    let start = Operation::StartContainer { service, name };
-                    steps.push((number, self.plan.push(start, after)));
+                let runs = task.action == TaskAction::Keep { running: true };
+                let operation = if is_paused || is_stopped || !runs {
+                    Operation::StartContainer { service, name }
                 } else if let Some(other) = recreated {
-                    let reason = format!("{other}, which it depends on, was recreated");
-                    let timeout = self.options.timeout;
-                    let restart = Operation::RestartContainer {
+                    Operation::RestartContainer {
                         service,
                         name,
-                        reason,
-                        timeout,
-                    };
-                    steps.push((number, self.plan.push(restart, after)));
-                }
+                        reason: format!("{other}, which it depends on, was recreated"),
+                        timeout: self.options.timeout,
+                    }
+                } else {
+                    continue;
+                };
+                let mut after = before.clone();
+                after.extend(step);
+                let handovers = handovers
+                    .get_or_insert_with(|| self.removals.before_start(self.project, task.service));
+                let is_own = |old: &Container| task.container.is_some_and(|c| c.id == old.id);
+                let others = handovers.iter().filter(|r| !is_own(r.container));
+                after.extend(others.map(|r| r.step));
+                steps.push((task.number, self.plan.push(operation, after)));
             }
             started.insert(name, steps);
         }
@@ -86,33 +100,26 @@ impl<'a> Planner<'a> {
 
     /// The steps that must come before the start of a task, and a dependency that is recreated, if
     /// there is one. For services that share pods with the task, only the container of the same pod
-    /// counts.
+    /// counts. `is_busy` says that some task of its service does not run yet.
     fn find_prerequisites(
         &mut self,
         task: &Task<'a>,
+        is_busy: bool,
         tasks: &BTreeMap<&str, Vec<Task<'a>>>,
         started: &Started<'a>,
         waits: &mut Waits<'a>,
     ) -> (Vec<usize>, Option<&'a str>) {
-        let own = &tasks[task.service.name.as_str()];
-        let busy = own.iter().any(|t| {
-            !matches!(
-                t.action,
-                TaskAction::Keep { running: true } | TaskAction::Elsewhere
-            )
-        });
         let mut before = Vec::new();
         let mut recreated = None;
         for (other, dependency) in &task.service.depends_on {
             let Some(others) = tasks.get(other.as_str()) else {
                 continue;
             };
-            let same_pod = pod::share_pods(self.project, &task.service.name, other);
-            let partner = same_pod.then_some(task.number);
-            let counts = |number: u32| partner.is_none_or(|p| p == number);
-            let others: Vec<&Task> = others.iter().filter(|t| counts(t.number)).collect();
-            let starts = started.get(other.as_str()).into_iter().flatten();
-            before.extend(starts.filter(|(n, _)| counts(*n)).map(|(_, step)| *step));
+            let partner = self.partner_number((&task.service.name, task.number), other);
+            let others = &others[positions_of(others, partner, |t| t.number)];
+            let starts = started.get(other.as_str()).map_or(&[][..], Vec::as_slice);
+            let starts = &starts[positions_of(starts, partner, |(number, _)| *number)];
+            before.extend(starts.iter().map(|(_, step)| *step));
             let is_recreated = others
                 .iter()
                 .any(|t| matches!(t.action, TaskAction::Recreate { .. }));
@@ -122,7 +129,7 @@ impl<'a> Planner<'a> {
             // On this node, a service has started once its start step is done.
             let away = others.iter().any(|t| t.action == TaskAction::Elsewhere);
             let condition = dependency.condition;
-            if busy && (away || condition != Condition::Started) {
+            if is_busy && (away || condition != Condition::Started) {
                 let key = (
                     other.as_str(),
                     partner,
@@ -130,10 +137,10 @@ impl<'a> Planner<'a> {
                     dependency.required,
                 );
                 let known = waits.entry(key).or_insert_with(|| {
-                    let of = |t: &&&Task| {
+                    let of = |t: &&Task| {
                         condition != Condition::Started || t.action == TaskAction::Elsewhere
                     };
-                    let others: Vec<&Task> = others.iter().filter(of).copied().collect();
+                    let others: Vec<&Task> = others.iter().filter(of).collect();
                     self.plan_waits(&others, condition, dependency.required, started)
                 });
                 before.extend(known.iter());
@@ -168,8 +175,10 @@ impl<'a> Planner<'a> {
             }
             let elsewhere = task.action == TaskAction::Elsewhere;
             let own = started.get(task.service.name.as_str());
-            let own = own.filter(|_| !elsewhere).into_iter().flatten();
-            let after = own.map(|(_, step)| *step).collect();
+            let starts = own.filter(|_| !elsewhere).map_or(&[][..], Vec::as_slice);
+            let own = &starts[positions_of(starts, Some(task.number), |(number, _)| *number)];
+            let last = starts.iter().rev().take(STARTS_BEFORE_WAIT);
+            let after = last.chain(own).map(|(_, step)| *step).collect();
             steps.push(self.plan.push(
                 Operation::Wait {
                     service: task.service.name.clone(),

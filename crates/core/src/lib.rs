@@ -11,6 +11,7 @@ pub mod builds;
 pub mod controller;
 pub mod desired;
 pub mod director;
+pub mod drain;
 pub mod extension;
 pub mod heal;
 pub mod identity;

@@ -1,6 +1,8 @@
 //! Maintenance of nodes: draining, rebalancing, and the reasons for each placement.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
@@ -10,17 +12,37 @@ use wharfie_api::{Drain, DrainedTask, Explained, Moved, Rebalance};
 use wharfie_cluster::Options;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
-use wharfie_core::schedule::{self, Decision, Readiness, Verdict};
+use wharfie_core::schedule::{self, Decision, Move, Verdict};
 use wharfie_core::snapshot::{Placement, tasks};
 
 use super::placement::phrase_wait;
+use super::worker::StackState;
 use super::{StackManager, stamp};
 use crate::context::cache::{DesiredNode, NODE};
 use crate::context::with_replica;
 use crate::handler::error_response;
 use crate::json::Json;
 
+/// Age up to which `rebalance` uses one snapshot for further stacks. It may wait long for the lock of a stack, and must not
+/// move tasks to a node that went down meanwhile.
+const MAX_SNAPSHOT_AGE: Duration = Duration::from_secs(1);
+
+/// Names of nodes by id.
+struct NodeNames(BTreeMap<String, String>);
+
+impl NodeNames {
+    /// The name of a node; its id if it is unknown.
+    fn name_of(&self, id: String) -> String {
+        self.0.get(&id).cloned().unwrap_or(id)
+    }
+}
+
 impl StackManager {
+    fn node_names(&self) -> NodeNames {
+        let nodes = self.context.nodes.members().into_iter();
+        NodeNames(nodes.map(|node| (node.id, node.name)).collect())
+    }
+
     /// Drains a node, or lets tasks return to it.
     async fn drain(&self, id: String, drained: bool) -> Result<(), Failure> {
         let value = serde_json::to_value(DesiredNode { drained }).ok();
@@ -51,110 +73,110 @@ impl StackManager {
         if let Some(name) = wanted.stacks.iter().find(|s| !known.contains_key(*s)) {
             return Err(Failure::usage(format!("there is no stack {name}")));
         }
+        // A stack that has to stay on one host has no other node to move to.
+        let selected = known.iter().filter(|(name, entry)| {
+            (wanted.stacks.is_empty() || wanted.stacks.contains(name))
+                && !self.networks.is_of_one_host(&entry.stack)
+        });
+        let mut selected = selected.collect::<Vec<_>>().into_iter();
+        let names = self.node_names();
         let mut all = Vec::new();
-        for (name, entry) in &known {
-            if !(wanted.stacks.is_empty() || wanted.stacks.contains(name)) {
-                continue;
-            }
-            let worker = self.worker(name);
-            let _request = worker.request();
-            let mut state = worker.lock().await;
-            // A new snapshot for each stack, since it must include the moves of the previous ones.
-            let snapshot = self.snapshot_for(&entry.stack);
-            let current = tasks(&state.controller.assignments);
-            let moves = schedule::rebalance(&entry.stack, &current, &snapshot.cluster());
-            all.extend(moves.iter().map(|m| Moved {
-                stack: name.clone(),
-                task: format!("{}/{}", m.service, m.slot),
-                from: self.context.name_of(&m.from),
-                to: self.context.name_of(&m.to),
-            }));
-            if wanted.dry_run || moves.is_empty() {
-                continue;
-            }
-            let mut assignments: Assignments = state.controller.assignments.as_ref().clone();
-            for m in moves {
-                if let Some(assignment) = assignments.get_mut(&m.service) {
-                    assignment.tasks.insert(m.slot, m.to);
+        while selected.len() > 0 {
+            let snapshot = self.context.snapshot();
+            let mut cluster = snapshot.cluster();
+            let taken = Instant::now();
+            for (name, entry) in selected.by_ref() {
+                let worker = self.worker(name);
+                let _request = worker.request();
+                let mut state = worker.lock().await;
+                let mut current = tasks(&state.controller.assignments);
+                let is_outdated = taken.elapsed() > MAX_SNAPSHOT_AGE;
+                let moves = match is_outdated {
+                    true => {
+                        let snapshot = self.context.snapshot();
+                        schedule::rebalance(&entry.stack, &current, &snapshot.cluster())
+                    }
+                    false => schedule::rebalance(&entry.stack, &current, &cluster),
+                };
+                for m in &moves {
+                    let slots = current.entry(m.service.clone()).or_default();
+                    slots.insert(m.slot, m.to.clone());
+                    all.push(Moved {
+                        stack: name.clone(),
+                        task: format!("{}/{}", m.service, m.slot),
+                        from: names.name_of(m.from.clone()),
+                        to: names.name_of(m.to.clone()),
+                    });
+                }
+                // The moves of the next stacks depend on these.
+                cluster.add(&entry.stack, &current);
+                if !(wanted.dry_run || moves.is_empty()) {
+                    self.write_moves(&mut state, moves).await?;
+                }
+                if is_outdated {
+                    break;
                 }
             }
-            let placement = Placement {
-                assignments,
-                ..Placement::default()
-            };
-            let records = self.write_placement(&mut state, placement, "rebalance");
-            self.context.nodes.send_records(records.await?);
         }
         Ok(all)
     }
 
-    fn describe_decision(&self, d: Decision) -> Explained {
-        let called = |id: String| self.context.name_of(&id);
-        let moves = matches!(d.verdict, Verdict::Moved { .. });
-        let (node, why) = match d.verdict {
-            Verdict::Stays { on } => {
-                let why = match &d.host_path {
-                    Some(file) => format!("it stays: {file} is there"),
-                    None => "it stays".to_owned(),
-                };
-                (Some(called(on)), why)
+    async fn write_moves(&self, state: &mut StackState, moves: Vec<Move>) -> Result<(), Failure> {
+        let mut assignments: Assignments = state.controller.assignments.as_ref().clone();
+        for m in moves {
+            if let Some(assignment) = assignments.get_mut(&m.service) {
+                assignment.tasks.insert(m.slot, m.to);
             }
-            Verdict::Chosen { on, why } => (Some(called(on)), why),
-            Verdict::Moved { from, to, why } => {
-                let why = format!("moved from {}: {why}", called(from));
-                (Some(called(to)), why)
-            }
-            Verdict::Waits { on, why } => (on.map(&called), phrase_wait(&why)),
-        };
-        Explained {
-            task: format!("{}/{}", d.service, d.slot),
-            node,
-            why,
-            moves,
         }
+        let placement = Placement {
+            assignments,
+            ..Placement::default()
+        };
+        let records = self.write_placement(state, placement, "rebalance").await?;
+        self.context.nodes.send_records(records);
+        Ok(())
     }
 
     /// The placement of a node's tasks if the node were drained.
     fn plan_drain(&self, id: &str) -> Vec<DrainedTask> {
+        let names = self.node_names();
+        let planned = wharfie_core::drain::plan(self.context.snapshot(), id, |snapshot, stack| {
+            self.networks.confine(snapshot, stack);
+        });
         let mut all = Vec::new();
-        for (name, entry) in self.context.cache.stacks() {
-            let current = tasks(&entry.assignments);
-            if !current
-                .values()
-                .flat_map(|slots| slots.values())
-                .any(|node| node == id)
-            {
-                continue;
-            }
-            let mut snapshot = self.snapshot_for(&entry.stack);
-            let places = snapshot.places.iter_mut();
-            places
-                .filter(|place| place.id == id)
-                .for_each(|place| place.readiness = Readiness::Drained);
-            let decided = schedule::explain(
-                &entry.stack,
-                &current,
-                &snapshot.running(&name),
-                &snapshot.cluster(),
-            );
-            let is_there = |d: &Decision| {
-                current
-                    .get(&d.service)
-                    .and_then(|slots| slots.get(&d.slot))
-                    .is_some_and(|node| node == id)
-            };
-            all.extend(
-                decided
-                    .decisions
-                    .into_iter()
-                    .filter(is_there)
-                    .map(|decision| DrainedTask {
-                        stack: name.clone(),
-                        placement: self.describe_decision(decision),
-                    }),
-            );
+        for (stack, decisions) in planned {
+            all.extend(decisions.into_iter().map(|decision| DrainedTask {
+                stack: stack.clone(),
+                placement: describe_decision(decision, &names),
+            }));
         }
         all
+    }
+}
+
+fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
+    let called = |id: String| names.name_of(id);
+    let moves = matches!(d.verdict, Verdict::Moved { .. });
+    let (node, why) = match d.verdict {
+        Verdict::Stays { on } => {
+            let why = match &d.host_path {
+                Some(file) => format!("it stays: {file} is there"),
+                None => "it stays".to_owned(),
+            };
+            (Some(called(on)), why)
+        }
+        Verdict::Chosen { on, why } => (Some(called(on)), why),
+        Verdict::Moved { from, to, why } => {
+            let why = format!("moved from {}: {why}", called(from));
+            (Some(called(to)), why)
+        }
+        Verdict::Waits { on, why } => (on.map(&called), phrase_wait(&why)),
+    };
+    Explained {
+        task: format!("{}/{}", d.service, d.slot),
+        node,
+        why,
+        moves,
     }
 }
 
@@ -217,8 +239,9 @@ pub(super) async fn explain(
         true => Vec::new(),
         false => manager.explain(&name, &stack, after_up),
     };
+    let names = manager.node_names();
     let each = decisions
         .into_iter()
-        .map(|decision| manager.describe_decision(decision));
+        .map(|decision| describe_decision(decision, &names));
     Json::<Vec<Explained>>(each.collect()).into_response()
 }

@@ -1,0 +1,231 @@
+//! Where the tasks of a node would go if it were drained.
+
+use std::collections::BTreeMap;
+
+use crate::desired::Stack;
+use crate::heal::Millis;
+use crate::schedule::{self, Decision, Readiness, Tasks};
+use crate::snapshot::{ClusterSnapshot, StackEntry, tasks};
+
+/// Stacks that see the same nodes as ready, and so can share one [`schedule::Cluster`].
+struct Group {
+    /// In the order of the snapshot's nodes.
+    readiness: Vec<Readiness>,
+    stacks: Vec<(String, StackEntry)>,
+}
+
+/// The decisions about the tasks of a node if it were drained, by stack. `confine` closes the nodes of a snapshot that a
+/// stack cannot use.
+pub fn plan(
+    mut snapshot: ClusterSnapshot,
+    node: &str,
+    confine: impl Fn(&mut ClusterSnapshot, &Stack),
+) -> BTreeMap<String, Vec<Decision>> {
+    let mut running = running_by_stack(&snapshot);
+    let mut planned = BTreeMap::new();
+    for group in group_stacks(&mut snapshot, node, confine) {
+        set_readiness(&mut snapshot, &group.readiness);
+        let drained = snapshot.places.iter_mut().filter(|place| place.id == node);
+        drained.for_each(|place| place.readiness = Readiness::Drained);
+        let cluster = snapshot.cluster();
+        for (name, entry) in group.stacks {
+            let current = tasks(&entry.assignments);
+            let running = running.remove(&name).unwrap_or_default();
+            let mut decisions =
+                schedule::explain(&entry.stack, &current, &running, &cluster).decisions;
+            decisions.retain(|d| {
+                let assigned = current.get(&d.service).and_then(|slots| slots.get(&d.slot));
+                assigned.is_some_and(|id| id == node)
+            });
+            planned.insert(name, decisions);
+        }
+    }
+    planned
+}
+
+/// Groups the stacks that have tasks on a node. There are few groups: most stacks may use all nodes, and the others only
+/// their home.
+fn group_stacks(
+    snapshot: &mut ClusterSnapshot,
+    node: &str,
+    confine: impl Fn(&mut ClusterSnapshot, &Stack),
+) -> Vec<Group> {
+    let unconfined = readiness_of(snapshot);
+    let mut groups: Vec<Group> = Vec::new();
+    for (name, entry) in snapshot.stored.stacks.clone() {
+        let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
+        if !assigned.any(|id| id == node) {
+            continue;
+        }
+        confine(snapshot, &entry.stack);
+        let readiness = readiness_of(snapshot);
+        set_readiness(snapshot, &unconfined);
+        match groups.iter_mut().find(|g| g.readiness == readiness) {
+            Some(group) => group.stacks.push((name, entry)),
+            None => groups.push(Group {
+                readiness,
+                stacks: vec![(name, entry)],
+            }),
+        }
+    }
+    groups
+}
+
+fn readiness_of(snapshot: &ClusterSnapshot) -> Vec<Readiness> {
+    let places = snapshot.places.iter();
+    places.map(|place| place.readiness.clone()).collect()
+}
+
+fn set_readiness(snapshot: &mut ClusterSnapshot, readiness: &[Readiness]) {
+    for (place, readiness) in snapshot.places.iter_mut().zip(readiness) {
+        place.readiness.clone_from(readiness);
+    }
+}
+
+/// [`ClusterSnapshot::running`] for all stacks, in one pass over the reports.
+fn running_by_stack(snapshot: &ClusterSnapshot) -> BTreeMap<String, Tasks> {
+    let mut running: BTreeMap<String, Tasks> = BTreeMap::new();
+    for node in &snapshot.nodes {
+        let Some(report) = &node.report else { continue };
+        let containers = report.containers.iter();
+        for c in containers.filter(|c| c.is_task() && c.is_running()) {
+            let removed = snapshot.stored.removed.get(&c.project).copied();
+            if node.me || report.time.saturating_sub(node.skew) > removed.unwrap_or(Millis::MIN) {
+                let stack = running.entry(c.project.clone()).or_default();
+                let service = stack.entry(c.service.clone()).or_default();
+                service.entry(c.number).or_insert_with(|| node.id.clone());
+            }
+        }
+    }
+    running
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use wharfie_compose::model::Service;
+
+    use super::*;
+    use crate::State;
+    use crate::assignment::Assignment;
+    use crate::presence::Partition;
+    use crate::report::{Report, ReportedContainer};
+    use crate::schedule::Verdict;
+    use crate::snapshot::{NodeSnapshot, StoredState};
+
+    const NODES: [&str; 3] = ["h1", "h2", "h3"];
+
+    /// A stack with one task, which is assigned to a node.
+    fn entry(name: &str, node: &str, spread: bool) -> StackEntry {
+        let mut stack = Stack {
+            active: ["web".to_owned()].into(),
+            home: node.to_owned(),
+            spread,
+            ..Stack::default()
+        };
+        stack.project.name = name.to_owned();
+        let web = Service {
+            name: "web".to_owned(),
+            ..Service::default()
+        };
+        stack.project.services.insert("web".to_owned(), web);
+        let assignment = Assignment {
+            tasks: [(1, node.to_owned())].into(),
+            rollout: None,
+        };
+        StackEntry {
+            stack: Arc::new(stack),
+            assignments: Arc::new([("web".to_owned(), assignment)].into()),
+        }
+    }
+
+    /// The stacks are on the nodes in turn, and every second one has to stay on its node.
+    fn snapshot(stacks: usize) -> ClusterSnapshot {
+        let stacks = (0..stacks).map(|i| {
+            let name = format!("s{i}");
+            let entry = entry(&name, NODES[i % NODES.len()], i % 2 == 0);
+            (name, entry)
+        });
+        let stacks: BTreeMap<String, StackEntry> = stacks.collect();
+        let node = |id: &str| {
+            let own = stacks.iter().filter(|(_, entry)| entry.stack.home == id);
+            let containers = own.map(|(name, _)| ReportedContainer {
+                project: name.clone(),
+                service: "web".to_owned(),
+                number: 1,
+                state: State::Running,
+                ..ReportedContainer::default()
+            });
+            let report = Report {
+                time: 10,
+                containers: containers.collect(),
+                ..Report::default()
+            };
+            NodeSnapshot {
+                id: id.to_owned(),
+                name: id.to_owned(),
+                me: id == "h1",
+                reachable: true,
+                skew: 0,
+                report: Some(Arc::new(report)),
+            }
+        };
+        let place = |id: &str| schedule::Node {
+            id: id.to_owned(),
+            name: id.to_owned(),
+            ..schedule::Node::default()
+        };
+        ClusterSnapshot {
+            nodes: NODES.map(node).into(),
+            places: NODES.map(place).into(),
+            stored: StoredState {
+                stacks,
+                ..StoredState::default()
+            },
+            partition: Partition::Majority,
+            coordinators: Vec::new(),
+            expelled: false,
+            wake: None,
+            unsettled: false,
+        }
+    }
+
+    fn confine(snapshot: &mut ClusterSnapshot, stack: &Stack) {
+        if !stack.spread {
+            snapshot.close_others(&stack.home, "does not have the stack's networks");
+        }
+    }
+
+    #[test]
+    fn the_number_of_clusters_does_not_grow_with_the_stacks() {
+        let groups = group_stacks(&mut snapshot(600), "h2", confine);
+        let sizes: Vec<usize> = groups.iter().map(|g| g.stacks.len()).collect();
+        assert_eq!(sizes, [100, 100]);
+    }
+
+    #[test]
+    fn tasks_move_unless_their_stack_is_confined() {
+        let planned = plan(snapshot(12), "h2", confine);
+        let moves = planned.iter().map(|(name, decisions)| {
+            let is_moved = matches!(decisions[0].verdict, Verdict::Moved { .. });
+            (name.as_str(), is_moved)
+        });
+        let expected = [("s1", false), ("s10", true), ("s4", true), ("s7", false)];
+        assert_eq!(moves.collect::<Vec<_>>(), expected);
+    }
+
+    #[test]
+    fn running_tasks_are_those_of_the_snapshot() {
+        let mut snapshot = snapshot(6);
+        for (name, time) in [("s0", 20), ("s1", 20), ("s2", 5)] {
+            snapshot.stored.removed.insert(name.to_owned(), time);
+        }
+        let mut running = running_by_stack(&snapshot);
+        assert_eq!(running.len(), 5);
+        for name in snapshot.stored.stacks.keys() {
+            let own = running.remove(name).unwrap_or_default();
+            assert_eq!(own, snapshot.running(name), "{name}");
+        }
+    }
+}

@@ -31,6 +31,7 @@ mod firewall;
 pub mod identity;
 mod ingress;
 pub mod job;
+pub mod limits;
 mod load;
 mod merge;
 pub mod model;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::model::{Project, Service};
 use crate::node::{Map, Node};
 
-fn pod_owner(service: &Service) -> Option<&str> {
+pub(crate) fn pod_owner(service: &Service) -> Option<&str> {
     let settings = service.extensions.get("x-wharfie")?;
     settings.get("pod").and_then(Value::as_str)
 }

@@ -763,3 +763,38 @@ fn mistakes_in_jobs_have_their_place() {
         );
     }
 }
+
+#[test]
+fn too_many_tasks_are_refused_at_their_attribute() {
+    let service =
+        |name: &str, attribute: &str| format!("  {name}:\n    image: a\n    {attribute}\n");
+    let refusal = |services: &[String]| {
+        let found = faults("tasks", &format!("services:\n{}", services.concat()));
+        assert_eq!(found.len(), 1, "{found:?}");
+        found.concat()
+    };
+    let found = refusal(&[service("web", "deploy: {replicas: 2000000000}")]);
+    assert!(found.contains("compose.yaml:4:14"), "{found}");
+    assert!(
+        found.contains("web has 2000000000 tasks, and the limit is 50000"),
+        "{found}"
+    );
+
+    let found = refusal(&[service("web", "scale: 9223372036854775807")]);
+    assert!(found.contains("compose.yaml:4:5"), "{found}");
+
+    let pods = [
+        service("side", "x-wharfie: {pod: web}"),
+        service("web", "scale: 50000"),
+    ];
+    let text = format!("services:\n{}", pods.concat());
+    Folder::new("most-tasks", &[("compose.yaml", text.as_bytes())])
+        .load()
+        .unwrap();
+    let found = refusal(&[pods.concat(), service("db", "init: true")]);
+    assert!(found.contains("compose.yaml:7:5"), "{found}");
+    assert!(
+        found.contains("stack has 100001 tasks, and the limit is 100000"),
+        "{found}"
+    );
+}

@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::job::is_job;
+use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
 
 use crate::adoption::Adopted;
 use crate::jobs::JobVersion;
 use crate::observed::Observed;
-use crate::pod;
 use crate::reconcile::{Refusal, UpOptions, selection};
+use crate::shared;
 
 /// A project with everything that the model's JSON leaves out, except variables that nothing refers
 /// to.
@@ -166,7 +167,7 @@ impl Stack {
     /// The desired state after an `up`, given the one before.
     ///
     /// # Errors
-    /// [`Refusal::NoSuchService`].
+    /// [`Refusal::NoSuchService`] or [`Refusal::TooManyTasks`].
     pub fn after_up(
         before: Option<&Self>,
         project: &Project,
@@ -190,6 +191,7 @@ impl Stack {
             stack.spread = before.spread;
             stack.keep_others(before, options.no_recreate);
         }
+        stack.check_task_limits()?;
         if options.no_start {
             let containers = observed.containers.iter().filter(|c| !c.oneoff);
             let running: BTreeSet<String> = containers
@@ -282,18 +284,38 @@ impl Stack {
     }
 
     /// Number of containers that a service should have; 0 if it should not run.
+    ///
+    /// Earlier versions had no limits, and may have stored any number. Callers allocate memory for each task, so the
+    /// result stays within the limits. The planner refuses such a stack, so its containers stay as they are.
     #[must_use]
     pub fn count(&self, service: &str) -> u32 {
-        let Some(definition) = self
-            .project
-            .any_service(service)
-            .filter(|_| self.active.contains(service))
-        else {
+        if !self.active.contains(service) {
             return 0;
+        }
+        let requested = |name: &str| {
+            shared::requested_tasks(&self.project, &self.scale, name).min(MAX_SERVICE_TASKS)
         };
-        let owner = pod::owner(&self.project, service);
-        let definition = self.project.any_service(owner).unwrap_or(definition);
-        crate::shared::replicas(definition, self.scale.get(owner).copied())
+        let total = || {
+            self.active
+                .iter()
+                .map(|name| u64::from(requested(name)))
+                .sum::<u64>()
+        };
+        let services = u32::try_from(self.active.len()).unwrap_or(u32::MAX);
+        let equal_share = (MAX_STACK_TASKS / services).max(1);
+        match requested(service) {
+            count if count > equal_share && total() > MAX_STACK_TASKS.into() => equal_share,
+            count => count,
+        }
+    }
+
+    /// Checks the number of tasks of services and jobs.
+    ///
+    /// # Errors
+    /// The limit that they exceed.
+    pub fn check_task_limits(&self) -> Result<(), TooManyTasks> {
+        let services = self.services().map(String::as_str);
+        shared::check_task_limits(&self.project, &self.scale, services)
     }
 
     /// Removes services from the desired state.
@@ -354,7 +376,7 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
     for name in new.active.intersection(&old.active) {
         let revision = |stack: &Stack| {
             let service = stack.project.any_service(name);
-            service.map(|s| crate::shared::revision(&stack.project, s))
+            service.map(|s| shared::revision(&stack.project, s))
         };
         if revision(old) != revision(new) {
             let what =

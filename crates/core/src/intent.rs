@@ -152,6 +152,20 @@ impl Intent {
         }
     }
 
+    /// Checks only the limits for tasks. [`Intent::decide`] does that too, but secrets and jobs are stored before it.
+    ///
+    /// # Errors
+    /// [`Refusal::TooManyTasks`].
+    pub fn check_task_limits(&self, before: Option<&Stack>) -> Result<(), Refusal> {
+        if !self.brings_up() {
+            return Ok(());
+        }
+        match self.decide(before, self.project().as_ref(), &Observed::default(), None) {
+            Err(refusal @ Refusal::TooManyTasks(_)) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+
     /// Decides the new desired state. `project` is the intent's own ([`Intent::project`]) or, if it
     /// has none, the desired one. `observed` is the state of all nodes, and `local` has the tasks
     /// of this node.
@@ -196,7 +210,10 @@ impl Intent {
                     .collect();
                 edit(before, |stack| stack.halted.extend(removed))
             }
-            Self::Restore { stack } => Change::Put(stack.clone()),
+            Self::Restore { stack } => {
+                stack.check_task_limits()?;
+                Change::Put(stack.clone())
+            }
             Self::Kill { services, signal } if is_fatal(signal) => {
                 edit(before, |stack| mark_stopped(stack, local, services))
             }

@@ -1,6 +1,9 @@
 //! Properties of a service that several modules need: the services it joins, its hash, its revision
 //! and its number of replicas.
 
+use std::collections::BTreeMap;
+
+use wharfie_compose::limits::{self, TooManyTasks};
 use wharfie_compose::model::{Project, Service, StoredContent};
 
 use crate::builds;
@@ -142,8 +145,31 @@ pub fn replicas(service: &Service, requested: Option<u32>) -> u32 {
         if deploy.is_some_and(|d| d.mode.starts_with("global")) {
             1
         } else {
-            u32::try_from(service.replicas()).unwrap_or(0)
+            u32::try_from(service.replicas().max(0)).unwrap_or(u32::MAX)
         }
     };
     requested.unwrap_or_else(own)
+}
+
+/// Number of tasks that `scale` or the file requests for a service. A sidecar has as many as its pod's owner.
+pub(crate) fn requested_tasks(
+    project: &Project,
+    scale: &BTreeMap<String, u32>,
+    service: &str,
+) -> u32 {
+    let owner = pod::owner(project, service);
+    let definition = project.any_service(owner);
+    definition.map_or(0, |d| replicas(d, scale.get(owner).copied()))
+}
+
+/// Checks the number of tasks of these services against the limits.
+pub(crate) fn check_task_limits<'a>(
+    project: &'a Project,
+    scale: &BTreeMap<String, u32>,
+    services: impl Iterator<Item = &'a str>,
+) -> Result<(), TooManyTasks> {
+    limits::check_tasks(services.map(|name| {
+        let tasks = requested_tasks(project, scale, name);
+        (pod::owner(project, name), tasks.into())
+    }))
 }

@@ -9,6 +9,7 @@ mod director;
 mod growth;
 mod heal;
 mod jobs;
+mod limits;
 mod model;
 mod network;
 mod pod;

@@ -573,3 +573,18 @@ fn quoted_words_reach_the_shell_unchanged() {
         words.join("|") + "|"
     );
 }
+
+#[test]
+fn a_stack_of_swarm_with_too_many_tasks_is_refused() {
+    let check = |mode: Value| {
+        let swarm = Swarm {
+            services: vec![json!({"Spec": {"Name": "web", "Mode": mode}})],
+            ..Swarm::default()
+        };
+        swarm.stacks()[0].check_task_limits()
+    };
+    assert!(check(json!({"Replicated": {"Replicas": 10_000}})).is_ok());
+    assert!(check(json!({"Global": {}})).is_ok());
+    assert!(check(json!({"Replicated": {"Replicas": 2_000_000_000}})).is_err());
+    assert!(check(json!({"ReplicatedJob": {"TotalCompletions": 50_001}})).is_err());
+}

@@ -232,6 +232,9 @@ pub(super) async fn explain(
         let failure = Failure::failed(format!("there is no stack {name}"));
         return error_response(StatusCode::NOT_FOUND, failure);
     };
+    if after_up && let Err(excess) = stack.check_task_limits() {
+        return error_response(StatusCode::BAD_REQUEST, Failure::usage(excess.to_string()));
+    }
     if stack.home.is_empty() {
         stack.home = manager.context.nodes.id();
     }

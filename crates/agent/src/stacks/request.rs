@@ -68,9 +68,8 @@ pub(super) async fn act(
         return error_response(StatusCode::CONFLICT, failure);
     }
     let active_request = ActiveRequest::new(&manager.context.active_requests);
-    // Contents leave this node encrypted.
     if let What::Intent(intent) = &mut asked.what
-        && let Err(failures) = manager.secrets.protect_intent(intent, true).await
+        && let Err(failures) = manager.admit(&name, intent).await
     {
         return stream_lines(|tell, _| async move {
             let _ = tell.send(Message::Failed { failures });
@@ -109,6 +108,15 @@ pub(super) async fn read(
 }
 
 impl StackManager {
+    /// Checks an intent against the limits, before anything is stored. Then encrypts its secrets and configs, since their
+    /// contents leave this node only encrypted.
+    async fn admit(&self, name: &str, intent: &mut Intent) -> Result<(), Vec<Fault>> {
+        let before = self.context.cache.stack(name).map(|entry| entry.stack);
+        let checked = intent.check_task_limits(before.as_deref());
+        checked.map_err(|refusal| vec![Fault::from(refusal)])?;
+        self.secrets.protect_intent(intent, true).await.map(drop)
+    }
+
     /// Carries out a request, and reports its progress. When `cancel` becomes true, no new step starts. The new desired
     /// state remains, and repairs continue towards it.
     async fn act(

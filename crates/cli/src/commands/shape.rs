@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
 use wharfie_api::failure::Failure;
-use wharfie_compose::Loaded;
+use wharfie_compose::{Loaded, limits};
 use wharfie_core::Plan;
 use wharfie_core::reconcile::UpOptions;
 
@@ -177,6 +177,9 @@ pub(crate) fn parse_scale(text: &str) -> Result<(String, u32), String> {
     let Some((service, number)) = text.split_once('=') else {
         return Err("write SERVICE=NUMBER, as in web=3".to_owned());
     };
+    if let Ok(tasks) = number.parse() {
+        limits::check_tasks([(service, tasks)]).map_err(|excess| excess.to_string())?;
+    }
     match number.parse() {
         Ok(number) if !service.is_empty() => Ok((service.to_owned(), number)),
         _ => Err(format!(
@@ -272,6 +275,15 @@ mod tests {
         assert_eq!(parse_scale("web=3"), Ok(("web".to_owned(), 3)));
         for wrong in ["web", "web=", "=3", "web=-1", "web=x"] {
             assert!(parse_scale(wrong).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn scales_above_the_limit_are_refused() {
+        assert!(parse_scale("web=50000").is_ok());
+        for large in ["web=50001", "web=2000000000", "web=5000000000"] {
+            let refusal = parse_scale(large).unwrap_err();
+            assert!(refusal.contains("the limit is 50000"), "{refusal}");
         }
     }
 }

@@ -222,6 +222,10 @@ impl<'a> Loader<'a> {
             };
             set.insert(name, service);
         }
+        if let Some((path, message)) = crate::limits::check_project(&project) {
+            let fault = self.sources.fault(mark_of(tree, &path), message);
+            self.faults.push(fault);
+        }
         if self.options.check_consistency {
             for (path, message) in consistency::check(&mut project) {
                 let fault = self.sources.fault(mark_of(tree, &path), message);

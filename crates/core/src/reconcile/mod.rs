@@ -10,6 +10,7 @@ mod up;
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::limits::TooManyTasks;
 
 pub use down::{DownOptions, RemoveImages, down};
 pub use ports::check_port_count;
@@ -157,6 +158,9 @@ pub enum Refusal {
         /// What prevents it.
         why: String,
     },
+    /// A service or the stack has more tasks than its limit.
+    #[error(transparent)]
+    TooManyTasks(#[from] TooManyTasks),
 }
 
 fn describe_port_count(number: u32) -> String {
@@ -180,6 +184,7 @@ impl Refusal {
             Self::NotScalable { service, .. } | Self::Job { service, .. } => {
                 Some(format!("services.{service}"))
             }
+            Self::TooManyTasks(excess) => Some(format!("services.{}", excess.service())),
             Self::TooFewPorts { service, .. } => Some(format!("services.{service}.ports")),
         }
     }

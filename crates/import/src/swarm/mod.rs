@@ -9,6 +9,7 @@ mod service;
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use wharfie_compose::limits::{self, TooManyTasks};
 
 use crate::json::{self, text};
 use crate::{Draft, quote};
@@ -48,6 +49,19 @@ impl SwarmStack<'_> {
     #[must_use]
     pub fn count_services(&self) -> usize {
         self.services.len()
+    }
+
+    /// Checks the number of its tasks.
+    ///
+    /// # Errors
+    /// The limit that they exceed.
+    pub fn check_task_limits(&self) -> Result<(), TooManyTasks> {
+        limits::check_tasks(self.services.iter().map(|service| {
+            let mode = &service["Spec"]["Mode"];
+            let replicas = mode["Replicated"]["Replicas"].as_u64();
+            let tasks = replicas.or(mode["ReplicatedJob"]["TotalCompletions"].as_u64());
+            (self.key(text(service, "/Spec/Name")), tasks.unwrap_or(1))
+        }))
     }
 
     /// The key in the compose file of a service, network or volume.

@@ -61,6 +61,8 @@ pub(super) async fn import(
             "its name has no letter or digit that a project's name may have",
         ));
     }
+    let checked = stack.check_task_limits();
+    checked.map_err(|excess| Failure::failed(excess.to_string()))?;
     let mut draft = swarm.convert(stack);
     let directory = output.join(&stack.name);
     let file = directory.join("compose.yaml");

@@ -82,6 +82,7 @@ fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
 /// A [`Refusal`] if something outside the plan is missing. Nothing must be done then.
 pub fn up(project: &Project, observed: &Observed, options: &UpOptions) -> Result<Plan, Refusal> {
     let services = selection(project, &options.services, options.no_deps)?;
+    shared::check_task_limits(project, &options.scale, services.keys().copied())?;
     let mut planner = Planner {
         project,
         observed,

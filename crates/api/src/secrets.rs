@@ -180,6 +180,9 @@ pub struct Rotated {
     pub left: Vec<String>,
 }
 
+/// Largest backup that can be restored. It is sent in one request, and agents accept no larger ones.
+pub const MAX_BACKUP_BYTES: usize = 16 << 20;
+
 /// `POST /v1/restore`: restores a backup.
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
 pub struct Restore {

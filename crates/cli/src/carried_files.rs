@@ -1,8 +1,11 @@
 //! Files of secrets and configs for a cluster on other machines, whose agents cannot read them.
 
+use std::path::Path;
+
 use wharfie_compose::model::Project;
 use wharfie_core::secrets::{MAX_CONTENT_BYTES, used_slots};
 
+use crate::input;
 use crate::output::warn;
 
 /// Puts the contents of the files into a project, as if they came from variables. These travel encrypted. The path of a
@@ -12,11 +15,11 @@ pub(crate) fn include(project: &mut Project) {
         let Some(object) = kind.objects_mut(project).get_mut(&key) else {
             continue;
         };
-        let Ok(metadata) = std::fs::metadata(&object.file) else {
+        let path = Path::new(&object.file);
+        if !path.exists() {
             continue;
-        };
-        let is_small = metadata.len() <= MAX_CONTENT_BYTES as u64;
-        let Some(Ok(content)) = is_small.then(|| std::fs::read_to_string(&object.file)) else {
+        }
+        let Ok(content) = input::read_text(path, MAX_CONTENT_BYTES) else {
             let word = kind.word();
             warn(&format!(
                 "{word} {key}: {} is not a readable text file of at most 512 KiB, so it is treated as a path on the \

@@ -14,6 +14,7 @@ mod exposure;
 mod file_watcher;
 mod follow;
 mod hosts;
+mod input;
 mod install;
 mod output;
 #[cfg(test)]

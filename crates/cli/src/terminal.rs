@@ -102,8 +102,7 @@ impl Resizes {
 /// Asks whether to go on. Without input the answer is no.
 pub(crate) fn ask_confirmation() -> io::Result<bool> {
     crate::output::print("Are you sure? [yN] ")?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
+    let answer = crate::input::read_answer(io::stdin().lock())?;
     Ok(matches!(
         answer.trim().to_ascii_lowercase().as_str(),
         "y" | "yes"

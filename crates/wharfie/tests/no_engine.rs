@@ -17,17 +17,19 @@ impl Folder {
     }
 
     fn wharfie(&self, args: &[&str]) -> Output {
+        self.wharfie_with_input(args, Stdio::null())
+    }
+
+    fn wharfie_with_input(&self, args: &[&str], input: Stdio) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_wharfie"));
         let host = format!("unix://{}/nobody.sock", self.0.display());
         command
             .args(args)
             .current_dir(&self.0)
             .env_clear()
-            .env("DOCKER_HOST", host);
-        command
-            .stdin(Stdio::null())
-            .output()
-            .expect("the binary runs")
+            .env("DOCKER_HOST", host)
+            .env("WHARFIE_SOCKET", self.0.join("no-agent.sock"));
+        command.stdin(input).output().expect("the binary runs")
     }
 }
 
@@ -178,4 +180,36 @@ fn the_doctor_reports_a_missing_engine() {
         !folder.0.join("state").exists(),
         "the doctor changes nothing"
     );
+}
+
+#[test]
+fn input_above_its_limit_is_refused() {
+    let folder = Folder::new("limits");
+    let large = std::fs::File::create(folder.0.join("large")).expect("a file can be written");
+    large.set_len(40 << 20).expect("a file can have a hole");
+    let secret = "services: {web: {image: a, secrets: [s]}}\nsecrets: {s: {x-wharfie: {command: /bin/cat large}}}\n";
+    std::fs::write(folder.0.join("secret.yaml"), secret).expect("a file can be written");
+    for (args, limit) in [
+        (&["template", "put", "web", "large"][..], "1 MiB"),
+        (&["template", "put", "web"], "1 MiB"),
+        (&["dockermod", "import", "large"], "1 MiB"),
+        (&["restore", "large"], "16 MiB"),
+        (&["restore", "/dev/stdin"], "16 MiB"),
+        (&["ingress", "import", "large"], "32 MiB"),
+        (&["director", "import", "large"], "8 MiB"),
+        (&["dns", "import", "-"], "8 MiB"),
+        (&["join", "-"], "64 KiB"),
+        (&["-f", "secret.yaml", "plan"], "8 MiB"),
+    ] {
+        let input = std::fs::File::open(folder.0.join("large")).expect("the file exists");
+        let output = folder.wharfie_with_input(args, input.into());
+        let text = stderr(&output);
+        assert!(!output.status.success(), "{args:?}: {text}");
+        let expected = format!("larger than the limit of {limit}");
+        let words: Vec<&str> = text
+            .split_whitespace()
+            .filter(|word| *word != "│")
+            .collect();
+        assert!(words.join(" ").contains(&expected), "{args:?}: {text}");
+    }
 }

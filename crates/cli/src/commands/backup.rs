@@ -2,13 +2,14 @@
 
 use std::io::{Read, Write};
 use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
 
 use clap::Args;
 use wharfie_api::failure::Failure;
-use wharfie_api::secrets;
+use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
 
 use crate::context::Context;
-use crate::output;
+use crate::{input, output};
 
 /// Longest recovery key that is read, with the text around it.
 const MAX_KEY_BYTES: u64 = 64 << 10;
@@ -67,6 +68,12 @@ impl Backup {
             return Ok(output::lines([format!("write {}", self.file)])?);
         }
         let backup: String = context.agent().get("/v1/backup").await?;
+        if backup.len() > MAX_BACKUP_BYTES {
+            output::warn(&format!(
+                "the backup is larger than {} MiB, so `wharfie restore` cannot restore it: remove large configs and secrets, and make another one",
+                MAX_BACKUP_BYTES >> 20
+            ));
+        }
         if self.file == "-" {
             return Ok(output::print_raw(&backup)?);
         }
@@ -86,9 +93,9 @@ impl Backup {
 
 impl Restore {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let backup = std::fs::read(&self.file);
-        let backup =
-            backup.map_err(|e| Failure::usage(format!("cannot read {}: {e}", self.file)))?;
+        let help = "name a file that `wharfie backup` wrote without a warning";
+        let backup = input::read_file(Path::new(&self.file), MAX_BACKUP_BYTES);
+        let backup = backup.map_err(|e| input::cannot_read(&self.file, &e, help))?;
         let backup = String::from_utf8(backup);
         let backup =
             backup.map_err(|_| Failure::usage(format!("{} is not a backup", self.file)))?;

@@ -15,6 +15,7 @@ use wharfie_api::failure::Failure;
 
 use crate::clusters::{Contexts, DEFAULT, TOKEN_FILE, complete_url};
 use crate::context::Context;
+use crate::input;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
 
@@ -109,7 +110,8 @@ fn read_login(dir: &Path) -> Result<Vec<(&'static str, String)>, Failure> {
         true => &["ca.pem", "cert.pem", "key.pem"],
         false => &["ca.pem", TOKEN_FILE],
     };
-    let read = |name: &&'static str| match std::fs::read_to_string(dir.join(name)) {
+    let read = |name: &&'static str| match input::read_text(&dir.join(name), input::MAX_TEXT_BYTES)
+    {
         // Editors on Windows add a byte-order mark.
         Ok(text) => Ok((*name, text.trim_start_matches('\u{feff}').to_owned())),
         Err(e) => Err(

@@ -17,6 +17,7 @@ use wharfie_core::ingress::{Filter, Route, Tls};
 use self::init::Init;
 use crate::context::Context;
 use crate::control::Control;
+use crate::input;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
 
@@ -314,11 +315,15 @@ impl Renew {
     }
 }
 
+/// Limit for Traefik's `acme.json`. It has its certificates in Base64, and a request to the agent has at most 16 MiB.
+const MAX_ACME_JSON_BYTES: usize = 32 << 20;
+
 impl Import {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let file = self.file.display();
-        let text = std::fs::read_to_string(&self.file);
-        let text = text.map_err(|e| Failure::usage(format!("{file} cannot be read: {e}")))?;
+        let text = input::read_text(&self.file, MAX_ACME_JSON_BYTES);
+        let help = "split its certificates into several files";
+        let text = text.map_err(|e| input::cannot_read(&file.to_string(), &e, help))?;
         let found =
             read_acme_json(&text).map_err(|why| Failure::usage(format!("{file}: {why}")))?;
         let names: Vec<&str> = found.iter().map(|c| c.name.as_str()).collect();

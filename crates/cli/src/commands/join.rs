@@ -1,11 +1,14 @@
 //! `wharfie join`.
 
+use std::path::Path;
+
 use clap::Args;
 use wharfie_api::failure::Failure;
 use wharfie_api::{JoinRequest, Joined};
 
 use crate::context::Context;
 use crate::control::Control;
+use crate::input;
 use crate::output;
 
 /// Adds this host to a cluster as a node.
@@ -30,12 +33,15 @@ pub(crate) struct Join {
     new_key: bool,
 }
 
+/// Limit for a token on standard input.
+const MAX_TOKEN_BYTES: usize = 64 << 10;
+
 impl Join {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let token = match self.token.as_str() {
             "-" => {
-                let text = std::io::read_to_string(std::io::stdin());
-                text.map_err(|e| Failure::failed(format!("cannot read the token: {e}")))?
+                let help = "pass only what `wharfie token` prints";
+                input::read_argument(Path::new("-"), MAX_TOKEN_BYTES, help)?.1
             }
             token => token.to_owned(),
         };

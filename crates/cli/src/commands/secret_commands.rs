@@ -7,6 +7,8 @@ use wharfie_compose::Loaded;
 use wharfie_core::extension::content_command;
 use wharfie_core::secrets::{Kind, used_slots};
 
+use crate::input;
+
 /// Runs the commands of a project, and fills in what they print.
 pub(super) fn run(loaded: &mut Loaded) -> Result<(), Failure> {
     let used = used_slots(&loaded.project);
@@ -31,17 +33,30 @@ pub(super) fn run(loaded: &mut Loaded) -> Result<(), Failure> {
 
 /// What a command prints, without the last line break. It may ask the user something.
 fn output_of(command: &str, loaded: &Loaded) -> Result<String, String> {
-    let output = Command::new("sh")
+    let mut child = Command::new("sh")
         .args(["-c", command])
         .current_dir(&loaded.project.working_dir)
         .stdin(Stdio::inherit())
         .stderr(Stdio::inherit())
-        .output()
+        .stdout(Stdio::piped())
+        .spawn()
         .map_err(|e| format!("cannot be run: {e}"))?;
-    if !output.status.success() {
-        return Err(format!("fails: {}", output.status));
+    let printed = child
+        .stdout
+        .take()
+        .map(|out| input::read_bytes(out, input::MAX_TEXT_BYTES));
+    if matches!(printed, Some(Err(_))) {
+        // The command may ignore that its output is closed. If it has ended already, there is nothing to kill.
+        let _ = child.kill();
     }
-    let text = String::from_utf8(output.stdout);
+    let status = child.wait().map_err(|e| format!("cannot be run: {e}"))?;
+    let printed = printed
+        .transpose()
+        .map_err(|e| format!("prints output that cannot be read: {e}"))?;
+    if !status.success() {
+        return Err(format!("fails: {status}"));
+    }
+    let text = String::from_utf8(printed.unwrap_or_default());
     let mut text = text.map_err(|_| "prints something that is not text".to_owned())?;
     if text.ends_with('\n') {
         text.pop();

@@ -1,6 +1,5 @@
 //! `wharfie template`.
 
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
@@ -12,6 +11,7 @@ use wharfie_api::failure::Failure;
 use wharfie_api::template;
 
 use crate::context::Context;
+use crate::input;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
 
@@ -173,21 +173,6 @@ pub(super) fn fault(fault: &template::Fault, file: &str) -> Failure {
 
 /// Reads a file or standard input. Returns its name for messages, and its text.
 pub(super) fn read(file: &Path) -> Result<(String, String), Failure> {
-    let name = match file.to_str() {
-        Some("-") => "standard input".to_owned(),
-        _ => file.display().to_string(),
-    };
-    let text = match file.to_str() {
-        Some("-") => {
-            let mut text = String::new();
-            let most = template::MAX_BYTES as u64 + 1;
-            let read = std::io::stdin().take(most).read_to_string(&mut text);
-            read.map(|_| text)
-        }
-        _ => std::fs::read_to_string(file),
-    };
-    match text {
-        Ok(text) => Ok((name, text)),
-        Err(e) => Err(Failure::usage(format!("cannot read {name}: {e}"))),
-    }
+    let help = "keep large data in an image or a volume";
+    input::read_argument(file, template::MAX_BYTES, help)
 }

@@ -18,6 +18,7 @@ use super::watch_rules::{ALWAYS_IGNORED, Action, BUILD_FILES, Batch, Patterns, R
 use crate::context::{self, Context};
 use crate::control::{Container, Control, ExecOptions, Execution};
 use crate::file_watcher::{self, FileWatcher};
+use crate::input;
 use crate::output::progress::Mode;
 use crate::output::{self, say, warn, when};
 use crate::signals::Interrupts;
@@ -438,7 +439,7 @@ fn docker_ignore(service: &Service) -> Result<Option<Patterns>, String> {
     };
     let own = root.join(format!("{dockerfile}.dockerignore"));
     for path in [own, root.join(".dockerignore")] {
-        match std::fs::read_to_string(&path) {
+        match input::read_text(&path, input::MAX_TEXT_BYTES) {
             Ok(text) => {
                 let patterns = Patterns::parse(&root, &text);
                 return patterns

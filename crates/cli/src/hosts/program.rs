@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use wharfie_api::failure::Failure;
 
+use crate::input;
+
 /// The checksums of a release, as `make package` writes them.
 const CHECKSUMS_FILE: &str = "SHA256SUMS";
 /// Start of the names of the programs in a release. The architecture follows.
@@ -47,7 +49,8 @@ impl Programs {
             file.with_file_name(""),
             file.with_file_name("../lib/wharfie"),
         ] {
-            let list = std::fs::read_to_string(dir.join(CHECKSUMS_FILE)).unwrap_or_default();
+            let list = input::read_text(&dir.join(CHECKSUMS_FILE), input::MAX_TEXT_BYTES)
+                .unwrap_or_default();
             let listed: Vec<_> = list.lines().filter_map(|l| l.split_once("  ")).collect();
             let own = programs[0].checksum.clone();
             if listed.iter().all(|(checksum, _)| *checksum != own) {
@@ -95,10 +98,13 @@ impl Programs {
     }
 }
 
+/// Limit for a program. A build with debug information has less than half of it.
+const MAX_PROGRAM_BYTES: usize = 1 << 30;
+
 impl Program {
     fn read(file: &Path) -> Result<Self, Failure> {
         let name = file.display();
-        let bytes = std::fs::read(file)
+        let bytes = input::read_file(file, MAX_PROGRAM_BYTES)
             .map_err(|e| Failure::usage(format!("cannot read the program {name}: {e}")))?;
         let arch = architecture(&bytes).ok_or_else(|| {
             Failure::usage(format!("{name} is not a program for Linux"))

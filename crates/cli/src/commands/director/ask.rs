@@ -1,12 +1,13 @@
 //! Interactive prompts of `wharfie director init`.
 
-use std::io::{self, BufRead, Write};
+use std::io::{self, Write};
 
 use clap::ValueEnum;
 use wharfie_api::failure::Failure;
 use wharfie_core::director::{AddressPolicy, Director};
 
 use super::init::{Init, Recipients, device, normalize_zone, range, set_devices};
+use crate::input;
 use crate::output;
 use crate::terminal::is_terminal;
 
@@ -91,8 +92,7 @@ fn prompt(question: &str) -> Result<String, Failure> {
     let mut err = io::stderr();
     write!(err, "{question} ")?;
     err.flush()?;
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
+    let line = input::read_answer(io::stdin().lock())?;
     Ok(line.trim().to_owned())
 }
 

@@ -1,7 +1,6 @@
 //! `wharfie director import`.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -16,6 +15,7 @@ use super::init::save;
 use super::ocdd;
 use crate::context::Context;
 use crate::control::Control;
+use crate::input;
 use crate::output;
 
 /// Name of OctoCopDD's file of addresses, in the directory of its settings.
@@ -44,7 +44,7 @@ fn usage_failure(faults: Vec<String>) -> Failure {
 
 /// Reads a file; `None` if it does not exist.
 fn read_if_exists(path: &Path) -> Result<Option<String>, Failure> {
-    match fs::read_to_string(path) {
+    match input::read_text(path, input::MAX_TEXT_BYTES) {
         Ok(text) => Ok(Some(text)),
         Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
         Err(e) => Err(Failure::failed(format!("{}: {e}", path.display()))),

@@ -1,6 +1,5 @@
 //! `wharfie dns import`.
 
-use std::io::Read;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -10,10 +9,10 @@ use wharfie_api::failure::Failure;
 
 use super::print_changes;
 use crate::context::Context;
-use crate::output;
+use crate::{input, output};
 
 /// Maximum size of a zone file, in bytes. As JSON it must fit into a request to the agent.
-const MAX_FILE_BYTES: u64 = 8 << 20;
+const MAX_FILE_BYTES: usize = 8 << 20;
 
 /// Adds the records of a zone file to the zone.
 ///
@@ -34,7 +33,8 @@ pub(super) struct Import {
 
 impl Import {
     pub(super) async fn run(&self, agent: &Client, context: &Context) -> Result<(), Failure> {
-        let (file, text) = self.read()?;
+        let (file, text) =
+            input::read_argument(&self.file, MAX_FILE_BYTES, "split it into several files")?;
         let wanted = ImportRecords {
             file: file.clone(),
             text,
@@ -53,32 +53,5 @@ impl Import {
             )));
         }
         print_changes(&edited, context.dry_run())
-    }
-
-    /// Reads the file. Returns its name for messages, and its text.
-    fn read(&self) -> Result<(String, String), Failure> {
-        let name = match self.file.to_str() {
-            Some("-") => "standard input".to_owned(),
-            _ => self.file.display().to_string(),
-        };
-        let failed = |e: std::io::Error| Failure::usage(format!("cannot read {name}: {e}"));
-        let mut text = String::new();
-        let read = match self.file.to_str() {
-            Some("-") => std::io::stdin()
-                .take(MAX_FILE_BYTES + 1)
-                .read_to_string(&mut text),
-            _ => std::fs::File::open(&self.file)
-                .map_err(failed)?
-                .take(MAX_FILE_BYTES + 1)
-                .read_to_string(&mut text),
-        };
-        if read.map_err(failed)? as u64 > MAX_FILE_BYTES {
-            return Err(Failure::usage(format!(
-                "{name} is larger than {} MiB",
-                MAX_FILE_BYTES >> 20
-            ))
-            .help("split it into several files"));
-        }
-        Ok((name, text))
     }
 }

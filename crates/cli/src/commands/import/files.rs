@@ -9,8 +9,12 @@ use std::path::{Path, PathBuf};
 use wharfie_api::failure::Failure;
 use wharfie_import::MARK;
 
+use crate::input;
+
 /// Limit for the files of one stack, which may be a checkout of a repository.
 const MAX_TOTAL_BYTES: u64 = 256 << 20;
+/// Limit for the number of its files and directories. Empty ones need memory too.
+const MAX_ENTRIES: usize = 100_000;
 
 /// A file's content, and its permission bits.
 pub(super) type File = (Vec<u8>, u32);
@@ -22,6 +26,11 @@ pub(super) const MODE: u32 = 0o644;
 
 /// Reads the files below a directory, except `.git`. Also returns the entries that are no files, such as links.
 pub(super) fn read_tree(root: &Path) -> Result<(Files, Vec<PathBuf>), Failure> {
+    read_entries(root, MAX_ENTRIES)
+}
+
+fn read_entries(root: &Path, max_entries: usize) -> Result<(Files, Vec<PathBuf>), Failure> {
+    let mut free_entries = max_entries;
     let (mut files, mut skipped) = (Files::new(), Vec::new());
     let mut free_bytes = MAX_TOTAL_BYTES;
     let mut pending = vec![PathBuf::new()];
@@ -31,6 +40,9 @@ pub(super) fn read_tree(root: &Path) -> Result<(Files, Vec<PathBuf>), Failure> {
             let metadata = fs::symlink_metadata(&path)?;
             if metadata.is_dir() {
                 for entry in fs::read_dir(&path)? {
+                    free_entries = free_entries.checked_sub(1).ok_or_else(|| {
+                        io::Error::other(format!("the stack has more than {max_entries} files"))
+                    })?;
                     let name = entry?.file_name();
                     pending.extend((name != ".git").then(|| relative.join(name)));
                 }
@@ -95,7 +107,9 @@ pub(super) fn write_file(path: &Path, content: &[u8]) -> Result<Option<String>, 
 
 fn keep(path: &Path, compose_file: &Path, is_same: bool) -> Result<Option<String>, Failure> {
     let path = path.display();
-    match fs::read(compose_file).is_ok_and(|text| text.starts_with(MARK.as_bytes())) {
+    let mut start = [0; MARK.len()];
+    let read = fs::File::open(compose_file).and_then(|mut file| file.read_exact(&mut start));
+    match read.is_ok() && start == MARK.as_bytes() {
         true if is_same => Ok(None),
         true => Ok(Some(format!(
             "{path} is kept from an earlier import, and differs from this one: remove it to have it written again"
@@ -131,5 +145,29 @@ fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 }
 
 fn has_content(path: &Path, content: &[u8]) -> bool {
-    fs::read(path).is_ok_and(|existing| existing == content)
+    input::read_file(path, content.len()).is_ok_and(|existing| existing == content)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tree_with_too_many_files_is_refused() {
+        let root = tempfile::tempdir().unwrap();
+        for name in ["a", "b/c"] {
+            create(&root.path().join(name), b"", MODE).unwrap();
+        }
+        assert_eq!(read_entries(root.path(), 3).unwrap().0.len(), 2);
+        let refusal = read_entries(root.path(), 2).unwrap_err().text();
+        assert!(refusal.contains("more than 2 files"), "{refusal}");
+    }
+
+    #[test]
+    fn an_endless_file_in_the_way_is_not_read_to_its_end() {
+        let refusal = write_file(Path::new("/dev/zero"), b"text")
+            .unwrap_err()
+            .text();
+        assert!(refusal.contains("is not from an import"), "{refusal}");
+    }
 }

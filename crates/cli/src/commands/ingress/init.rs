@@ -11,6 +11,7 @@ use wharfie_core::ingress::{AccessLog, Acme, CertificateFiles, LabelKind, Settin
 
 use crate::context::Context;
 use crate::control::Control;
+use crate::input;
 use crate::output;
 
 /// Directory of Let's Encrypt.
@@ -181,7 +182,7 @@ impl Init {
             acme.directory.clone_from(url);
         }
         if let Some(file) = &self.acme_roots {
-            let read = std::fs::read_to_string(file);
+            let read = input::read_text(file, input::MAX_TEXT_BYTES);
             acme.roots = read
                 .map_err(|e| Failure::usage(format!("{} cannot be read: {e}", file.display())))?;
             if !acme.roots.contains("BEGIN CERTIFICATE") {

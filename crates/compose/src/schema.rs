@@ -795,7 +795,7 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 20] = [
+static X_WHARFIE: [Field; 21] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
@@ -809,6 +809,7 @@ static X_WHARFIE: [Field; 20] = [
         "job-labels",
         OneOrMany(&Choice(&["ofelia", "swarm-cronjob"])),
     ),
+    f("move-after", Duration),
     f("names", OneOrMany(&Text)),
     f("notify", OneOrMany(&Short(short::notify, &NOTIFY))),
     f(

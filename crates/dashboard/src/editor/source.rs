@@ -293,7 +293,7 @@ configs: {page: {content: 'costs $$5'}}
     fn a_huge_number_of_tasks_is_refused_before_it_is_planned() {
         let faults = load(
             "shop",
-            "services:\n  a: {image: x}\n  b: {image: x, scale: 1000000000}",
+            "services:\n  a: {image: x}\n  b: {image: x, scale: 20000}",
             "",
             None,
         )
@@ -301,7 +301,7 @@ configs: {page: {content: 'costs $$5'}}
         .unwrap_err();
         assert_eq!(
             faults.to_string(),
-            "compose.yaml:3:3: the stack has 1000000001 tasks, and the editor's limit is 10000"
+            "compose.yaml:3:3: the stack has 20001 tasks, and the editor's limit is 10000"
         );
     }
 

@@ -16,8 +16,8 @@ const CONFINED: &str = "attach build cap_drop command configs container_name cpu
     pre_start pre_stop profiles pull_policy read_only restart scale secrets security_opt shm_size stdin_open \
     stop_grace_period stop_signal sysctls tmpfs tty ulimits user volumes volumes_from working_dir";
 /// Keys of `x-wharfie` that make an agent run, read or connect to nothing on its host.
-const CONFINED_SETTINGS: &str = "address address-per affinity before-rollout firewall heal identity ingress job-labels names \
-    on-secret-change owner pod schedule singleton volumes wait-for when-isolated";
+const CONFINED_SETTINGS: &str = "address address-per affinity before-rollout firewall heal identity ingress job-labels \
+    move-after names on-secret-change owner pod schedule singleton volumes wait-for when-isolated";
 /// Longest name: that of a file.
 const MAX_NAME_BYTES: usize = 255;
 /// Log drivers that write only to the Engine's own directory.

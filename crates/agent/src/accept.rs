@@ -1,20 +1,24 @@
 //! Accepts HTTP connections, with limits on their number and on idle clients.
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::http::StatusCode;
 use hyper::server::conn::http1;
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::graceful::GracefulShutdown;
 use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, warn};
 use wharfie_access::{Caller, Principal, Role};
+use wharfie_api::failure::Failure;
 use wharfie_edge::ConnectionLimiter;
 
-use crate::handler::{Origin, with_extensions};
+use crate::handler::{Origin, error_response, with_extensions};
 
 /// Pause after a connection could not be accepted, for example because the process has no free file
 /// descriptors.
@@ -172,6 +176,28 @@ pub(crate) async fn serve_local(
     ends.closed().await;
 }
 
+/// Answers all requests with an error while the agent waits for the state that it has lost.
+pub(crate) async fn refuse_while_refilling(listener: &UnixListener) -> Infallible {
+    let refuse = async |_| {
+        let failure = Failure::failed(
+            "this node's state was damaged, and it waits for another node to send it; containers keep running",
+        )
+        .help("start the agent of another node. If none is left, stop this agent, move its state directory away, and run `wharfie restore` with a backup");
+        let status = StatusCode::SERVICE_UNAVAILABLE;
+        Ok::<_, Infallible>(error_response(status, failure))
+    };
+    loop {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                let mut http = http1::Builder::new();
+                let (io, service) = (TokioIo::new(stream), service_fn(refuse));
+                tokio::spawn(http.keep_alive(false).serve_connection(io, service));
+            }
+            Err(_) => tokio::time::sleep(ACCEPT_RETRY_PAUSE).await,
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
@@ -204,6 +230,35 @@ mod tests {
         let read: io::Result<usize> = tokio::time::timeout(TEST_TIMEOUT, read).await.unwrap();
         drop(read);
         String::from_utf8_lossy(&all).into_owned()
+    }
+
+    #[tokio::test]
+    async fn a_panic_fails_only_its_request() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut client = TcpStream::connect(listener.local_addr().unwrap())
+            .await
+            .unwrap();
+        async fn crash() -> &'static str {
+            panic!("a bug")
+        }
+        let router = Router::new()
+            .route("/", get(crash))
+            .route("/next", get(async || "served"));
+        let limits = ConnectionLimits {
+            total: 1,
+            per_address: 1,
+            idle: TEST_TIMEOUT,
+            lifetime: None,
+        };
+        let server = LimitedServer::new("test", limits);
+        tokio::spawn(async move { server.serve(listener, router, Arc::default()).await });
+        let next = b"GET /next HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
+        client.write_all(&[GET, next].concat()).await.unwrap();
+        let answers = read_all(&mut client).await;
+        assert!(
+            answers.starts_with("HTTP/1.1 500") && answers.ends_with("served"),
+            "{answers}"
+        );
     }
 
     #[tokio::test]

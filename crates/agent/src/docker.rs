@@ -102,7 +102,7 @@ impl Cluster for Backend {
     }
 
     fn places(&self) -> Vec<schedule::Node> {
-        self.0.snapshot().places
+        self.0.snapshot().places.clone()
     }
 
     fn connect<'a>(&'a self, node: &'a Node) -> BoxFuture<'a, Result<Box<dyn Connection>, String>> {
@@ -146,7 +146,7 @@ impl Cluster for Backend {
             is_built,
         };
         let mut images: Vec<_> = dom0.map(|name| image("", name, true)).collect();
-        for (stack, entry) in self.0.cache.stacks() {
+        for (stack, entry) in self.0.cache.stacks().iter() {
             let project = &entry.stack.project;
             for service in project
                 .services
@@ -154,7 +154,7 @@ impl Cluster for Backend {
                 .chain(project.disabled_services.values())
             {
                 images.push(image(
-                    &stack,
+                    stack,
                     names::image(project, service),
                     service.build.is_some(),
                 ));
@@ -162,7 +162,7 @@ impl Cluster for Backend {
                     .volumes
                     .iter()
                     .filter(|mount| mount.kind == MountKind::Image);
-                images.extend(mounted.map(|mount| image(&stack, mount.source.clone(), false)));
+                images.extend(mounted.map(|mount| image(stack, mount.source.clone(), false)));
             }
         }
         images

@@ -1,6 +1,7 @@
 //! Parts of HTTP handlers: error responses, streamed responses, and a count of active requests.
 
 use std::convert::Infallible;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -9,7 +10,7 @@ use axum::body::{Body, Bytes};
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
-use futures_util::StreamExt;
+use futures_util::{FutureExt, StreamExt};
 use http_body_util::LengthLimitError;
 use hyper::body::Incoming;
 use hyper::service::{Service, service_fn};
@@ -42,7 +43,7 @@ pub(crate) enum Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IfRevision(pub(crate) Option<u64>);
 
-/// Serves routes with two extensions on each request.
+/// Serves routes with two extensions on each request. A panic fails only its request.
 pub(crate) fn with_extensions(
     router: Router,
     (one, other): (
@@ -54,8 +55,16 @@ pub(crate) fn with_extensions(
     service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(one.clone());
         request.extensions_mut().insert(other.clone());
-        router.call(request)
+        AssertUnwindSafe(router.call(request))
+            .catch_unwind()
+            .map(|response| response.unwrap_or_else(|_| Ok(crash_response())))
     })
+}
+
+fn crash_response() -> Response {
+    let failure = Failure::failed("the request has crashed in the agent")
+        .help("this is a bug: please report it with the agent's log");
+    error_response(StatusCode::INTERNAL_SERVER_ERROR, failure)
 }
 
 /// Counts an active request. The agent does not stop by itself while there are any.

@@ -12,7 +12,7 @@
 //! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images      boot    stack files, dom0
 //! context    store, settings, nodes, Engine, cached state, notifications
 //! nodes      the other nodes, and streams to them      handler, json    parts of HTTP handlers      detached    other processes
-//! traces     spans
+//! traces     spans      supervisor    owns the loops      executors    threads, their lag, the watchdog
 //! ```
 
 mod accept;
@@ -23,6 +23,7 @@ mod dashboard;
 mod detached;
 mod docker;
 mod dockermod;
+mod executors;
 mod forward;
 mod guards;
 mod handler;
@@ -45,6 +46,7 @@ mod rest;
 mod runtime_dir;
 mod secrets;
 mod stacks;
+mod supervisor;
 mod templates;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
@@ -62,7 +64,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, Notify};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
@@ -73,6 +75,7 @@ use crate::context::Context;
 use crate::context::cache::DECIDED;
 use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
+use crate::executors::{Executors, blocking};
 use crate::images::ImageManager;
 use crate::ingress::{CertificateManager, IngressManager};
 use crate::jobs::JobManager;
@@ -131,11 +134,12 @@ impl Agent {
         replica: Arc<Replica>,
         (cluster, peers): (Option<Arc<Cluster>>, Arc<dyn Peers>),
         log: log::Log,
+        executors: Arc<Executors>,
     ) -> Result<(Arc<Self>, axum::Router), Failure> {
         let report = tokio::sync::watch::Sender::default();
         let nodes = Arc::new(Nodes::new(peers, report.subscribe()));
         let templates = Templates::new(Arc::clone(&replica), Arc::clone(&nodes));
-        let context = Context::open(replica, settings, Arc::clone(&nodes))?;
+        let context = Context::open(replica, settings, Arc::clone(&nodes), executors)?;
         let docker = docker::router(&context);
         let users = dockermod::Users::new(Arc::clone(&context), docker.clone());
         let dockermod = DockermodListener::new(Service::new(nodes, templates).with_users(users));
@@ -181,30 +185,44 @@ impl Agent {
         volumes::offer(&context.nodes, &agent.volumes);
         let api = http::router(Arc::clone(&agent));
         proxy::offer_agent(&context.nodes, api.clone());
-        tokio::spawn(observe::follow_engine(Arc::clone(&stacks)));
-        tokio::spawn(Arc::clone(&agent.jobs).run());
-        tokio::spawn(images::keep_images(images));
-        tokio::spawn(Arc::clone(&secrets.identity).run());
-        tokio::spawn(secrets::run(secrets));
-        tokio::spawn(metrics::export_traces(Arc::clone(&context)));
-        tokio::spawn(metrics::record_history(Arc::clone(&agent.metrics)));
-        tokio::spawn(observe::publish(Arc::clone(&context)));
-        tokio::spawn(network::reconcile(Arc::clone(&networks)));
-        tokio::spawn(network::probe_peers(Arc::clone(&networks)));
-        tokio::spawn(network::track_underlay(Arc::clone(&networks)));
-        tokio::spawn(zone::reconcile(Arc::clone(&zone)));
-        tokio::spawn(lan::reconcile(Arc::clone(&lan)));
-        tokio::spawn(ingress::reconcile(ingress));
-        tokio::spawn(ingress::maintain_certificates(certificates));
+        let loops = &context.loops;
+        loops.spawn(
+            "the Engine's events",
+            observe::follow_engine(Arc::clone(&stacks)),
+        );
+        loops.spawn("jobs", Arc::clone(&agent.jobs).run());
+        loops.spawn("kept images", images::keep_images(images));
+        loops.spawn("identity tokens", Arc::clone(&secrets.identity).run());
+        loops.spawn("secrets", secrets::run(secrets));
+        loops.spawn("traces", metrics::export_traces(Arc::clone(&context)));
+        loops.spawn("usage", metrics::record_history(Arc::clone(&agent.metrics)));
+        loops.spawn("sending reports", observe::publish(Arc::clone(&context)));
+        loops.spawn(
+            "failed writes",
+            Arc::clone(&context).follow_write_failures(),
+        );
+        loops.spawn("networks", network::reconcile(Arc::clone(&networks)));
+        loops.spawn(
+            "network probes",
+            network::probe_peers(Arc::clone(&networks)),
+        );
+        loops.spawn(
+            "the underlay",
+            network::track_underlay(Arc::clone(&networks)),
+        );
+        loops.spawn("the DNS zone", zone::reconcile(Arc::clone(&zone)));
+        loops.spawn("LAN addresses", lan::reconcile(Arc::clone(&lan)));
+        loops.spawn("the proxy", ingress::reconcile(ingress));
+        loops.spawn("certificates", ingress::maintain_certificates(certificates));
         let observer = Observer {
             boot: boot::BootManager::start(Arc::clone(&context)),
-            context,
+            context: Arc::clone(&context),
             networks,
             zone,
             lan,
             stacks,
         };
-        tokio::spawn(observer.run(report));
+        loops.spawn("the node's report", observer.run(report));
         Ok((agent, api))
     }
 
@@ -314,10 +332,22 @@ impl Agent {
 /// Runs an agent until a signal or a client stops it.
 #[must_use]
 pub fn run(start: Start) -> BoxFuture<'static, Result<(), Failure>> {
-    Box::pin(run_until_stopped(start))
+    Box::pin(async {
+        let (executors, _threads) = Executors::start()?;
+        let main = executors.main.handle.clone();
+        let ended = main.spawn(run_until_stopped(start, executors)).await;
+        ended.unwrap_or_else(|_| Err(crashed("the agent's main task has crashed")))
+    })
 }
 
-async fn run_until_stopped(start: Start) -> Result<(), Failure> {
+/// The failure of an agent that has lost one of its tasks.
+fn crashed(what: impl std::fmt::Display) -> Failure {
+    Failure::failed(format!("{what}; containers keep running")).help(
+        "start the agent again, unless systemd does. This is a bug: please report it with the log above",
+    )
+}
+
+async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<(), Failure> {
     let settings = start.settings()?;
     let log = log::init(settings.log_level, settings.log_format);
     let problems = boot::prepare_host(&settings, start.prepare_only).await;
@@ -337,10 +367,9 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     }
     let store = open(&settings.state_dir).await?;
     let socket = settings.socket.clone();
-    let listener = http::bind(&socket, settings.socket_group.as_deref()).await?;
-    boot::start_dom0(&settings).await;
     let time = u64::try_from(context::now()).unwrap_or(0);
-    let replica = Arc::new(Replica::open(Arc::new(store), NodeId::NONE, time)?);
+    let replica = Arc::new(Replica::open(store, NodeId::NONE, time)?);
+    replica.keep_unstored(wharfie_access::directory::ACCESS);
     replica.set_options(Options {
         history: settings.history,
     });
@@ -353,24 +382,39 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     for kind in wharfie_core::secrets::Kind::ALL {
         replica.set_history(kind.word(), secrets::HISTORY);
     }
+    let listener = http::bind(&socket, settings.socket_group.as_deref()).await?;
+    boot::start_dom0(&settings).await;
     let streams = Arc::new(IncomingConnections::default());
     let config = cluster_config(&settings);
     let services = Arc::clone(&streams) as _;
-    let cluster = Cluster::open(config, Arc::clone(&replica), services).await;
+    let mesh_runtime = executors.mesh.handle.clone();
+    let cluster = Cluster::open(config, Arc::clone(&replica), services, mesh_runtime).await;
     let cluster = match cluster {
         Ok(cluster) => cluster,
         Err(e) => return Err(members::failure(e).await),
     };
+    tokio::select! {
+        // With a whole store the refill ends at once, before a waiting request could be refused.
+        biased;
+        refilled = cluster.refill() => refilled?,
+        never = accept::refuse_while_refilling(&listener) => match never {},
+        _ = terminate.recv() => return Ok(()),
+        _ = interrupt.recv() => return Ok(()),
+    }
     // Subscribe before the desired state is read, so that no change is missed.
     let events = cluster.events();
     let peers: Arc<dyn Peers> = Arc::new(ClusterPeers::new(Arc::clone(&cluster)));
     let ways = (Some(Arc::clone(&cluster)), peers);
-    let (agent, api) = Agent::start(start, settings.clone(), replica, ways, log)?;
+    let (agent, api) = Agent::start(start, settings.clone(), replica, ways, log, executors)?;
     let (context, stacks) = (Arc::clone(&agent.context), Arc::clone(&agent.stacks));
     open_first(&agent.dockermod, &settings).await?;
     guards::warn(&agent.start, &settings);
     let followed = Arc::clone(&stacks);
-    tokio::spawn(stacks::follow(Arc::clone(&cluster), events, followed));
+    let loops = &context.loops;
+    loops.spawn(
+        "changes in the cluster",
+        stacks::follow(Arc::clone(&cluster), events, followed),
+    );
     streams.attach(&context.nodes);
     agent
         .docker_socket
@@ -387,9 +431,9 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
         dashboard: dashboard::router(Arc::clone(&agent), api.clone()),
         docker: agent.docker.clone(),
     };
-    let listeners = tokio::spawn(access::listen(Arc::clone(&agent.access), apis));
+    let listeners = loops.spawn("logins", access::listen(Arc::clone(&agent.access), apis));
     let over = Arc::new(Notify::new());
-    let served = {
+    let mut served = {
         let over = Arc::clone(&over);
         tokio::spawn(accept::serve_local(
             listener,
@@ -400,10 +444,13 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
     };
     let reason = loop {
         tokio::select! {
-            _ = terminate.recv() => break "SIGTERM",
-            _ = interrupt.recv() => break "SIGINT",
-            () = agent.end.notified() => break "request of a client",
-            () = agent.idle() => break "idle for longer than idle-exit",
+            _ = terminate.recv() => break Ok("SIGTERM"),
+            _ = interrupt.recv() => break Ok("SIGINT"),
+            () = agent.end.notified() => break Ok("request of a client"),
+            () = agent.idle() => break Ok("idle for longer than idle-exit"),
+            stopped = loops.stopped_loop() => break Err(stopped.to_string()),
+            task = cluster.failed() => break Err(format!("the cluster's task \"{task}\" has stopped")),
+            _ = &mut served => break Err("the agent's socket is no longer served".to_owned()),
             _ = hangup.recv() => {
                 if let Err(failure) = agent.reload().await {
                     warn!("keeping the previous settings: {}", failure.text());
@@ -411,7 +458,10 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
             }
         }
     };
-    info!(reason, "agent stops; containers keep running");
+    match &reason {
+        Ok(reason) => info!(reason, "agent stops; containers keep running"),
+        Err(reason) => error!(reason, "agent stops; containers keep running"),
+    }
     // Remove the socket first, so that new clients start another agent.
     agent.docker_socket.close();
     let _ = std::fs::remove_file(&socket);
@@ -421,10 +471,15 @@ async fn run_until_stopped(start: Start) -> Result<(), Failure> {
         context.close();
         lan::extend_for_shutdown(&agent.lan).await;
         tokio::join!(observe::leave(&context), metrics::flush_traces(&context));
+        let served = async {
+            if !served.is_finished() {
+                let _ = served.await;
+            }
+        };
         tokio::join!(served, agent.dockermod.close(), cluster.stop())
     };
     let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, drained).await;
-    Ok(())
+    reason.map(drop).map_err(crashed)
 }
 
 impl Agent {
@@ -504,10 +559,10 @@ async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Resul
 }
 
 /// Opens the store. Waits for another agent that is stopping.
-async fn open(dir: &std::path::Path) -> Result<Store, Failure> {
+async fn open(dir: &std::path::Path) -> Result<Arc<Store>, Failure> {
     let deadline = tokio::time::Instant::now() + TAKE_OVER_TIMEOUT;
     loop {
-        match Store::open(dir) {
+        match blocking(|| wharfie_cluster::open_store(dir)) {
             Err(wharfie_cluster::Error::InUse { .. }) if tokio::time::Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -1,6 +1,8 @@
 //! The agent's log: text or JSON on standard error. Level and format can change at runtime.
 
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::filter::Targets;
@@ -12,6 +14,36 @@ use wharfie_api::settings::{Format, Level};
 /// The subscriber below the layer that writes the lines.
 type FilteredRegistry = Layered<reload::Layer<Targets, Registry>, Registry>;
 type LineLayer = Box<dyn Layer<FilteredRegistry> + Send + Sync>;
+
+/// Largest number of lines that wait for standard error. Further ones are dropped.
+const MAX_QUEUED_LINES: usize = 1_024;
+
+/// Writes one line to standard error, which blocks if the journal or the disk is slow. So threads that must not wait
+/// leave their lines to another one.
+struct LineWriter;
+
+impl Write for LineWriter {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        static QUEUE: LazyLock<SyncSender<Vec<u8>>> = LazyLock::new(|| {
+            let (queue, lines) = sync_channel::<Vec<u8>>(MAX_QUEUED_LINES);
+            std::thread::spawn(|| {
+                lines
+                    .into_iter()
+                    .for_each(|line| drop(io::stderr().write_all(&line)))
+            });
+            queue
+        });
+        match crate::executors::must_not_wait() {
+            true => drop(QUEUE.try_send(line.to_vec())),
+            false => io::stderr().write_all(line)?,
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// Handles to change the log.
 pub(crate) struct Log {
@@ -44,12 +76,12 @@ fn lines(format: Format) -> LineLayer {
             .json()
             .flatten_event(true)
             .with_target(false)
-            .with_writer(std::io::stderr)
+            .with_writer(|| LineWriter)
             .boxed(),
         Format::Text => fmt::layer()
             .with_target(false)
-            .with_ansi(std::io::stderr().is_terminal())
-            .with_writer(std::io::stderr)
+            .with_ansi(io::stderr().is_terminal())
+            .with_writer(|| LineWriter)
             .boxed(),
     }
 }

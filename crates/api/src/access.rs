@@ -17,6 +17,34 @@ pub struct UserInfo {
     pub user: User,
 }
 
+/// Query of the requests that remove a user or revoke a credential.
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct RevokeQuery {
+    /// Whether the answer lists the nodes that lack the change. Otherwise it is `null`.
+    pub unconfirmed: bool,
+}
+
+/// Result of removing a user or revoking a credential.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct Revoked {
+    /// Names of the nodes that have not confirmed that they store the change.
+    pub unconfirmed: Vec<String>,
+}
+
+impl Revoked {
+    /// What the user has to know, if a node lacks the change.
+    #[must_use]
+    pub fn warning(&self) -> Option<String> {
+        (!self.unconfirmed.is_empty()).then(|| {
+            format!(
+                "the change is not stored on {} yet, so the login may still work there until it arrives; `wharfie status` shows nodes that are down or cannot write",
+                self.unconfirmed.join(", ")
+            )
+        })
+    }
+}
+
 /// `POST /v1/users`.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct NewUser {

@@ -149,12 +149,11 @@ async fn begin(plan: Planned, members: &[Record], quic: bool, network: &Network)
     let transport: Arc<dyn Transport> = if quic {
         let listen = Listen {
             address: plan.member.addresses[0],
-            silence: Timing::default().silence(),
+            timing: Timing::default(),
             discover: false,
         };
         drop(plan.socket);
-        let bound =
-            QuicTransport::bind(plan.identity.secret(), &listen, membership.peer_policy()).await;
+        let bound = QuicTransport::bind(plan.identity.secret(), &listen, membership.peer_policy());
         Arc::new(bound.unwrap())
     } else {
         Arc::new(network.plug(plan.id, membership.peer_policy()))

@@ -27,7 +27,7 @@ pub mod wire;
 use async_recursion::async_recursion as compiled_here;
 
 pub use clock::{Clock, MAX_AHEAD_MS, Stamp};
-pub use cluster::{Cluster, ClusterError, Config, Node, Place, State};
+pub use cluster::{Cluster, ClusterError, Config, Node, Place, State, open_store};
 pub use id::{NodeId, NotAnId};
 pub use identity::Identity;
 pub use mesh::{Event, Mesh, Services};
@@ -37,7 +37,7 @@ pub use replica::{
     Refusal, Replica, Summary, TOMBSTONE_TTL_MS, Version, decode, encode,
 };
 pub use store::{
-    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, Error, FILE as STORE_FILE, FORMAT, Options, PREVIOUS_FILE,
-    Store,
+    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, Error, FILE as STORE_FILE, FORMAT, MEMBERS_FILE, Options,
+    PREVIOUS_FILE, Store,
 };
 pub use token::Token;

@@ -48,9 +48,10 @@ impl Roster {
     /// # Errors
     /// The store cannot be read.
     pub fn read(replica: &Replica) -> Result<Self, store::Error> {
-        let removed: BTreeSet<NodeId> = replica
-            .list(REMOVED)?
-            .into_iter()
+        let unstored = replica.unstored().into_iter();
+        let removed: BTreeSet<NodeId> = unstored
+            .filter(|record| record.kind == REMOVED && record.value.is_some())
+            .chain(replica.list(REMOVED)?)
             .filter_map(|record| record.name.parse().ok())
             .collect();
         let mut members = BTreeMap::new();

@@ -58,6 +58,9 @@ pub enum Liveness {
     Down,
 }
 
+/// Streams between nodes survive a pause of 10 s, with a margin for a busy machine.
+const MIN_LINK_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// Timeouts of failure detection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Timing {
@@ -74,10 +77,22 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// A link without any traffic for this long is lost.
+    /// A peer whose link has no traffic for this long becomes a suspect.
     #[must_use]
     pub fn silence(&self) -> Duration {
         self.failure_timeout / 2
+    }
+
+    /// A link without any traffic for this long ends, with its streams.
+    #[must_use]
+    pub fn link_timeout(&self) -> Duration {
+        MIN_LINK_TIMEOUT.max(2 * self.failure_timeout)
+    }
+
+    /// A node that was admitted and makes no contact within this time has failed to join.
+    #[must_use]
+    pub fn join_grace(&self) -> Duration {
+        20 * self.failure_timeout
     }
 
     /// How long a suspect has to refute that it is down.
@@ -236,6 +251,15 @@ impl Swim {
         self.apply(updates);
         // The peer answers even if it is believed to be down, and then starts a new run.
         let _ = self.foca.announce(peer, &mut self.runtime);
+        self.collect(now)
+    }
+
+    /// Handles a link that has traffic again after a silence. The peer may be believed down by now,
+    /// and refutes that when it is addressed.
+    pub fn resumed(&mut self, node: NodeId, now: Instant) -> Vec<Outgoing> {
+        if let Some(member) = self.member(node) {
+            let _ = self.foca.announce(*member.id(), &mut self.runtime);
+        }
         self.collect(now)
     }
 

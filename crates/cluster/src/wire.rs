@@ -32,7 +32,7 @@ macro_rules! messages {
 
 messages! {
     1 Opening, 2 Hello, 3 Records, 4 Durable, 5 Report, 6 Compare, 7 Differences, 8 Missing,
-    9 JoinRequest, 10 JoinReply, 11 Opened, 12 MemberUpdates,
+    9 JoinRequest, 10 JoinReply, 11 Opened, 12 MemberUpdates, 13 Time,
 }
 
 /// First frame of a stream: names the service that it is for.
@@ -141,6 +141,10 @@ pub struct Missing {
 /// Changes of members. Nodes of a large cluster forward them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberUpdates(pub Vec<foca::Member<Life>>);
+
+/// The sender's clock, in milliseconds since 1970.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Time(pub u64);
 
 /// Asks the issuing node of a token to admit a new node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

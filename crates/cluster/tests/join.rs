@@ -2,21 +2,28 @@
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::runtime::Handle;
 use wharfie_cluster::mesh::{Services, now_millis};
 use wharfie_cluster::swim::Timing;
-use wharfie_cluster::transport::{BoxFuture, Stream};
+use wharfie_cluster::transport::{BoxFuture, Listen, QuicTransport, Stream};
 use wharfie_cluster::wire::{self, Opened};
-use wharfie_cluster::{Cluster, Config, Key, NodeId, Replica, State, Store, Token};
+use wharfie_cluster::{
+    Cluster, Config, Key, MEMBERS_FILE, NodeId, Replica, STORE_FILE, State, Token, open_store,
+};
 
-struct Nothing;
+struct Echo;
 
-impl Services for Nothing {
+impl Services for Echo {
     fn serve(&self, _: NodeId, _: String, mut stream: Stream) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let _ = wire::send(&mut stream, &Opened { refusal: None }).await;
+            let (mut read, mut write) = tokio::io::split(stream);
+            let _ = tokio::io::copy(&mut read, &mut write).await;
         })
     }
 }
@@ -33,24 +40,35 @@ fn free_port() -> SocketAddr {
 }
 
 async fn open(config: &Config) -> Arc<Cluster> {
+    open_on(config, Handle::current()).await
+}
+
+async fn open_on(config: &Config, mesh_runtime: Handle) -> Arc<Cluster> {
     // Tasks of an agent that has just stopped may hold the store for a moment.
-    let mut store = Store::open(&config.dir);
+    let mut store = open_store(&config.dir);
     eventually("the store is free", || {
         if store.is_err() {
-            store = Store::open(&config.dir);
+            store = open_store(&config.dir);
         }
         store.is_ok()
     })
     .await;
-    let store = Arc::new(store.unwrap());
-    let replica = Replica::open(store, NodeId::default(), now_millis()).unwrap();
-    Cluster::open(config.clone(), Arc::new(replica), Arc::new(Nothing))
-        .await
-        .unwrap()
+    let replica = Replica::open(store.unwrap(), NodeId::default(), now_millis()).unwrap();
+    let cluster = Cluster::open(
+        config.clone(),
+        Arc::new(replica),
+        Arc::new(Echo),
+        mesh_runtime,
+    );
+    cluster.await.unwrap()
 }
 
 impl Node {
     async fn new(name: &str) -> Self {
+        Self::with(name, Timing::default(), Handle::current()).await
+    }
+
+    async fn with(name: &str, timing: Timing, mesh_runtime: Handle) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let address = free_port();
         let config = Config {
@@ -59,10 +77,10 @@ impl Node {
             listen: address,
             advertise: vec![address],
             discover: false,
-            timing: Timing::default(),
+            timing,
             software: "test".to_owned(),
         };
-        let cluster = open(&config).await;
+        let cluster = open_on(&config, mesh_runtime).await;
         Self {
             dir,
             config,
@@ -376,4 +394,102 @@ async fn a_removed_node_rejoins_with_its_objects() {
     let error = b.cluster.join(&a.token().await, None, false).await;
     let text = error.unwrap_err().to_string();
     assert!(text.contains("have stack of-b"), "{text}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stream_outlives_a_pause_in_which_its_peer_is_down() {
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
+    let a = Node::new("a").await;
+    let b = Node::with("b", Timing::default(), runtime.handle().clone()).await;
+    b.cluster.join(&a.token().await, None, false).await.unwrap();
+    eventually("b is up", || a.sees("b") == Some(State::Up)).await;
+    let mut stream = a.cluster.stream(b.cluster.me(), "echo").await.unwrap();
+
+    let (resume, resumed) = std::sync::mpsc::channel::<()>();
+    runtime.spawn(async move { resumed.recv() });
+    eventually("b is down", || a.sees("b") == Some(State::Down)).await;
+    stream.write_u8(7).await.unwrap();
+    drop(resume);
+    assert_eq!(stream.read_u8().await.unwrap(), 7);
+    eventually("both are up", || {
+        a.sees("b") == Some(State::Up) && b.sees("a") == Some(State::Up)
+    })
+    .await;
+    stream.write_u8(8).await.unwrap();
+    assert_eq!(stream.read_u8().await.unwrap(), 8);
+    runtime.shutdown_background();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_does_not_finish_its_join_is_withdrawn() {
+    let failure_timeout = Duration::from_millis(250);
+    let a = Node::with("a", Timing { failure_timeout }, Handle::current()).await;
+    let token = a.token().await;
+    let listen = Listen {
+        address: free_port(),
+        timing: Timing::default(),
+        discover: false,
+    };
+    let transport = QuicTransport::bind([9; 32], &listen, Arc::new(|_, _| Ok(()))).unwrap();
+    let request = wire::JoinRequest {
+        version: wire::VERSION,
+        software: "test".to_owned(),
+        secret: token.secret,
+        name: "b".to_owned(),
+        port: listen.address.port(),
+        addresses: Vec::new(),
+        time: now_millis(),
+        brings: Vec::new(),
+    };
+    let welcome = wharfie_cluster::join::request_join(&transport, &token, &request).await;
+    assert_eq!(welcome.unwrap().1.len(), 2, "both are members");
+    eventually("b is no member", || a.sees("b").is_none()).await;
+    // The name and the token are free again.
+    let b = Node::new("b").await;
+    b.cluster.join(&token, None, false).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn members_with_damaged_stores_wait_for_one_that_has_the_state() {
+    let (a, b) = pair().await;
+    let c = Node::new("c").await;
+    c.cluster.join(&a.token().await, None, false).await.unwrap();
+    a.put("shop", 1).await;
+    let members = |node: &Node| std::fs::read(node.dir.path().join(MEMBERS_FILE)).ok();
+    eventually("all have saved all members", || {
+        members(&a).is_some() && members(&a) == members(&b) && members(&a) == members(&c)
+    })
+    .await;
+    let mut stopped = Vec::new();
+    for node in [a, b, c] {
+        node.cluster.stop().await;
+        drop(node.cluster);
+        eventually("the store is closed", || {
+            open_store(node.dir.path()).is_ok()
+        })
+        .await;
+        stopped.push((node.dir, node.config));
+    }
+    std::fs::write(stopped[1].0.path().join(STORE_FILE), []).unwrap();
+    std::fs::remove_file(stopped[2].0.path().join(STORE_FILE)).unwrap();
+
+    let (b, c) = (open(&stopped[1].1).await, open(&stopped[2].1).await);
+    let refill = |node: &Arc<Cluster>| {
+        let node = Arc::clone(node);
+        tokio::spawn(async move {
+            node.refill().await.unwrap();
+            node.replica().get("stack", "shop").unwrap().is_some()
+        })
+    };
+    let refilled = [refill(&b), refill(&c)];
+    let comparisons = || {
+        let mesh = b.mesh().unwrap();
+        mesh.traffic().reconciliations.load(Ordering::SeqCst)
+    };
+    eventually("b has asked c in vain", || comparisons() > 3).await;
+    let _a = open(&stopped[0].1).await;
+    for has_the_stack in refilled {
+        assert!(has_the_stack.await.unwrap());
+    }
 }

@@ -137,7 +137,7 @@ async fn changes_reach_all_nodes_and_are_confirmed() {
     let again = many.nodes[0]
         .replicate(&[record], 5, Duration::from_secs(10))
         .await;
-    assert_eq!(again, 5);
+    assert_eq!(again.len(), 4);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,7 +306,7 @@ async fn an_invalid_record_blocks_nothing() {
     );
     // No other node confirms it, however often it is sent.
     let wait = Duration::from_millis(1_500);
-    assert_eq!(many.nodes[0].replicate(&[poison], 3, wait).await, 1);
+    assert_eq!(many.nodes[0].replicate(&[poison], 3, wait).await, [].into());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -331,7 +331,7 @@ async fn late_confirmations_count() {
         node.replicate(&[record], 3, patience).await
     });
     many.network.heal();
-    assert_eq!(count.await.unwrap(), 3);
+    assert_eq!(count.await.unwrap().len(), 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UdpSocket;
 use wharfie_cluster::identity::Identity;
+use wharfie_cluster::swim::Timing;
 use wharfie_cluster::transport::{
     BindError, CloseReason, Ended, Link, Listen, Purpose, QuicTransport, Transport, Unreachable,
 };
@@ -23,11 +24,11 @@ async fn bind_at(
 ) -> (QuicTransport, SocketAddr) {
     let listen = Listen {
         address: (address, 0).into(),
-        silence: Duration::from_secs(2),
+        timing: Timing::default(),
         discover: false,
     };
     let policy = Arc::new(move |_, _| policy);
-    let transport = QuicTransport::bind(Identity::new().secret(), &listen, policy).await;
+    let transport = QuicTransport::bind(Identity::new().secret(), &listen, policy);
     let transport = transport.unwrap();
     let at = transport.local_address();
     (transport, at)
@@ -142,10 +143,10 @@ async fn an_address_in_use_is_reported() {
     let (_a, at) = bind(Ok(())).await;
     let listen = Listen {
         address: at,
-        silence: Duration::from_secs(2),
+        timing: Timing::default(),
         discover: false,
     };
-    let error = QuicTransport::bind([7; 32], &listen, Arc::new(|_, _| Ok(()))).await;
+    let error = QuicTransport::bind([7; 32], &listen, Arc::new(|_, _| Ok(())));
     assert!(matches!(error, Err(BindError::InUse(seen)) if seen == at));
 }
 

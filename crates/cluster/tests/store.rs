@@ -229,6 +229,40 @@ fn a_foreign_file_is_reported_and_left_alone() {
     assert!(std::fs::read(&file).unwrap().starts_with(b"this is no"));
 }
 
+#[test]
+fn a_file_that_is_cut_short_emptied_or_zeroed_is_damaged() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("state.redb");
+    let value = b"a value that the test finds in the file";
+    let store = Store::open(dir.path()).unwrap();
+    store.set_local("key", Some(value)).unwrap();
+    wharfie_cluster::Identity::load_or_make(dir.path()).unwrap();
+    drop(store);
+    let whole = std::fs::read(&file).unwrap();
+    let zeroed = |page: usize| {
+        let mut bytes = whole.clone();
+        bytes[page * 4096..][..4096].fill(0);
+        bytes
+    };
+    let at = whole.windows(value.len()).position(|w| w == value).unwrap();
+    for (how, bytes) in [
+        ("cut by a page", whole[..whole.len() - 4096].to_vec()),
+        ("cut in its header", whole[..100].to_vec()),
+        ("emptied", Vec::new()),
+        ("zeroed", vec![0; whole.len()]),
+        ("its header zeroed", zeroed(0)),
+        ("a page of data zeroed", zeroed(at / 4096)),
+    ] {
+        std::fs::write(&file, bytes).unwrap();
+        // A second attempt must not find a new, empty store.
+        for _ in 0..2 {
+            let error = wharfie_cluster::open_store(dir.path()).unwrap_err();
+            assert!(matches!(error, Error::Damaged(_)), "{how}: {error}");
+            assert!(error.to_string().contains("state.redb"), "{how}: {error}");
+        }
+    }
+}
+
 /// Writes endlessly and prints each write after it has returned. The test below starts and kills
 /// it.
 #[test]

@@ -19,6 +19,10 @@ pub struct Assignment {
     /// Ids of nodes by task number.
     #[serde(with = "by_node")]
     pub tasks: BTreeMap<u32, String>,
+    /// Tasks that were moved away from a lost node, with the id of that node. If the node returns, it keeps the task's
+    /// container while the entry exists; see [`crate::displaced`].
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub displaced: BTreeSet<(u32, String)>,
     /// The current rollout, or the last one if it failed or was paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
@@ -41,13 +45,14 @@ pub fn changes(
     new: Option<&Assignment>,
 ) -> Vec<(&'static str, Option<serde_json::Value>)> {
     let mut changes = Vec::new();
-    let tasks = |a: Option<&Assignment>| a.map(|a| a.tasks.clone());
-    if tasks(old) != tasks(new) {
-        let alone = tasks(new).map(|tasks| Assignment {
-            tasks,
-            rollout: None,
-        });
-        let value = alone.and_then(|a| serde_json::to_value(a).ok());
+    let without_rollout = |a: &Assignment| Assignment {
+        tasks: a.tasks.clone(),
+        displaced: a.displaced.clone(),
+        rollout: None,
+    };
+    let placed = new.map(without_rollout);
+    if old.map(without_rollout) != placed {
+        let value = placed.and_then(|a| serde_json::to_value(a).ok());
         changes.push((ASSIGNMENT, value));
     }
     let rollout = |a: Option<&Assignment>| a.and_then(|a| a.rollout.clone());
@@ -80,8 +85,8 @@ pub fn merged(stack: &Stack, old: &Assignments, placed: &Tasks, majority: bool) 
             continue;
         }
         let tasks = placed.get(service).cloned().unwrap_or_default();
-        let rollout = before.and_then(|a| a.rollout.clone());
-        assignments.insert(service.clone(), Assignment { tasks, rollout });
+        let before = before.cloned().unwrap_or_default();
+        assignments.insert(service.clone(), Assignment { tasks, ..before });
     }
     assignments
 }
@@ -167,14 +172,26 @@ pub fn share(
         let running = mine.filter(|c| c.is_running()).map(|c| c.number);
         let running: BTreeSet<u32> = running.collect();
         let first = starts_first(stack, service);
+        let is_displaced = |number: u32, node: &str| {
+            !assignment.displaced.is_empty()
+                && assignment.displaced.contains(&(number, node.to_owned()))
+        };
+        for (number, _) in assignment.displaced.iter().filter(|(_, node)| node == me) {
+            if running.contains(number) && assignment.tasks.get(number).is_none_or(|n| n != me) {
+                let aside = share.aside.entry(service.clone()).or_default();
+                aside.insert(*number);
+            }
+        }
         for (number, node) in &assignment.tasks {
             let (number, runs) = (*number, running.contains(number));
             let reported = there.get(&(service.as_str(), number));
             let mut reported = reported.into_iter().flatten();
             if node == me {
                 // It starts once its former node has removed it, unless that node is down. A container that does not run
-                // may be about to start there.
-                let still = reported.any(|r| r.live && r.container.state != State::Dead);
+                // may be about to start there. A displaced one waits for its successor instead.
+                let still = reported.any(|r| {
+                    r.live && r.container.state != State::Dead && !is_displaced(number, r.node)
+                });
                 let numbers = match still && !first && !runs {
                     true => &mut share.aside,
                     false => &mut share.here,

@@ -26,8 +26,6 @@ use crate::snapshot::{ClusterSnapshot, Placement};
 
 /// Time after which a stack is checked even if nothing changed.
 const IDLE_MS: Millis = 60_000;
-/// Pause of a node that is in a minority: the majority coordinates.
-const MINORITY_PAUSE_MS: Millis = 1_000;
 /// Pause until another node has reported what it runs, or answers.
 const RETRY_MS: Millis = 200;
 
@@ -174,11 +172,12 @@ impl StackController {
             return Action::WaitUntil(now + IDLE_MS);
         };
         if !snapshot.is_alone() {
+            // Each node of a minority places tasks for itself, also when a grace period ends.
+            if snapshot.partition == Partition::Minority {
+                return Action::WaitUntil(snapshot.wake.unwrap_or(now + IDLE_MS));
+            }
             if snapshot.coordinator(&self.name) != Some(snapshot.me()) {
                 return Action::WaitUntil(now + IDLE_MS);
-            }
-            if snapshot.partition == Partition::Minority {
-                return Action::WaitUntil(now + MINORITY_PAUSE_MS);
             }
             // The stack came with a new member, which has not reported its containers yet. The placement must wait for
             // the report, since running tasks stay where they are.

@@ -52,7 +52,7 @@ fn group_stacks(
 ) -> Vec<Group> {
     let unconfined = readiness_of(snapshot);
     let mut groups: Vec<Group> = Vec::new();
-    for (name, entry) in snapshot.stored.stacks.clone() {
+    for (name, entry) in BTreeMap::clone(&snapshot.stored.stacks) {
         let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
         if !assigned.any(|id| id == node) {
             continue;
@@ -132,7 +132,7 @@ mod tests {
         stack.project.services.insert("web".to_owned(), web);
         let assignment = Assignment {
             tasks: [(1, node.to_owned())].into(),
-            rollout: None,
+            ..Assignment::default()
         };
         StackEntry {
             stack: Arc::new(stack),
@@ -167,6 +167,7 @@ mod tests {
                 name: id.to_owned(),
                 me: id == "h1",
                 reachable: true,
+                is_back: false,
                 skew: 0,
                 report: Some(Arc::new(report)),
             }
@@ -180,7 +181,7 @@ mod tests {
             nodes: NODES.map(node).into(),
             places: NODES.map(place).into(),
             stored: StoredState {
-                stacks,
+                stacks: Arc::new(stacks),
                 ..StoredState::default()
             },
             partition: Partition::Majority,

@@ -6,8 +6,13 @@ use std::net::IpAddr;
 use serde_json::Value;
 use wharfie_compose::model::{Extensions, FileObject, Project, Service};
 
+use crate::heal::Millis;
+
 /// Name of the extension attribute.
 pub const KEY: &str = "x-wharfie";
+
+/// Default of [`move_after`]. A host that is paused for 10 s keeps its tasks.
+pub const DEFAULT_MOVE_AFTER_MS: Millis = 12_000;
 
 /// When the agent restarts the containers of a service (`x-wharfie.heal`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -220,6 +225,14 @@ pub fn volumes(project: &Project, service: &Service) -> Volumes {
         Some("fresh") => Volumes::Fresh,
         _ => Volumes::Stay,
     }
+}
+
+/// How long a service without other tasks waits for a silent node (`x-wharfie.move-after`).
+#[must_use]
+pub fn move_after(project: &Project, service: &Service) -> Millis {
+    let text = setting(project, service, "move-after").and_then(Value::as_str);
+    let nanoseconds = text.and_then(|text| wharfie_compose::units::parse_duration(text).ok());
+    nanoseconds.map_or(DEFAULT_MOVE_AFTER_MS, |ns| ns / 1_000_000)
 }
 
 /// Whether a service runs only in the partition with the majority of members

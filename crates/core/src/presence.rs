@@ -12,6 +12,8 @@ use crate::schedule::Readiness;
 
 /// Grace period in which a peer can refute that it is down.
 const REFUTE_GRACE_MS: Millis = 100;
+/// Interval of decisions while a node is suspected that has never answered. No event marks the end of that state.
+const UNMET_CHECK_MS: Millis = 500;
 /// Additional grace period in a minority, before it starts the tasks of the other nodes. The network has failed
 /// more likely than most nodes, which then still run their tasks: a short partition starts nothing twice.
 const MINORITY_GRACE_MS: Millis = 5_000;
@@ -182,6 +184,8 @@ pub struct Availability {
     pub partition: Partition,
     /// Whether each member takes tasks, in the order given.
     pub readiness: Vec<Readiness>,
+    /// For each member that is gone without notice, how long it has been silent.
+    pub silences: Vec<Option<Millis>>,
     /// When a grace period ends, if one runs.
     pub wake: Option<Millis>,
     /// Whether another node came back a moment ago. Its last report may be from before it was away.
@@ -205,7 +209,7 @@ impl Presence {
         let back = members.iter().filter(|m| m.is_back(now));
         let settled = back.map(|m| m.since + RESYNC_MS).max();
         let mut wake = settled;
-        let mut readiness = Vec::new();
+        let (mut readiness, mut silences) = (Vec::new(), Vec::new());
         let grace = minority_grace(members);
         for member in members {
             let (ready, until) = match self.readiness(member, times, grace, describe) {
@@ -215,12 +219,20 @@ impl Presence {
                 }
                 known => known,
             };
-            wake = wake.into_iter().chain(until).min();
+            let is_unmet = member.liveness == Liveness::Suspect && !self.met.contains(member.id);
+            let check = is_unmet.then_some(now + UNMET_CHECK_MS);
+            wake = wake.into_iter().chain(until).chain(check).min();
+            let has_left = member.report.is_some_and(|r| r.going || r.leaving);
+            let is_silent = matches!(ready, Readiness::Gone(_))
+                && !(member.may_answer() || member.drained || has_left);
+            let silent_since = self.down_since(member, times) - times.failure_timeout + grace;
+            silences.push(is_silent.then_some((now - silent_since).max(0)));
             readiness.push(ready);
         }
         Availability {
             partition,
             readiness,
+            silences,
             wake,
             unsettled: settled.is_some(),
         }
@@ -252,6 +264,12 @@ impl Presence {
             self.regained = now;
         }
         self.isolated = isolated;
+    }
+
+    /// Since when a member counts as down. A node in a minority cannot tell which others are down, so their time starts
+    /// again when it leaves the minority.
+    fn down_since(&self, member: &Member<'_>, times: &Times) -> Millis {
+        member.since.max(self.regained + times.failure_timeout)
     }
 
     /// Since when the Engine of a node does not answer, if it does not.
@@ -289,9 +307,7 @@ impl Presence {
                 // The host shut down in order: nothing runs there.
                 Some(r) if r.going => (Readiness::Gone(why), None),
                 _ => {
-                    // A node in a minority cannot tell which others are down. Their grace period starts again when it
-                    // leaves the minority.
-                    let since = member.since.max(self.regained + times.failure_timeout);
+                    let since = self.down_since(member, times);
                     let start = match self.met.contains(member.id) {
                         true => 0,
                         false => expected_until(began, times.booted),

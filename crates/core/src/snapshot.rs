@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::assignment::{self, Assignment, Assignments, Reported};
 use crate::desired::{Stack, task};
+use crate::displaced::{self, DISPLACED_LEVEL};
 use crate::heal::Millis;
 use crate::observed::{Container, State};
 use crate::presence::{Availability, Describe, Member, Partition, Presence, Times};
@@ -13,7 +14,7 @@ use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
 use crate::schedule::{self, Cluster, Port, Readiness, Tasks};
 use crate::share::LocalTasks;
-use crate::{pod, shared};
+use crate::{extension, pod, shared};
 
 /// A stack as the store has it.
 #[derive(Debug, Clone, Default)]
@@ -35,6 +36,8 @@ pub struct NodeSnapshot {
     pub me: bool,
     /// Whether it answers, or is only suspected to be down.
     pub reachable: bool,
+    /// Whether it came back a moment ago. Its report may be from before it was away.
+    pub is_back: bool,
     /// By how many milliseconds its clock is ahead.
     pub skew: Millis,
     /// Its last report.
@@ -58,7 +61,7 @@ impl NodeSnapshot {
 #[derive(Debug, Clone, Default)]
 pub struct StoredState {
     /// All desired stacks, by name.
-    pub stacks: BTreeMap<String, StackEntry>,
+    pub stacks: Arc<BTreeMap<String, StackEntry>>,
     /// Ids of nodes by the names of the local volumes that they have.
     pub volumes: BTreeMap<String, String>,
     /// When stacks were removed, by name. Earlier reports no longer count for them, since their containers are being
@@ -109,16 +112,23 @@ impl ClusterSnapshot {
         let Availability {
             partition,
             readiness,
+            silences,
             wake,
             unsettled,
         } = presence.availability(members, times, describe);
         let coordinators = crate::presence::coordinators(members);
         let coordinators = coordinators.into_iter().map(str::to_owned).collect();
-        let places = members.iter().zip(readiness);
-        let places = places.map(|(member, readiness)| place(member, readiness, &stored));
+        let places = members.iter().zip(readiness).zip(silences);
+        let places = places.map(|((member, readiness), silence)| schedule::Node {
+            silence,
+            ..place(member, readiness, &stored)
+        });
+        let places: Vec<_> = places.collect();
+        let next_move = next_move(&places, &stored).map(|delay| times.now + delay);
+        let wake = wake.into_iter().chain(next_move).min();
         Self {
-            places: places.collect(),
-            nodes: members.iter().map(node).collect(),
+            places,
+            nodes: members.iter().map(|m| node(m, times.now)).collect(),
             stored,
             partition,
             coordinators,
@@ -145,6 +155,13 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn coordinator(&self, stack: &str) -> Option<&str> {
         schedule::coordinator(stack, self.coordinators.iter().map(String::as_str))
+    }
+
+    /// The feature level of a stack's coordinator, if that is another node and has reported.
+    fn coordinator_level(&self, stack: &str) -> Option<u32> {
+        let id = self.coordinator(stack)?;
+        let node = self.nodes.iter().find(|n| n.id == id && !n.me)?;
+        Some(node.report.as_ref()?.level)
     }
 
     /// Whether a node may run tasks again soon but has not reported what it runs.
@@ -219,23 +236,44 @@ impl ClusterSnapshot {
         }
         let name = &stack.project.name;
         let mut cluster = self.cluster();
-        let assigned = tasks(current);
-        cluster.add(stack, &assigned);
-        match schedule::place_if_needed(stack, &assigned, &self.running(name), &cluster) {
+        let running = self.running(name);
+        let mut returns = displaced::returns(self, stack, current);
+        let placed = loop {
+            let mut assigned = tasks(current);
+            returns.iter().for_each(|task| task.apply(&mut assigned));
+            cluster.add(stack, &assigned);
+            let placed = schedule::place_if_needed(stack, &assigned, &running, &cluster);
+            // A task that does not fit its former node stays where it is now.
+            let count = returns.len();
+            returns.retain(|task| placed.as_ref().is_none_or(|p| task.is_in(&p.tasks)));
+            if returns.len() == count {
+                let returned = (count > 0).then(|| schedule::Placement {
+                    tasks: assigned,
+                    ..schedule::Placement::default()
+                });
+                break placed.or(returned);
+            }
+        };
+        let majority = self.partition == Partition::Majority;
+        let mut placement = match placed {
             Some(placed) => Placement {
-                assignments: assignment::merged(
-                    stack,
-                    current,
-                    &placed.tasks,
-                    self.partition == Partition::Majority,
-                ),
+                assignments: assignment::merged(stack, current, &placed.tasks, majority),
                 volumes: placed.volumes,
             },
             None => Placement {
                 assignments: current.clone(),
                 ..Placement::default()
             },
-        }
+        };
+        displaced::update(self, stack, current, &mut placement.assignments);
+        placement
+    }
+
+    /// Whether every service of a stack would still wait for a silent node that has all of its tasks.
+    #[must_use]
+    pub fn awaits(&self, stack: &Stack, node: &str) -> bool {
+        let place = self.places.iter().find(|p| p.id == node);
+        place.is_some_and(|place| move_delays(stack).all(|delay| place.is_awaited(delay)))
     }
 
     /// Closes all nodes but one for new tasks. `why` completes a sentence about each of them.
@@ -261,6 +299,7 @@ impl ClusterSnapshot {
             let assignment = Assignment {
                 tasks: tasks.collect(),
                 rollout,
+                ..Assignment::default()
             };
             (service.clone(), assignment)
         });
@@ -282,6 +321,17 @@ impl ClusterSnapshot {
             // A minority writes no assignments. Its nodes compute the same ones instead.
             Partition::Minority => {
                 placed = self.place(stack, assignments).assignments;
+                &placed
+            }
+            // A released coordinator would leave the tasks displaced for ever.
+            _ if assignments.values().any(|a| !a.displaced.is_empty())
+                && self
+                    .coordinator_level(name)
+                    .is_some_and(|l| l < DISPLACED_LEVEL) =>
+            {
+                let mut released = assignments.clone();
+                released.values_mut().for_each(|a| a.displaced.clear());
+                placed = released;
                 &placed
             }
             Partition::Majority | Partition::Half => assignments,
@@ -387,12 +437,32 @@ pub fn tasks(assignments: &Assignments) -> Tasks {
         .collect()
 }
 
-fn node(member: &Member<'_>) -> NodeSnapshot {
+/// The `x-wharfie.move-after` of each service of a stack.
+fn move_delays(stack: &Stack) -> impl Iterator<Item = Millis> {
+    let services = stack.active.iter();
+    let services = services.filter_map(|name| stack.project.any_service(name));
+    services.map(|service| extension::move_after(&stack.project, service))
+}
+
+/// The time until a service may stop waiting for a silent node.
+fn next_move(places: &[schedule::Node], stored: &StoredState) -> Option<Millis> {
+    let silences = places.iter().filter_map(|place| place.silence);
+    let left = silences.flat_map(|silence| {
+        let delays = stored.stacks.values().flat_map(|e| move_delays(&e.stack));
+        // Runs of jobs wait for the default time.
+        let delays = delays.chain([extension::DEFAULT_MOVE_AFTER_MS]);
+        delays.map(move |delay| delay - silence)
+    });
+    left.filter(|left| *left > 0).min()
+}
+
+fn node(member: &Member<'_>, now: Millis) -> NodeSnapshot {
     NodeSnapshot {
         id: member.id.to_owned(),
         name: member.name.to_owned(),
         me: member.me,
         reachable: member.may_answer(),
+        is_back: member.is_back(now),
         skew: member.skew.unwrap_or(0),
         report: member.report.cloned(),
     }

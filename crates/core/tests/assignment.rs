@@ -34,7 +34,7 @@ fn assigned(tasks: &[(u32, &str)]) -> Assignments {
     let tasks = tasks.iter().map(|(n, node)| (*n, (*node).to_owned()));
     let assignment = Assignment {
         tasks: tasks.collect(),
-        rollout: None,
+        ..Assignment::default()
     };
     [("web".to_owned(), assignment)].into()
 }

@@ -10,6 +10,7 @@ mod growth;
 mod heal;
 mod jobs;
 mod limits;
+mod lost_nodes;
 mod model;
 mod network;
 mod pod;

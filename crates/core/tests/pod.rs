@@ -106,7 +106,7 @@ fn a_pod_is_rolled_out_as_one() {
     let tasks = [(1, "a".to_owned()), (2, "a".to_owned())];
     let assignment = Assignment {
         tasks: tasks.into(),
-        rollout: None,
+        ..Assignment::default()
     };
     let mut assignments: Assignments = (["web", "proxy"].iter())
         .map(|s| ((*s).to_owned(), assignment.clone()))

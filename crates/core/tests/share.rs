@@ -31,7 +31,7 @@ fn stack() -> Stack {
 fn a_task_starts_once_no_live_node_runs_it() {
     let assignment = Assignment {
         tasks: [(1, "me".to_owned())].into(),
-        rollout: None,
+        ..Assignment::default()
     };
     let assignments: Assignments = [("web".to_owned(), assignment)].into();
     let container = Container {

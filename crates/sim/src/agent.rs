@@ -11,6 +11,7 @@ use wharfie_cluster::{Key, Record};
 use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, Assignment, Assignments, ROLLOUT};
 use wharfie_core::controller::remove_surplus;
+use wharfie_core::displaced::DISPLACED_LEVEL;
 use wharfie_core::presence::Presence;
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::{StackController, heal};
@@ -455,6 +456,7 @@ impl Sim {
         let mut report = match host.engine.up {
             true => Report {
                 time: millis,
+                level: DISPLACED_LEVEL,
                 cpus: CPUS,
                 engine: "sim".to_owned(),
                 containers: (host.engine.containers.iter().cloned())

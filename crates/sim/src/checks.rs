@@ -50,6 +50,10 @@ pub(crate) struct Checks {
     last_count: Micros,
     /// Services that were first placed without any disturbance: stack, service and time.
     pub(crate) first_placements: Vec<(String, String, Micros)>,
+    /// Tasks that served at the last check of pauses.
+    pub(crate) serving: BTreeSet<crate::pauses::Task>,
+    /// Stacks that a user has taken down.
+    pub(crate) removed_stacks: BTreeSet<String>,
 }
 
 /// A rollout that began in a healthy cluster.
@@ -65,6 +69,10 @@ struct Rollout {
 impl Checks {
     pub(crate) fn note_drain(&mut self, node: usize, now: Micros) {
         self.drained_at.insert(node, now);
+    }
+
+    pub(crate) fn has_drains(&self) -> bool {
+        !self.drained_at.is_empty()
     }
 
     pub(crate) fn note_request(&mut self, stack: &str, now: Micros) {
@@ -149,7 +157,11 @@ impl Sim {
                 };
                 self.stats.moves += 1;
                 self.log(|| format!("n{node} moves {name} {service}/{number} from n{f} to n{t}"));
-                if !self.is_move_justified(node, f, name, service, snapshot) {
+                let before = &old[service];
+                let is_return = before.displaced.contains(&(*number, to.clone()));
+                if self.is_hasty_move(f, before)
+                    || !(is_return || self.is_move_justified(node, f, name, service, snapshot))
+                {
                     self.report_violation(format!(
                         "n{node} moved {name} {service}/{number} from n{f} to n{t} without a cause"
                     ));
@@ -340,7 +352,8 @@ impl Sim {
         }
         let mut on: BTreeMap<(&str, &str, u32), usize> = BTreeMap::new();
         for (n, host) in self.nodes.iter().enumerate().filter(|(_, h)| !h.removed) {
-            for c in host.engine.containers.iter().filter(|c| c.is_running()) {
+            let running = host.engine.containers.iter().filter(|c| c.is_running());
+            for c in running.filter(|c| !self.waits_for_replacement(c, n)) {
                 let first = |a: &crate::node::Agent| {
                     let stack = a.stacks.get(c.project())?.controller.stack.as_ref()?;
                     Some(stacks::is_start_first(

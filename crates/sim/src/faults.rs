@@ -30,6 +30,8 @@ pub(crate) enum Fault {
     /// An agent is killed, or starts again.
     KillAgent(usize),
     StartAgent(usize),
+    /// An agent is frozen for a time. Its containers keep running, and messages wait for it.
+    Pause(usize, Micros),
     /// An agent stops in order, and announces that it will be back.
     StopAgent(usize),
     AgentStopped(usize),
@@ -57,7 +59,7 @@ pub(crate) enum Fault {
 
 impl Sim {
     /// Records that a fault affects a node.
-    fn note_fault(&mut self, node: usize) {
+    pub(crate) fn note_fault(&mut self, node: usize) {
         self.nodes[node].last_fault = self.now;
         self.checks.last_fault = self.now;
     }
@@ -72,6 +74,7 @@ impl Sim {
         self.log(|| format!("fault: {fault:?}"));
         self.checks.last_fault = self.now;
         match fault {
+            Fault::Pause(n, duration) => self.pause(n, duration),
             Fault::Crash(n) => self.crash(n),
             Fault::CrashDuringWrite => {
                 let writes = |n: &Node| n.agent.as_ref().is_some_and(|a| a.writing);
@@ -274,6 +277,9 @@ impl Sim {
         if !self.setup.faults {
             return;
         }
+        if self.has_only_pauses() {
+            return self.plan_pauses();
+        }
         if self.rng.random_bool(0.15) {
             // A partition without other faults, long enough for all its consequences.
             let time = self.random_time(12, 20);
@@ -305,11 +311,11 @@ impl Sim {
         self.plan_up(at, &project, &BTreeMap::new());
     }
 
-    fn random_node(&mut self) -> usize {
+    pub(crate) fn random_node(&mut self) -> usize {
         self.rng.random_range(0..self.setup.nodes)
     }
 
-    fn random_time(&mut self, from: u64, to: u64) -> Micros {
+    pub(crate) fn random_time(&mut self, from: u64, to: u64) -> Micros {
         let to = to.min(self.setup.seconds);
         SEC + self.rng.random_range(from * SEC..to.max(from + 1) * SEC)
     }
@@ -349,7 +355,7 @@ impl Sim {
 
     fn plan_up(&mut self, time: Micros, project: &Project, scale: &BTreeMap<String, u32>) {
         let at = self.random_node();
-        if self.setup.faults && self.rng.random_bool(0.1) {
+        if self.setup.faults && !self.has_only_pauses() && self.rng.random_bool(0.1) {
             // Shortly before or after the write is complete.
             let soon = self.rng.random_range(MS..6 * MS);
             self.schedule_at(time + soon, Event::Fault(Fault::CrashDuringWrite));
@@ -379,6 +385,7 @@ impl Sim {
                 Fault::Disk(n, 3 * MS, false),
                 pause,
             ),
+            7 => return self.schedule_at(time, Event::Fault(Fault::Pause(n, pause))),
             _ => return self.plan_more(n, time, pause),
         };
         self.schedule_at(time, Event::Fault(pair.0));

@@ -166,7 +166,7 @@ fn state(stacks: &[Stack], at: &BTreeMap<String, Tasks>, me: &str) {
         for (service, tasks) in tasks {
             let assignment = Assignment {
                 tasks: tasks.clone(),
-                rollout: None,
+                ..Assignment::default()
             };
             count(size(serde_json::to_vec(&assignment)));
             assignments.insert(service.clone(), assignment);

@@ -20,6 +20,7 @@ mod mesh;
 mod mutation;
 mod network;
 mod node;
+mod pauses;
 mod repair;
 mod replica;
 mod request;

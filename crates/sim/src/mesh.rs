@@ -188,7 +188,9 @@ impl Sim {
             agent.links.clone(),
         );
         self.schedule_in(LINK_CHECK_INTERVAL, Event::CheckLinks { node, incarnation });
-        let silence = u64::try_from(Timing::default().silence().as_micros()).unwrap_or(0);
+        let timing = Timing::default();
+        let [silence, timeout] =
+            [timing.silence(), timing.failure_timeout].map(Self::virtual_duration);
         let large = members.len() > MAX_FULL_MESH_NODES;
         let mut lacking = FANOUT.saturating_sub(links.len());
         let mut peers: Vec<usize> = members.into_iter().filter(|p| *p != node).collect();
@@ -200,22 +202,29 @@ impl Sim {
         }
         for peer in peers {
             let incarnation = self.incarnation(peer);
-            let hears = self.network.is_connected(node, peer) && incarnation.is_some();
+            let hears = self.hears(node, peer);
+            let id = self.nodes[peer].id;
             match links.get(&peer) {
                 Some(link) if hears && incarnation == Some(link.incarnation) => {
                     let now = self.now;
                     if let Some(link) = self.link(node, peer) {
-                        link.heard = now;
+                        (link.heard, link.suspected) = (now, false);
+                    }
+                    if link.suspected {
+                        self.with_detector(node, |swim, now| swim.resumed(id, now));
                     }
                 }
-                Some(link) if self.now - link.heard > silence => {
+                Some(_) if hears => self.connect(node, peer),
+                // A real link stays open for its streams, and then delivers what is lost here.
+                Some(link) if self.now - link.heard > timeout => {
                     self.unlink(node, peer);
                     self.handle_lost_link(node, peer);
-                    let id = self.nodes[peer].id;
-                    self.with_detector(node, |swim, now| swim.lost(id, now));
                 }
-                Some(link) if hears && incarnation != Some(link.incarnation) => {
-                    self.connect(node, peer)
+                Some(link) if self.now - link.heard > silence && !link.suspected => {
+                    if let Some(link) = self.link(node, peer) {
+                        link.suspected = true;
+                    }
+                    self.with_detector(node, |swim, now| swim.lost(id, now));
                 }
                 None if hears && (!large || lacking > 0) => {
                     lacking = lacking.saturating_sub(1);
@@ -224,6 +233,14 @@ impl Sim {
                 _ => {}
             }
         }
+    }
+
+    /// Whether a node gets answers from the agent of a peer.
+    pub(crate) fn hears(&self, node: usize, peer: usize) -> bool {
+        let host = &self.nodes[peer];
+        self.network.is_connected(node, peer)
+            && host.agent.is_some()
+            && host.paused_until <= self.now
     }
 
     fn link(&mut self, node: usize, peer: usize) -> Option<&mut Link> {
@@ -238,11 +255,12 @@ impl Sim {
 
     /// While the link existed, the peer did not count as down. This may change now.
     fn handle_lost_link(&mut self, node: usize, peer: usize) {
+        let millis = self.nodes[node].millis(self.now);
         let Some(agent) = self.nodes[node].agent.as_mut() else {
             return;
         };
-        let known = agent.presence.get(&peer).map(|(state, _)| *state);
-        if known == Some(Liveness::Down) {
+        if let Some((Liveness::Down, since)) = agent.presence.get_mut(&peer) {
+            *since = millis;
             agent.all_changed = true;
             self.schedule_reconcile(node, MS);
         }
@@ -271,7 +289,15 @@ impl Sim {
             };
             let heard = self.now;
             if let Some(agent) = self.nodes[one].agent.as_mut() {
-                agent.links.insert(other, Link { incarnation, heard });
+                let suspected = false;
+                agent.links.insert(
+                    other,
+                    Link {
+                        incarnation,
+                        heard,
+                        suspected,
+                    },
+                );
             }
             self.with_detector(one, |swim, now| swim.linked(life, known, now));
         }

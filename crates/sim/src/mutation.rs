@@ -26,11 +26,15 @@ pub enum Mutation {
     /// A node takes a stack down only if its own report has containers of the stack. The report is some
     /// milliseconds old.
     TrustsTheReport,
+    /// The only task of a service moves as soon as its node is down.
+    MovesAtOnce,
+    /// A node that returns removes its containers of moved tasks before their successors are ready.
+    StopsOnReturn,
 }
 
 impl Mutation {
     /// All mutations, with their names on the command line.
-    pub const ALL: [(&'static str, Self); 11] = [
+    pub const ALL: [(&'static str, Self); 13] = [
         ("older-wins", Self::OlderWins),
         ("not-sticky", Self::NotSticky),
         ("no-grace", Self::NoGrace),
@@ -42,6 +46,8 @@ impl Mutation {
         ("no-reconciliation", Self::NoReconciliation),
         ("ignores-isolation", Self::IgnoresIsolation),
         ("trusts-the-report", Self::TrustsTheReport),
+        ("moves-at-once", Self::MovesAtOnce),
+        ("stops-on-return", Self::StopsOnReturn),
     ];
 
     /// The mutation with a name.

@@ -29,6 +29,8 @@ pub(crate) struct Node {
     pub(crate) lost: bool,
     /// Whether it was removed from the cluster.
     pub(crate) removed: bool,
+    /// End of the last pause of its agent.
+    pub(crate) paused_until: Micros,
     /// Number of crashes.
     pub(crate) crashes: u64,
     /// Time of the last boot. None if it was long before the run.
@@ -99,6 +101,7 @@ impl Node {
             up: true,
             lost: false,
             removed: false,
+            paused_until: 0,
             crashes: 0,
             booted: None,
             engine: Engine::new(),
@@ -188,6 +191,8 @@ pub(crate) struct Link {
     pub(crate) incarnation: u64,
     /// When both ends last received something.
     pub(crate) heard: Micros,
+    /// Whether the failure detector was told of its silence.
+    pub(crate) suspected: bool,
 }
 
 /// An agent's state of a stack.

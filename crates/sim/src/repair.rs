@@ -46,6 +46,11 @@ impl Sim {
         let local = controller.stack.as_ref().map(|stack| match mutation {
             Some(Mutation::ForgetsElsewhere) => without_containers(&snapshot.cluster, false)
                 .local_tasks(stack, &controller.assignments),
+            Some(Mutation::StopsOnReturn) => {
+                let mut assignments = controller.assignments.as_ref().clone();
+                assignments.values_mut().for_each(|a| a.displaced.clear());
+                snapshot.cluster.local_tasks(stack, &assignments)
+            }
             _ => (snapshot.cluster).local_tasks(stack, &controller.assignments),
         });
         if !due && controller.local == local {

@@ -122,12 +122,21 @@ impl Sim {
     }
 
     /// Whether a container stays until its replacement is healthy, which never happens with a faulty image.
-    fn waits_for_replacement(&self, c: &Container, node: usize) -> bool {
-        let agent = self.nodes[node].agent.as_ref();
-        let stack = agent.and_then(|a| a.stacks.get(c.project())?.controller.stack.as_ref());
+    pub(crate) fn waits_for_replacement(&self, c: &Container, node: usize) -> bool {
+        let host = &self.nodes[node];
+        let agent = host.agent.as_ref();
+        let Some(controller) = agent.and_then(|a| Some(&a.stacks.get(c.project())?.controller))
+        else {
+            return false;
+        };
+        let assignment = controller.assignments.get(&c.service);
+        let is_displaced =
+            assignment.is_some_and(|a| a.displaced.contains(&(c.number, host.name.clone())));
+        let stack = controller.stack.as_ref();
         let service = stack.and_then(|s| s.project.any_service(&c.service));
         service.is_some_and(|s| {
-            stacks::is_start_first(s) && Behaviour::of(&s.image) != Behaviour::Healthy
+            (is_displaced || stacks::is_start_first(s))
+                && Behaviour::of(&s.image) != Behaviour::Healthy
         })
     }
 

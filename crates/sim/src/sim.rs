@@ -17,7 +17,7 @@ use crate::mesh::Frame;
 use crate::mutation::Mutation;
 use crate::network::Network;
 use crate::node::Node;
-use crate::request::Request;
+use crate::request::{Request, RequestKind};
 use crate::time::{Clock, MS, Micros, SEC};
 
 /// Number of log lines that are printed after a violation.
@@ -314,7 +314,8 @@ impl Sim {
             self.queue.pop();
             self.now = at;
             self.stats.events += 1;
-            if let Some(event) = self.events.remove(&serial) {
+            let event = self.events.remove(&serial);
+            if let Some(event) = event.and_then(|event| self.defer_if_paused(event)) {
                 self.handle(event);
             }
         }
@@ -348,11 +349,19 @@ impl Sim {
                 node,
                 incarnation,
                 stack,
-            } if self.is_current(node, incarnation) => self.finish_step(node, &stack),
+            } if self.is_current(node, incarnation) => {
+                self.finish_step(node, &stack);
+                self.check_pauses();
+            }
             Event::BehaviourShows { node, crashes, id } => self.show_behaviour(node, crashes, &id),
             Event::Fault(_) | Event::Request(_) if self.faults_ended => {}
             Event::Fault(fault) => self.apply_fault(fault),
-            Event::Request(request) => self.route_request(request),
+            Event::Request(request) => {
+                if let RequestKind::Down(stack) = &request.kind {
+                    self.checks.removed_stacks.insert(stack.clone());
+                }
+                self.route_request(request);
+            }
             Event::Check => {
                 self.check();
                 self.schedule_in(500 * MS, Event::Check);

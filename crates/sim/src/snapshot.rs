@@ -106,6 +106,7 @@ impl Sim {
                     }
                 }
             }
+            Some(Mutation::MovesAtOnce) => cluster.places.iter_mut().for_each(|p| p.silence = None),
             Some(Mutation::IgnoresIsolation) => cluster.partition = Partition::Majority,
             _ => {}
         }
@@ -148,7 +149,7 @@ impl Sim {
     pub(crate) fn are_nodes_confirmed(&self, me: usize, snapshot: &NodeSnapshot) -> bool {
         let answers = |n: &Peer| {
             let there = &self.nodes[n.index];
-            n.me || there.up && there.agent.is_some() && self.network.is_connected(me, n.index)
+            n.me || there.up && self.hears(me, n.index)
         };
         let labels = [BTreeMap::new(), tie_breaker()];
         let each = snapshot.peers.iter().map(|n| {
@@ -174,7 +175,7 @@ fn stored(agent: &Agent) -> StoredState {
         Some((name.clone(), entry))
     });
     StoredState {
-        stacks: stacks.collect(),
+        stacks: Arc::new(stacks.collect()),
         volumes: agent.volumes.clone(),
         removed: BTreeMap::new(),
     }

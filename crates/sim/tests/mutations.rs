@@ -3,7 +3,7 @@
 use wharfie_sim::{Mutation, Setup, cluster_size, run};
 
 /// The first seed that detects each mutation. `wharfie-sim --mutations` finds them again.
-const SEEDS: [(&str, u64); 11] = [
+const SEEDS: [(&str, u64); 13] = [
     ("older-wins", 0),
     ("not-sticky", 0),
     ("no-grace", 4),
@@ -14,7 +14,9 @@ const SEEDS: [(&str, u64); 11] = [
     ("forgets-elsewhere", 0),
     ("no-reconciliation", 1),
     ("ignores-isolation", 9),
-    ("trusts-the-report", 11),
+    ("trusts-the-report", 17),
+    ("moves-at-once", 17),
+    ("stops-on-return", 122),
 ];
 
 #[test]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use axum::Extension;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::Response;
 use wharfie_access::Caller;
 use wharfie_access::directory::{
@@ -11,7 +11,8 @@ use wharfie_access::directory::{
     credential_id, digest,
 };
 use wharfie_api::access::{
-    CredentialInfo, IssuedCredential, MAX_CREDENTIAL_SECONDS, NewCredential, SocketInfo,
+    CredentialInfo, IssuedCredential, MAX_CREDENTIAL_SECONDS, NewCredential, RevokeQuery,
+    SocketInfo,
 };
 use wharfie_api::failure::Failure;
 
@@ -55,6 +56,7 @@ pub(super) async fn revoke(
     State(manager): Manager,
     Extension(caller): Extension<Caller>,
     Path(id): Path<String>,
+    Query(query): Query<RevokeQuery>,
 ) -> Response {
     let directory = manager.context.access.directory();
     if !directory
@@ -65,7 +67,8 @@ pub(super) async fn revoke(
         return not_found("token", &id);
     }
     let revoke = |_: &Directory| Ok(vec![(format!("{CREDENTIAL}{id}"), None)]);
-    reply(manager.context.change_access("token revoke", revoke).await)
+    let revoked = manager.context.revoke_access("token revoke", revoke).await;
+    reply(revoked.map(|revoked| query.unconfirmed.then_some(revoked)))
 }
 
 pub(super) async fn list_sockets(State(manager): Manager) -> Json<Vec<SocketInfo>> {

@@ -1,11 +1,11 @@
 //! Routes of users and of the owners of stacks.
 
 use axum::Extension;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 use axum::response::{IntoResponse, Response};
 use wharfie_access::directory::{Directory, OWNER, USER, User, check_name};
 use wharfie_access::{Caller, Ownership, Principal, confine};
-use wharfie_api::access::{ChangeOwner, ChangeUser, NewUser, OwnerInfo, UserInfo};
+use wharfie_api::access::{ChangeOwner, ChangeUser, NewUser, OwnerInfo, RevokeQuery, UserInfo};
 use wharfie_api::failure::Failure;
 
 use super::{Manager, not_found};
@@ -86,12 +86,17 @@ pub(super) async fn change(
     reply(manager.context.change_access("user set", change).await)
 }
 
-pub(super) async fn remove(State(manager): Manager, Path(name): Path<String>) -> Response {
+pub(super) async fn remove(
+    State(manager): Manager,
+    Path(name): Path<String>,
+    Query(query): Query<RevokeQuery>,
+) -> Response {
     if !manager.context.access.directory().users.contains_key(&name) {
         return not_found("user", &name);
     }
     let remove = |directory: &Directory| Ok(directory.without_user(&name));
-    reply(manager.context.change_access("user rm", remove).await)
+    let revoked = manager.context.revoke_access("user rm", remove).await;
+    reply(revoked.map(|revoked| query.unconfirmed.then_some(revoked)))
 }
 
 fn owner_of(directory: &Directory, stack: String) -> OwnerInfo {
@@ -111,7 +116,7 @@ fn owner_of(directory: &Directory, stack: String) -> OwnerInfo {
 pub(super) async fn list_owners(State(manager): Manager) -> Json<Vec<OwnerInfo>> {
     let directory = manager.context.access.directory();
     let mut stacks: std::collections::BTreeSet<String> =
-        manager.context.cache.stacks().into_keys().collect();
+        manager.context.cache.stacks().keys().cloned().collect();
     stacks.extend(directory.owners.0.keys().cloned());
     Json(
         stacks

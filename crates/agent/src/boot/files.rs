@@ -56,7 +56,9 @@ pub(super) async fn follow(manager: Arc<BootManager>) {
         Ok(records) => records,
         Err(e) => {
             let problem = format!("stack files are not applied: {}", e.text());
-            return manager.set_problems("files", vec![problem]);
+            manager.set_problems("files", vec![problem]);
+            // A restart would not help, and the rest of the agent works.
+            return std::future::pending().await;
         }
     };
     let mut reloads = context.settings.subscribe();

@@ -49,9 +49,10 @@ impl BootManager {
             dom0_tried: watch::Sender::new(false),
         });
         if manager.context.settings.borrow().boot.enabled {
-            tokio::spawn(host::report_problems(Arc::clone(&manager)));
-            tokio::spawn(dom0::supervise(Arc::clone(&manager)));
-            tokio::spawn(files::follow(Arc::clone(&manager)));
+            let loops = &manager.context.loops;
+            loops.spawn("boot problems", host::report_problems(Arc::clone(&manager)));
+            loops.spawn("dom0", dom0::supervise(Arc::clone(&manager)));
+            loops.spawn("stack files", files::follow(Arc::clone(&manager)));
         }
         manager
     }

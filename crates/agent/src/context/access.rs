@@ -1,7 +1,7 @@
 //! Users and owners as this node knows them, and the claim of a new stack by its first user.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -9,6 +9,7 @@ use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use wharfie_access::directory::{ACCESS, Directory, OWNER};
 use wharfie_access::{Action, Caller, Denied, Object, Owners, Ownership, Principal, Role, confine};
+use wharfie_api::access::Revoked;
 use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::labels::PROJECT;
@@ -27,6 +28,8 @@ pub(crate) struct Access {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The audit trail of this node.
     pub(crate) log: Arc<AuditLog>,
+    /// The objects as last read from the store, by name.
+    stored: std::sync::Mutex<BTreeMap<String, Value>>,
     /// Held from the read of an object to its write.
     writing: Mutex<()>,
 }
@@ -36,27 +39,32 @@ impl Access {
         Self {
             directory: watch::Sender::default(),
             log: Arc::new(log),
+            stored: std::sync::Mutex::default(),
             writing: Mutex::default(),
         }
     }
 
-    /// Parses the objects again.
+    /// Parses the objects again. Changes that the disk has refused apply too, even if the store cannot be read any more.
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
-        let mut result = Ok(());
-        // The read happens under the channel's lock, so an older state never replaces a newer one.
-        self.directory
-            .send_if_modified(|current| match read_all(replica, ACCESS) {
-                Ok(objects) => {
-                    let read = Directory::read(&objects);
-                    let differs = **current != read;
-                    *current = Arc::new(read);
-                    differs
-                }
-                Err(e) => {
-                    result = Err(e);
-                    false
-                }
-            });
+        // Held until the end, so that an older state never replaces a newer one.
+        let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        // Before the store is read, so that a change that is stored in between is not missed.
+        let unstored = replica.unstored();
+        let result =
+            read_all(replica, ACCESS).map(|objects| *stored = objects.into_iter().collect());
+        let mut objects = stored.clone();
+        for record in unstored.into_iter().filter(|record| record.kind == ACCESS) {
+            match record.value {
+                Some(value) => objects.insert(record.name, value),
+                None => objects.remove(&record.name),
+            };
+        }
+        let read = Directory::read(&Vec::from_iter(objects));
+        self.directory.send_if_modified(|current| {
+            let differs = **current != read;
+            *current = Arc::new(read);
+            differs
+        });
         result
     }
 
@@ -91,6 +99,15 @@ impl Context {
         note: &'static str,
         decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
     ) -> Result<(), Failure> {
+        self.revoke_access(note, decide).await.map(drop)
+    }
+
+    /// The same for changes that take rights away. Returns the nodes that have not confirmed them.
+    pub(crate) async fn revoke_access(
+        &self,
+        note: &'static str,
+        decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
+    ) -> Result<Revoked, Failure> {
         let writing = self.access.writing.lock().await;
         let changes = decide(&self.access.directory())?.into_iter();
         let puts = changes.map(|(name, value)| (Key::new(ACCESS, name), value));
@@ -98,8 +115,12 @@ impl Context {
         self.access.reread(&self.replica)?;
         drop(writing);
         let (up, _) = self.nodes.count_up();
-        self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
-        Ok(())
+        let confirmed = self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        let others = self.nodes.remaining().into_iter().filter(|node| !node.me);
+        let unconfirmed = others.filter(|node| !confirmed.contains(&node.id));
+        Ok(Revoked {
+            unconfirmed: unconfirmed.map(|node| node.name).collect(),
+        })
     }
 
     /// Checks that a principal may change a stack. Whoever changes a container with access to its host is root there, so

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 use wharfie_access::directory::ACCESS;
-use wharfie_cluster::Replica;
+use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, Assignments, ROLLOUT};
 use wharfie_core::heal::Millis;
@@ -16,7 +16,7 @@ use wharfie_core::ingress::{self, INGRESS, Route};
 use wharfie_core::presence::Presence;
 use wharfie_core::snapshot::{StackEntry, StoredState};
 
-use super::{DirectorObjects, NetworkObjects, is_of_director, is_of_networks, now};
+use super::{DirectorObjects, NetworkObjects, Puts, is_of_director, is_of_networks, now};
 pub(crate) use crate::kinds::{DECIDED, NODE, STACK, VOLUME};
 
 /// Desired state of a node.
@@ -41,11 +41,15 @@ pub(crate) struct VolumePlace {
 #[derive(Debug, Default)]
 pub(crate) struct StateCache {
     parsed: Mutex<Parsed>,
+    /// Held while objects are read, so that an older state never replaces a newer one.
+    reading: Mutex<()>,
 }
 
 #[derive(Debug, Default)]
 struct Parsed {
-    stacks: BTreeMap<String, StackEntry>,
+    /// Grows with each change of what a snapshot contains.
+    generation: u64,
+    stacks: Arc<BTreeMap<String, StackEntry>>,
     /// When stacks were removed.
     removed: BTreeMap<String, Millis>,
     drained: BTreeSet<String>,
@@ -63,28 +67,41 @@ impl StateCache {
         self.parsed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Replaces a stack; without a desired state it is removed.
+    /// Replaces a stack; without a desired state it is removed. Returns whether that is a change.
     pub(crate) fn set(
         &self,
         name: &str,
         stack: Option<&Arc<Stack>>,
         assignments: &Arc<Assignments>,
-    ) {
+    ) -> bool {
         let mut parsed = self.lock();
-        match stack {
-            Some(stack) => {
+        match (parsed.stacks.get(name), stack) {
+            (None, None) => return false,
+            (Some(known), Some(stack))
+                if Arc::ptr_eq(&known.stack, stack)
+                    && Arc::ptr_eq(&known.assignments, assignments) =>
+            {
+                return false;
+            }
+            (_, Some(stack)) => {
                 let entry = StackEntry {
                     stack: Arc::clone(stack),
                     assignments: Arc::clone(assignments),
                 };
-                parsed.stacks.insert(name.to_owned(), entry);
+                Arc::make_mut(&mut parsed.stacks).insert(name.to_owned(), entry);
             }
-            None => {
-                if parsed.stacks.remove(name).is_some() {
-                    parsed.removed.insert(name.to_owned(), now());
-                }
+            (Some(_), None) => {
+                Arc::make_mut(&mut parsed.stacks).remove(name);
+                parsed.removed.insert(name.to_owned(), now());
             }
         }
+        parsed.generation += 1;
+        true
+    }
+
+    /// A number that grows with each change of what a snapshot contains.
+    pub(super) fn generation(&self) -> u64 {
+        self.lock().generation
     }
 
     /// A stack.
@@ -93,8 +110,8 @@ impl StateCache {
     }
 
     /// All stacks.
-    pub(crate) fn stacks(&self) -> BTreeMap<String, StackEntry> {
-        self.lock().stacks.clone()
+    pub(crate) fn stacks(&self) -> Arc<BTreeMap<String, StackEntry>> {
+        Arc::clone(&self.lock().stacks)
     }
 
     /// Where local volumes are.
@@ -137,7 +154,7 @@ impl StateCache {
         let parsed = self.lock();
         let volumes = parsed.volumes.iter();
         StoredState {
-            stacks: parsed.stacks.clone(),
+            stacks: Arc::clone(&parsed.stacks),
             volumes: volumes.map(|(k, v)| (k.clone(), v.node.clone())).collect(),
             removed: parsed.removed.clone(),
         }
@@ -157,6 +174,7 @@ impl StateCache {
 
     /// Parses again the objects of nodes, volumes, networks, the director and the proxy.
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
         let drained = read_all::<DesiredNode>(replica, NODE)?;
         let drained = drained.into_iter().filter(|(_, node)| node.drained);
         let drained = drained.map(|(node, _)| node).collect();
@@ -168,6 +186,7 @@ impl StateCache {
         if *parsed.ingress != ingress {
             parsed.ingress = Arc::new(ingress);
         }
+        parsed.generation += u64::from(parsed.drained != drained || parsed.volumes != volumes);
         parsed.drained = drained;
         parsed.volumes = volumes;
         if *parsed.networks != networks {
@@ -176,6 +195,22 @@ impl StateCache {
         if *parsed.director != director {
             parsed.director = Arc::new(director);
         }
+        Ok(())
+    }
+
+    /// Parses some objects of networks again.
+    pub(super) fn reread_networks(
+        &self,
+        replica: &Replica,
+        keys: &[Key],
+    ) -> Result<(), wharfie_cluster::Error> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = Puts::new();
+        for key in keys {
+            let record = replica.get(&key.kind, &key.name)?;
+            changes.push((key.clone(), record.and_then(|record| record.value)));
+        }
+        Arc::make_mut(&mut self.lock().networks).apply(&changes);
         Ok(())
     }
 }
@@ -243,16 +278,11 @@ fn of_services<T: serde::de::DeserializeOwned>(
     stack: &str,
 ) -> Result<BTreeMap<String, T>, wharfie_cluster::Error> {
     let prefix = format!("{stack}/");
-    let keys = replica.keys().into_iter();
-    let keys = keys.filter(|k| k.kind == kind && k.name.starts_with(&prefix));
     let mut all = BTreeMap::new();
-    for key in keys {
-        let Some(value) = replica.get(kind, &key.name)?.and_then(|r| r.value) else {
-            continue;
-        };
-        match serde_json::from_value(value) {
-            Ok(read) => drop(all.insert(key.name[prefix.len()..].to_owned(), read)),
-            Err(e) => warn!("the {kind} of {} cannot be read: {e}", key.name),
+    for record in replica.list_prefixed(kind, &prefix)? {
+        match serde_json::from_value(record.value.unwrap_or_default()) {
+            Ok(read) => drop(all.insert(record.name[prefix.len()..].to_owned(), read)),
+            Err(e) => warn!("the {kind} of {} cannot be read: {e}", record.name),
         }
     }
     Ok(all)

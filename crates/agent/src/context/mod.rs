@@ -30,7 +30,9 @@ use wharfie_core::ingress::ambassador::{self, Ambassador};
 use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_host::Engine;
 
+use crate::executors::Executors;
 use crate::nodes::Nodes;
+use crate::supervisor::Supervisor;
 use crate::traces::Tracer;
 
 pub(crate) use access::{Access, AccessChanges};
@@ -59,6 +61,12 @@ pub(crate) struct Context {
     pub(crate) engine: watch::Sender<Option<Result<Engine, Fault>>>,
     /// The nodes.
     pub(crate) nodes: Arc<Nodes>,
+    /// Owns the long-running loops.
+    pub(crate) loops: Supervisor,
+    /// The threads that run tasks.
+    pub(crate) executors: Arc<Executors>,
+    /// The last snapshot, which all decisions share until something changes.
+    last_snapshot: snapshot::LastSnapshot,
     /// Objects of the store, parsed.
     pub(crate) cache: StateCache,
     /// Users, owners and the audit trail.
@@ -110,6 +118,7 @@ impl Context {
         replica: Arc<Replica>,
         settings: Settings,
         nodes: Arc<Nodes>,
+        executors: Arc<Executors>,
     ) -> Result<Arc<Self>, Failure> {
         let log = audit::AuditLog::new(settings.state_dir.clone(), Arc::clone(&nodes));
         let context = Self {
@@ -118,6 +127,9 @@ impl Context {
             settings: watch::Sender::new(settings),
             engine: watch::Sender::default(),
             nodes,
+            loops: Supervisor::default(),
+            executors,
+            last_snapshot: snapshot::LastSnapshot::default(),
             cache: StateCache::default(),
             notify: Notifications::default(),
             busy: BusyStacks::default(),
@@ -137,10 +149,22 @@ impl Context {
 
     /// Parses the objects of nodes, volumes, networks, users and the director again.
     pub(crate) fn reread(&self) -> Result<(), Failure> {
-        self.cache.reread(&self.replica)?;
+        // First, since a revocation must take effect even if the store cannot be read.
         self.access.reread(&self.replica)?;
+        self.cache.reread(&self.replica)?;
         self.sleepers.reread(&self.replica)?;
         self.nodes.hide(self.cache.director().given());
+        self.notify.planes();
+        Ok(())
+    }
+
+    /// Parses the objects again after these have changed. Most changes concern networks alone, and the cost of those
+    /// does not include the other objects.
+    pub(crate) fn reread_changed(&self, keys: &[Key]) -> Result<(), Failure> {
+        if !keys.iter().all(|key| is_of_networks(&key.kind)) {
+            return self.reread();
+        }
+        self.cache.reread_networks(&self.replica, keys)?;
         self.notify.planes();
         Ok(())
     }
@@ -285,10 +309,13 @@ impl Context {
         self.closing.load(Ordering::SeqCst)
     }
 
-    /// Notes whether the store can be written. Another node coordinates if it cannot.
-    pub(crate) fn set_unwritable(&self, unwritable: bool) {
-        if self.unwritable.swap(unwritable, Ordering::SeqCst) != unwritable {
-            self.notify.report();
+    /// Marks this node as unwritable after each write that its disk refuses. Other nodes coordinate then.
+    pub(crate) async fn follow_write_failures(self: Arc<Self>) {
+        let mut failures = self.replica.store().write_failures();
+        while failures.changed().await.is_ok() {
+            if !self.unwritable.swap(true, Ordering::SeqCst) {
+                self.notify.report();
+            }
         }
     }
 

@@ -50,25 +50,33 @@ impl NetworkObjects {
     /// The objects as they are after these changes.
     pub(crate) fn with(&self, puts: &Puts) -> Self {
         let mut objects = self.clone();
+        objects.apply(puts);
+        objects
+    }
+
+    /// Applies changes of objects.
+    pub(super) fn apply(&mut self, puts: &Puts) {
         for (key, value) in puts {
             let value = value.clone();
             match key.kind.as_str() {
-                NETWORK => set(&mut objects.networks, key.name.clone(), value),
+                NETWORK => set(&mut self.networks, key.name.clone(), value),
                 VIP => {
                     if let Some(name) = vip_of_name(&key.name) {
-                        set(&mut objects.vips, name, value);
+                        set(&mut self.vips, name, value);
                     }
                 }
                 SLICE => {
                     if let Some((network, index)) = slice_of_name(&key.name) {
-                        let slices = objects.slices.entry(network.to_owned()).or_default();
+                        let slices = self.slices.entry(network.to_owned()).or_default();
                         set(slices, index, value);
+                        if slices.is_empty() {
+                            self.slices.remove(network);
+                        }
                     }
                 }
                 _ => {}
             }
         }
-        objects
     }
 
     /// The addresses of a node on a network. `None` if the node has no slice of the network.

@@ -1,7 +1,7 @@
 //! Notifications between the parts of the agent.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, watch};
 use wharfie_cluster::Key;
@@ -15,6 +15,8 @@ pub(crate) struct Notifications {
     pub(crate) reports: watch::Sender<ReportChanges>,
     /// Stacks are to be checked.
     pub(crate) stacks: watch::Sender<StackChanges>,
+    /// A node has sent a new report.
+    pub(crate) node_reports: watch::Sender<()>,
     /// The revision of a stack has changed.
     pub(crate) revisions: watch::Sender<()>,
     /// Overlay networks may have changed.
@@ -167,25 +169,48 @@ impl ContainerEvents {
     }
 }
 
-/// Stacks whose containers are being changed: by name, the number of operations that do so.
+/// Stacks whose containers are being changed.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct BusyStacks(Arc<Mutex<BTreeMap<String, usize>>>);
+pub(crate) struct BusyStacks(Arc<BusyState>);
+
+#[derive(Debug, Default)]
+struct BusyState {
+    stacks: Mutex<BTreeMap<String, Operations>>,
+    released: Notify,
+}
+
+/// The operations that change the containers of one stack.
+#[derive(Debug, Default)]
+struct Operations {
+    count: usize,
+    /// Whether work was put off because of them.
+    are_awaited: bool,
+}
 
 impl BusyStacks {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Operations>> {
+        self.0.stacks.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Counts a stack as busy until the returned value is dropped.
     pub(crate) fn enter(&self, stack: &str) -> Busy {
-        let mut busy = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        *busy.entry(stack.to_owned()).or_default() += 1;
+        self.lock().entry(stack.to_owned()).or_default().count += 1;
         Busy {
             stacks: self.clone(),
             stack: stack.to_owned(),
         }
     }
 
-    /// Whether a stack is busy.
+    /// Whether a stack is busy. If so, [`Self::released`] returns when that ends.
     pub(crate) fn contains(&self, stack: &str) -> bool {
-        let busy = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        busy.contains_key(stack)
+        let mut busy = self.lock();
+        let operations = busy.get_mut(stack);
+        operations.map(|o| o.are_awaited = true).is_some()
+    }
+
+    /// Waits until a stack is no longer busy for which [`Self::contains`] was true.
+    pub(crate) async fn released(&self) {
+        self.0.released.notified().await;
     }
 }
 
@@ -198,12 +223,13 @@ pub(crate) struct Busy {
 
 impl Drop for Busy {
     fn drop(&mut self) {
-        let mut busy = self.stacks.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(count) = busy.get_mut(&self.stack) {
-            *count -= 1;
-            if *count == 0 {
-                busy.remove(&self.stack);
-            }
+        let mut busy = self.stacks.lock();
+        let Some(operations) = busy.get_mut(&self.stack) else {
+            return;
+        };
+        operations.count -= 1;
+        if operations.count == 0 && busy.remove(&self.stack).is_some_and(|o| o.are_awaited) {
+            self.stacks.0.released.notify_one();
         }
     }
 }

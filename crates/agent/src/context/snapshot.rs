@@ -1,7 +1,7 @@
 //! Takes snapshots of the cluster for decisions.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -26,11 +26,53 @@ const KNOCK_TIMEOUT: Duration = Duration::from_millis(300);
 /// A node with its last report.
 type Reported = (Node, Option<Arc<Report>>);
 
+/// The last snapshot, with what it was taken from.
+#[derive(Default)]
+pub(super) struct LastSnapshot(Mutex<Option<(Sources, Arc<ClusterSnapshot>)>>);
+
+/// What a snapshot depends on.
+struct Sources {
+    time: Millis,
+    generation: u64,
+    expelled: bool,
+    nodes: Vec<Reported>,
+}
+
+impl Sources {
+    /// Whether a snapshot from these sources still holds for later ones.
+    fn holds_for(&self, snapshot: &ClusterSnapshot, later: &Self) -> bool {
+        let address = |report: &Option<Arc<Report>>| report.as_ref().map(Arc::as_ptr);
+        let is_same = |(a, b): (&Reported, &Reported)| a.0 == b.0 && address(&a.1) == address(&b.1);
+        (self.time..snapshot.wake.unwrap_or(Millis::MAX)).contains(&later.time)
+            && (self.generation, self.expelled) == (later.generation, later.expelled)
+            && self.nodes.len() == later.nodes.len()
+            && self.nodes.iter().zip(&later.nodes).all(is_same)
+    }
+}
+
 impl Context {
-    /// The cluster as this node sees it now.
-    pub(crate) fn snapshot(&self) -> ClusterSnapshot {
-        let stored = self.cache.stored_state();
-        let nodes = self.with_reports(self.nodes.remaining());
+    /// The cluster as this node sees it now. All callers share one snapshot until something changes.
+    pub(crate) fn snapshot(&self) -> Arc<ClusterSnapshot> {
+        let sources = Sources {
+            time: now(),
+            generation: self.cache.generation(),
+            expelled: self.nodes.is_expelled(),
+            nodes: self.with_reports(self.nodes.remaining()),
+        };
+        let last = self.last_snapshot.0.lock();
+        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        match &*last {
+            Some((taken, snapshot)) if taken.holds_for(snapshot, &sources) => Arc::clone(snapshot),
+            _ => {
+                let snapshot = Arc::new(self.take_snapshot(&sources));
+                *last = Some((sources, Arc::clone(&snapshot)));
+                snapshot
+            }
+        }
+    }
+
+    fn take_snapshot(&self, sources: &Sources) -> ClusterSnapshot {
+        let (stored, nodes) = (self.cache.stored_state(), &sources.nodes);
         let describe = |member: &Member<'_>| {
             let mut down = nodes.iter().map(|(node, _)| node);
             let down = down.find(|node| node.id == member.id);
@@ -38,10 +80,10 @@ impl Context {
             let name = format!("node {} ", member.name);
             words.strip_prefix(&name).unwrap_or(&words).to_owned()
         };
-        let mut snapshot = self.with_members(&nodes, |presence, members, times| {
+        let mut snapshot = self.with_members(nodes, |presence, members, times| {
             ClusterSnapshot::take(presence, members, times, stored, &describe)
         });
-        snapshot.expelled = self.nodes.is_expelled();
+        snapshot.expelled = sources.expelled;
         snapshot
     }
 

@@ -113,7 +113,7 @@ impl IngressManager {
     fn table(&self, settings: &Settings) -> Arc<Table> {
         let stacks = self.context.cache.stacks();
         let sources = TableSources {
-            stacks: stacks.into_values().map(|e| e.stack).collect(),
+            stacks: stacks.values().map(|e| Arc::clone(&e.stack)).collect(),
             objects: self.context.cache.ingress(),
             settings: settings.clone(),
         };
@@ -134,7 +134,8 @@ impl IngressManager {
 /// Keeps the proxy as it is desired, until the agent stops. The proxy continues then.
 pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     relay::offer(&manager.context);
-    tokio::spawn(sleep::coordinate(Arc::clone(&manager)));
+    let sleep = sleep::coordinate(Arc::clone(&manager));
+    manager.context.loops.spawn("sleeping services", sleep);
     let started = tokio::time::Instant::now();
     let mut checked = tokio::time::Instant::now();
     // An agent before this one may have left a proxy.

@@ -1,6 +1,7 @@
 //! The coordinator's part: takes the steps of the schedulers, has the nodes vote, and writes the ledgers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Record};
@@ -77,7 +78,7 @@ impl JobManager {
     }
 
     fn propose(&self) -> Proposal {
-        let (mut snapshot, now) = (self.context.snapshot(), now());
+        let (mut snapshot, now) = (Arc::unwrap_or_clone(self.context.snapshot()), now());
         wharfie_core::jobs::close_unfit_nodes(&mut snapshot);
         let reports = snapshot
             .nodes
@@ -105,7 +106,7 @@ impl JobManager {
                     .is_of_one_host(&entry.stack)
                     .then(|| self.stacks.snapshot_for(&entry.stack));
                 let mut around = SnapshotSurroundings::new(
-                    confined.as_ref().unwrap_or(&snapshot),
+                    confined.as_deref().unwrap_or(&snapshot),
                     entry,
                     &state.ledgers,
                 );
@@ -145,7 +146,7 @@ impl JobManager {
             .iter()
             .map(|(key, ledger)| (Key::new(LEDGER, key), serde_json::to_value(ledger).ok()));
         let records = self.context.put_all_at(puts.collect(), "job", time).await;
-        let records = records.inspect_err(|_| self.context.set_unwritable(true))?;
+        let records = records?;
         let mut state = self.state();
         for (key, ledger) in ledgers {
             let notices = alarm::changes(&key, Ledger::of(&state.ledgers, &key), &ledger);

@@ -189,8 +189,13 @@ impl JobManager {
 
     /// Reads the jobs of changed stacks. Returns the jobs that were removed.
     fn refresh_stacks(&self) -> Vec<String> {
-        let mut desired = self.context.cache.stacks();
-        desired.retain(|_, entry| !entry.stack.job_versions.is_empty());
+        let stacks = self.context.cache.stacks();
+        let with_jobs = stacks
+            .iter()
+            .filter(|(_, e)| !e.stack.job_versions.is_empty());
+        let desired: BTreeMap<_, _> = with_jobs
+            .map(|(name, e)| (name.clone(), e.clone()))
+            .collect();
         let mut state = self.state();
         let is_outdated = |name: &String, of: &mut StackJobs| {
             desired

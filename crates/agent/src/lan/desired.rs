@@ -200,7 +200,7 @@ impl LanManager {
 
     /// Determines where the tasks of these stacks would run if this node were gone.
     fn place_without_me(&self, stacks: BTreeSet<&str>, me: &str) -> BTreeMap<String, Tasks> {
-        let mut snapshot = self.context.snapshot();
+        let mut snapshot = std::sync::Arc::unwrap_or_clone(self.context.snapshot());
         for place in snapshot.places.iter_mut().filter(|p| p.id == me) {
             place.readiness = Readiness::Gone("has no agent".to_owned());
         }

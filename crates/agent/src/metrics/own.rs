@@ -188,6 +188,12 @@ impl MetricsManager {
             text.gauge("process_resident_memory_bytes", "Memory of the agent.")
                 .set(memory);
         }
+        let help = "Longest time within the last minute that a task had to wait for its thread.";
+        let mut family = text.gauge("wharfie_executor_lag_seconds", help);
+        for executor in self.context.executors.all() {
+            let lag = u64::try_from(executor.recent_lag().as_nanos()).unwrap_or(u64::MAX);
+            family.add(&[("executor", executor.name)], Value::Nanoseconds(lag));
+        }
         if self.context.tracer.is_on() {
             let help = "Spans that did not reach the collector.";
             text.counter("wharfie_traces_dropped_spans_total", help)

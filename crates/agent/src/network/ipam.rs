@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Record};
@@ -20,6 +21,9 @@ use crate::network::NetworkManager;
 
 /// How long an assigned address is not assigned again, whether or not its container has appeared.
 const REUSE_DELAY_MS: i64 = 60_000;
+
+/// How long a new container waits until the agent has listed the existing ones for the first time.
+const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Addresses that were recently assigned to containers.
 #[derive(Debug, Default)]
@@ -191,6 +195,15 @@ impl NetworkManager {
         self.context.cache.networks().fixed(stacks, observed)
     }
 
+    /// Waits until the addresses of this node's containers are known. After a boot, a repair may be ready sooner.
+    pub(crate) async fn wait_for_used_addresses(&self) {
+        if !self.context.is_alone() {
+            let mut report = self.context.nodes.report();
+            let listed = report.wait_for(|report| !report.engine.is_empty());
+            let _ = tokio::time::timeout(FIRST_REPORT_TIMEOUT, listed).await;
+        }
+    }
+
     /// Addresses on a network that containers of this node have, or were recently assigned.
     fn used_addresses(&self, name: &str) -> BTreeSet<IpAddr> {
         let report = self.context.nodes.report();
@@ -223,6 +236,7 @@ impl NetworkManager {
         let (manager, objects) = (Arc::clone(self), self.context.cache.networks());
         let static_addresses = self.static_addresses();
         let alone = self.context.is_alone();
+        let knows_used = !self.context.nodes.report().borrow().engine.is_empty();
         let firewalled = project.map(firewalled_services).unwrap_or_default();
         let configured = project.map(compose_addresses).unwrap_or_default();
         let stack = project.map_or("", |p| &p.name);
@@ -237,6 +251,11 @@ impl NetworkManager {
                 return Err(why.clone());
             }
             let object = objects.networks.get(name).filter(|_| !alone);
+            if object.is_some() && !knows_used {
+                return Err(format!(
+                    "the agent has not listed this node's containers yet, so it knows no free address on {name}"
+                ));
+            }
             if object.is_some_and(|n| n.internal) {
                 let checked = manager.quarantine.block(&[], now());
                 let feature = format!("is on the internal network {name}");

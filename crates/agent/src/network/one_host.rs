@@ -2,6 +2,8 @@
 //! nodes could not reach them. Such a stack stays on its host until the next `up`, or until the host is gone
 //! or drained and its containers are replaced anyway.
 
+use std::sync::Arc;
+
 use tracing::{info, warn};
 use wharfie_core::network;
 use wharfie_core::schedule::Readiness;
@@ -44,11 +46,15 @@ impl NetworkManager {
     }
 
     /// Closes the other nodes for new tasks of a stack that has to stay on one host.
-    pub(crate) fn confine(&self, snapshot: &mut ClusterSnapshot, stack: &Stack) {
-        if !self.is_of_one_host(stack) {
-            return;
+    pub(crate) fn confine(&self, snapshot: &mut Arc<ClusterSnapshot>, stack: &Stack) {
+        if self.is_of_one_host(stack) {
+            self.close_other_hosts(Arc::make_mut(snapshot), stack);
         }
-        let why = match has_lost(snapshot, &stack.home) {
+    }
+
+    /// The same for a stack that is known to be of one host.
+    pub(crate) fn close_other_hosts(&self, snapshot: &mut ClusterSnapshot, stack: &Stack) {
+        let why = match has_lost_home(snapshot, stack) {
             false => "does not have the stack's networks until the next `wharfie up`".to_owned(),
             true => match self.allocate_networks(stack) {
                 Ok(_) => "is about to get the stack's networks".to_owned(),
@@ -61,7 +67,7 @@ impl NetworkManager {
     /// Creates the overlay networks of a stack whose only host is gone or drained. Returns false if that has
     /// to be tried again.
     pub(crate) async fn leave_one_host(&self, snapshot: &ClusterSnapshot, stack: &Stack) -> bool {
-        if !has_lost(snapshot, &stack.home) || !self.is_of_one_host(stack) {
+        if !has_lost_home(snapshot, stack) || !self.is_of_one_host(stack) {
             return true;
         }
         if !self.context.confirm_nodes(snapshot.partition).await {
@@ -89,8 +95,9 @@ impl NetworkManager {
     }
 }
 
-/// Whether the tasks of a node move to other nodes.
-fn has_lost(snapshot: &ClusterSnapshot, node: &str) -> bool {
-    let place = snapshot.places.iter().find(|p| p.id == node);
+/// Whether tasks of a stack move away from its host.
+fn has_lost_home(snapshot: &ClusterSnapshot, stack: &Stack) -> bool {
+    let place = snapshot.places.iter().find(|p| p.id == stack.home);
     place.is_none_or(|p| matches!(p.readiness, Readiness::Drained | Readiness::Gone(_)))
+        && !snapshot.awaits(stack, &stack.home)
 }

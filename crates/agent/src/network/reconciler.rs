@@ -93,7 +93,11 @@ struct Reconciler {
 /// Reconciles the networks of this node. Never returns.
 pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let (catalog, catalogs) = watch::channel(Arc::new(Catalog::default()));
-    let dns_server = Arc::new(dns::Server::new(dns::Settings::default(), catalogs));
+    let settings = dns::Settings {
+        runtime: Some(manager.context.executors.dns.handle.clone()),
+        ..dns::Settings::default()
+    };
+    let dns_server = Arc::new(dns::Server::new(settings, catalogs));
     manager.dns_server.get_or_init(|| Arc::clone(&dns_server));
     let cluster_port = manager.context.settings.borrow().cluster.listen.port();
     let mut reconciler = Reconciler {
@@ -233,6 +237,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         tokio::select! {
             () = manager.context.notify.networks.notified() => tokio::time::sleep(DEBOUNCE).await,
             () = pids.wait() => {}
+            () = manager.context.busy.released() => {}
             // A firewall that is reloaded may flush our tables along with its own.
             () = manager.host_firewall.wait_for_repair() => next_repair = Instant::now(),
             () = tokio::time::sleep(pause) => {}

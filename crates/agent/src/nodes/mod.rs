@@ -48,15 +48,15 @@ pub(crate) trait Peers: Send + Sync + 'static {
         service: &'a str,
     ) -> BoxFuture<'a, Result<BoxedStream, Failure>>;
 
-    /// Sends records that were written here to the other nodes. Returns the number of nodes on which they are
-    /// durable, including this one, as soon as it reaches `wanted` or `patience` is over.
+    /// Sends records that were written here to the other nodes. Returns the ids of those on which they are
+    /// durable, as soon as `wanted` nodes have them, this one included, or `patience` is over.
     fn replicate(
         &self,
         _records: Vec<Record>,
         _wanted: usize,
         _patience: Duration,
-    ) -> BoxFuture<'static, usize> {
-        Box::pin(async { 1 })
+    ) -> BoxFuture<'static, BTreeSet<String>> {
+        Box::pin(async { BTreeSet::new() })
     }
 
     /// Publishes the report of this node.
@@ -277,13 +277,13 @@ impl Nodes {
         }
     }
 
-    /// Sends records to the other nodes and waits. Returns the number of nodes on which they are durable.
+    /// Sends records to the other nodes and waits. Returns the ids of those on which they are durable.
     pub(crate) fn replicate(
         &self,
         records: Vec<Record>,
         wanted: usize,
         patience: Duration,
-    ) -> BoxFuture<'static, usize> {
+    ) -> BoxFuture<'static, BTreeSet<String>> {
         self.peers.replicate(records, wanted, patience)
     }
 

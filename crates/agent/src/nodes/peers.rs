@@ -138,9 +138,12 @@ impl Peers for ClusterPeers {
         records: Vec<Record>,
         wanted: usize,
         patience: Duration,
-    ) -> BoxFuture<'static, usize> {
+    ) -> BoxFuture<'static, BTreeSet<String>> {
         let cluster = Arc::clone(&self.cluster);
-        Box::pin(async move { cluster.replicate(&records, wanted, patience).await })
+        Box::pin(async move {
+            let confirmed = cluster.replicate(&records, wanted, patience).await;
+            confirmed.iter().map(NodeId::to_string).collect()
+        })
     }
 
     fn hide(&self, addresses: BTreeSet<IpAddr>) {

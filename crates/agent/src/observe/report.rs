@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::adoption::ADOPTION_LEVEL;
+use wharfie_core::displaced::DISPLACED_LEVEL;
 use wharfie_core::report::{Report, ReportedContainer, ReportedImage};
 use wharfie_host::Engine;
 
@@ -284,7 +284,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: ADOPTION_LEVEL,
+        level: DISPLACED_LEVEL,
         containers: containers
             .into_iter()
             .map(ReportedContainer::from)

@@ -16,6 +16,8 @@ pub(crate) async fn host_shuts_down() -> bool {
     }
     let mut command = Command::new("systemctl");
     command.arg("is-system-running").kill_on_drop(true);
+    // It would report its own exit to the unit of the agent.
+    command.env_remove("NOTIFY_SOCKET");
     // Hosts without systemd do not have this program.
     let output = tokio::time::timeout(SYSTEMCTL_TIMEOUT, command.output()).await;
     output.is_ok_and(|output| output.is_ok_and(|output| output.stdout.trim_ascii() == b"stopping"))

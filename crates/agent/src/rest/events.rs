@@ -90,6 +90,7 @@ impl Recording {
 /// The sources of events.
 struct Changes {
     others: watch::Receiver<StackChanges>,
+    reports: watch::Receiver<()>,
     stacks: watch::Receiver<()>,
     own: watch::Receiver<Arc<Report>>,
 }
@@ -98,6 +99,7 @@ impl Changes {
     fn of(context: &Context) -> Self {
         Self {
             others: context.notify.stacks.subscribe(),
+            reports: context.notify.node_reports.subscribe(),
             stacks: context.notify.revisions.subscribe(),
             own: context.nodes.report(),
         }
@@ -106,6 +108,7 @@ impl Changes {
     async fn next(&mut self) {
         tokio::select! {
             _ = self.others.changed() => {}
+            _ = self.reports.changed() => {}
             _ = self.stacks.changed() => {}
             _ = self.own.changed() => {}
         }

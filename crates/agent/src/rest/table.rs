@@ -318,7 +318,7 @@ fn of_access() -> Vec<Route> {
         post("/v1/users/{name}", "user set", "Changes role and teams")
             .body::<ChangeUser>().versioned(ACCESS, USER),
         delete("/v1/users/{name}", "user rm", "Removes a user with all credentials")
-            .versioned(ACCESS, USER),
+            .query::<RevokeQuery>().answers::<Option<Revoked>>().versioned(ACCESS, USER),
         put("/v1/users/{name}/password", "user password", "Sets or removes the password for the dashboard")
             .body::<SetPassword>(),
         post("/v1/sessions", "dashboard link", "Creates a one-time link to the dashboard")
@@ -330,7 +330,7 @@ fn of_access() -> Vec<Route> {
         post("/v1/tokens", "token create", "Creates a token or client certificate")
             .body::<NewCredential>().answers::<IssuedCredential>(),
         delete("/v1/tokens/{id}", "token revoke", "Revokes a credential: the user's own, or any for admins")
-            .needs(Login),
+            .needs(Login).query::<RevokeQuery>().answers::<Option<Revoked>>(),
         get("/v1/sockets", "socket ls", "Restricted Docker sockets")
             .lists::<SocketInfo>(),
         put("/v1/sockets/{name}", "socket create", "Creates or changes a socket on every node")

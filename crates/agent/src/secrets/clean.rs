@@ -90,8 +90,10 @@ impl SecretManager {
         if older.is_empty() {
             return Vec::new();
         }
-        let stacks = self.context.cache.stacks().into_iter();
-        let plain = stacks.filter(|(_, entry)| has_plain(&entry.stack.project));
+        let stacks = self.context.cache.stacks();
+        let plain = stacks
+            .iter()
+            .filter(|(_, entry)| has_plain(&entry.stack.project));
         let older = older.join(", ");
         let line = |(name, _)| {
             format!(

@@ -142,7 +142,7 @@ impl SecretManager {
     pub(super) async fn follow_files(&self, watch: &mut FileWatch) {
         let me = self.context.nodes.id();
         let mut files = BTreeSet::new();
-        for entry in self.context.cache.stacks().into_values() {
+        for entry in self.context.cache.stacks().values() {
             let project = &entry.stack.project;
             for (kind, key) in secrets::used_slots(project) {
                 let Some(object) = kind.objects(project).get(&key) else {

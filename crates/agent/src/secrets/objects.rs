@@ -221,14 +221,14 @@ impl SecretManager {
     /// The services that use each secret and config, by scope.
     pub(super) fn users(&self) -> BTreeMap<String, BTreeSet<String>> {
         let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
-        for (stack, entry) in self.context.cache.stacks() {
+        for (stack, entry) in self.context.cache.stacks().iter() {
             let project = &entry.stack.project;
             for service in entry.stack.services() {
                 let Some(definition) = project.any_service(service) else {
                     continue;
                 };
                 for (kind, key, object) in secrets::used(project, definition) {
-                    if let Some(scope) = scope_of(kind, &stack, key, object) {
+                    if let Some(scope) = scope_of(kind, stack, key, object) {
                         let of = users.entry(scope).or_default();
                         of.insert(format!("{stack}/{service}"));
                     }

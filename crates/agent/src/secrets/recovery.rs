@@ -86,7 +86,7 @@ impl SecretManager {
                 contents.extend(read_object(record).map(|o| (scope, o.content)));
             }
         }
-        for entry in self.context.cache.stacks().into_values() {
+        for entry in self.context.cache.stacks().values() {
             contents.extend(sealed_in(&entry.stack.project));
         }
         Ok(contents)

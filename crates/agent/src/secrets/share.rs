@@ -55,7 +55,7 @@ impl SecretManager {
             let members = self.context.nodes.remaining();
             readers.extend(members.into_iter().map(|m| m.id));
         }
-        for (name, entry) in &snapshot.stored.stacks {
+        for (name, entry) in snapshot.stored.stacks.iter() {
             let project = &entry.stack.project;
             let slots = secrets::used_slots(project).into_iter().filter(|slot| {
                 let object = slot.0.objects(project).get(&slot.1);

@@ -15,7 +15,11 @@ use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
 use crate::context::NetworkObjects;
+use crate::executors::blocking;
 use crate::traces::TracedPlan;
+
+/// A plan for more tasks leaves the executor. For fewer, the change of threads would take longer than the plan.
+const MAX_TASKS_PLANNED_IN_PLACE: usize = 50;
 
 /// A change on one node, as input of [`StackManager::prepare`].
 pub(crate) struct Target<'a> {
@@ -157,6 +161,13 @@ impl StackManager {
         if target.images == FetchImages::First {
             self.fetch_images(&target, &mut prepared, is_dry).await?;
         }
+        let tasks = target
+            .local
+            .map_or(0, |local| local.here.values().map(|t| t.len()).sum());
+        let mut plan = |prepared: &Prepared| match tasks.max(prepared.seen.containers.len()) {
+            ..=MAX_TASKS_PLANNED_IN_PLACE => plan(prepared),
+            _ => blocking(|| plan(prepared)),
+        };
         let planned = plan(&prepared).map_err(Unprepared::Blocked)?;
         let late = target.images == FetchImages::ForContainers && creates(&planned);
         if late && self.fetch_images(&target, &mut prepared, is_dry).await? {
@@ -228,6 +239,9 @@ impl StackManager {
             None => BTreeMap::new(),
         };
         let elsewhere = self.containers_elsewhere(stack);
+        if plan.makes_containers() {
+            self.networks.wait_for_used_addresses().await;
+        }
         let addresses = self.networks.address_assigner(project);
         let start = self.networks.quarantined_starter(engine, project);
         let contents = self.secrets.contents(project, plan).await;

@@ -1,5 +1,7 @@
 //! Decides what a request changes, before anything is written.
 
+use std::sync::Arc;
+
 use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Request};
 use wharfie_compose::model::Project;
@@ -26,7 +28,7 @@ pub(super) struct Decided {
     pub(super) requested: Requested,
     /// The desired state after the request. `None` if the stack is removed.
     pub(super) after: Option<Stack>,
-    pub(super) snapshot: ClusterSnapshot,
+    pub(super) snapshot: Arc<ClusterSnapshot>,
     /// Objects to write for the networks and LAN addresses that the stack needs.
     pub(super) networks: Puts,
 }
@@ -68,7 +70,7 @@ impl StackManager {
         if intent.adopts() {
             let mut stack = Stack::default();
             self.set_home(&mut stack, before, request.on.as_deref());
-            snapshot.close_others(&stack.home, "does not have its containers");
+            Arc::make_mut(&mut snapshot).close_others(&stack.home, "does not have its containers");
         }
         let mut all = seen.clone().unwrap_or_default();
         all.containers.extend(snapshot.containers_elsewhere(name));

@@ -142,10 +142,7 @@ impl StackManager {
         let merged = with_replica(&self.context.replica, move |r| {
             r.merge(batch, stamp()).map(drop)
         });
-        if let Err(failure) = merged.await {
-            self.context.set_unwritable(true);
-            return Err(failed(failure));
-        }
+        merged.await.map_err(failed)?;
         // The change may include ties of volumes, which are read from the cache.
         self.context.reread().map_err(failed)?;
         self.reload(&mut state).await.map_err(failed)?;

@@ -140,8 +140,11 @@ impl StackManager {
     /// The placement of a node's tasks if the node were drained.
     fn plan_drain(&self, id: &str) -> Vec<DrainedTask> {
         let names = self.node_names();
-        let planned = wharfie_core::drain::plan(self.context.snapshot(), id, |snapshot, stack| {
-            self.networks.confine(snapshot, stack);
+        let snapshot = Arc::unwrap_or_clone(self.context.snapshot());
+        let planned = wharfie_core::drain::plan(snapshot, id, |snapshot, stack| {
+            if self.networks.is_of_one_host(stack) {
+                self.networks.close_other_hosts(snapshot, stack);
+            }
         });
         let mut all = Vec::new();
         for (stack, decisions) in planned {

@@ -23,9 +23,10 @@ mod secrets;
 mod status;
 mod store;
 mod taken;
+mod wake;
 mod worker;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
@@ -61,6 +62,8 @@ pub(crate) struct StackManager {
     images: Arc<ImageManager>,
     pub(crate) secrets: Arc<SecretManager>,
     workers: Mutex<BTreeMap<String, Arc<StackWorker>>>,
+    /// Names of the stacks that wait for room on a node.
+    waiting: Mutex<BTreeSet<String>>,
     /// Warnings about edits made on this node that a concurrent edit overwrote, by stack. A warning is removed when the
     /// stack is edited again.
     overwritten: Mutex<BTreeMap<String, String>>,
@@ -85,6 +88,7 @@ impl StackManager {
             images,
             secrets,
             workers: Mutex::default(),
+            waiting: Mutex::default(),
             overwritten: Mutex::default(),
         });
         let replica = &manager.context.replica;
@@ -167,7 +171,8 @@ impl StackManager {
         let worker = StackWorker::new(name, state, self.context.busy.clone());
         let worker = Arc::new(worker);
         workers.insert(name.to_owned(), Arc::clone(&worker));
-        tokio::spawn(Arc::clone(self).reconcile(Arc::clone(&worker)));
+        let reconcile = Arc::clone(self).reconcile(Arc::clone(&worker));
+        self.context.loops.spawn(format!("stack {name}"), reconcile);
         worker
     }
 
@@ -193,7 +198,7 @@ impl StackManager {
 
     /// The snapshot for decisions about one stack. If the stack was brought up on one host and has no overlay networks,
     /// it stays there until the next `up`.
-    pub(crate) fn snapshot_for(&self, stack: &Stack) -> ClusterSnapshot {
+    pub(crate) fn snapshot_for(&self, stack: &Stack) -> Arc<ClusterSnapshot> {
         let mut snapshot = self.context.snapshot();
         self.networks.confine(&mut snapshot, stack);
         snapshot
@@ -208,7 +213,10 @@ impl StackManager {
             ..
         } = &state.controller;
         let known = self.context.cache.stack(name);
-        self.context.cache.set(name, stack.as_ref(), assignments);
+        if !self.context.cache.set(name, stack.as_ref(), assignments) {
+            return;
+        }
+        self.stack_changed(name);
         let is_known = |stack| known.is_some_and(|known| Arc::ptr_eq(&known.stack, stack));
         if let Some(stack) = stack.as_ref().filter(|stack| !is_known(stack)) {
             self.secrets.note_project(&stack.project);

@@ -71,7 +71,6 @@ impl StackManager {
                     match self.write_placement(state, placement, "schedule").await {
                         Ok(records) => self.context.nodes.send_records(records),
                         Err(e) => {
-                            self.context.set_unwritable(true);
                             warn!(stack = worker.name, "{}", e.text());
                             return WRITE_RETRY;
                         }
@@ -192,7 +191,8 @@ impl StackManager {
             stack: Arc::new(stack.clone()),
             assignments: Arc::clone(&current),
         };
-        snapshot.stored.stacks.insert(name.to_owned(), entry);
+        let stored = &mut Arc::make_mut(&mut snapshot).stored;
+        Arc::make_mut(&mut stored.stacks).insert(name.to_owned(), entry);
         let running = snapshot.running(name);
         schedule::explain(stack, &tasks(&current), &running, &snapshot.cluster()).decisions
     }

@@ -37,6 +37,7 @@ impl StackManager {
         loop {
             let repair = tokio::select! {
                 () = worker.wake.notified() => true,
+                () = worker.check.notified() => false,
                 // The sender lives as long as the agent.
                 Ok(()) = changes.changed() => {
                     let latest = *changes.borrow_and_update();
@@ -80,19 +81,7 @@ impl StackManager {
                 } else {
                     pause.min(NEED_INTERVAL)
                 };
-            // A stack of jobs has nothing to repair, so the other parts of the agent need not look again.
-            let has_no_tasks = state
-                .controller
-                .stack
-                .as_ref()
-                .is_some_and(|s| s.active.is_empty());
-            if !has_no_tasks
-                || worker
-                    .shown()
-                    .is_none_or(|shown| shown.revision != state.revision)
-            {
-                self.show(&worker, &state);
-            }
+            self.show(&worker, &state);
         }
     }
 
@@ -397,7 +386,6 @@ impl StackManager {
             self.context.notify.report();
         }
         worker.show(info);
-        self.context.notify.planes();
     }
 }
 
@@ -407,6 +395,7 @@ async fn held_up<T>(worker: &StackWorker, mut changes: watch::Receiver<T>, place
     tokio::select! {
         // The loop still has to see this signal.
         () = worker.wake.notified() => worker.wake.notify_one(),
+        () = worker.check.notified() => worker.check.notify_one(),
         _ = changes.changed() => {}
         () = tokio::time::sleep_until(place_at) => {}
     }

@@ -1,6 +1,6 @@
 //! Changes that reach this node from others: new versions of stacks, and members that join, leave or return.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::Value;
@@ -12,7 +12,6 @@ use wharfie_cluster::{Cluster, Event, Key, Lost, Options, Record};
 use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT};
 use wharfie_core::controller::remove_surplus;
-use wharfie_core::network::{NETWORK, SLICE};
 use wharfie_core::secrets::Kind;
 
 use super::StackManager;
@@ -27,7 +26,9 @@ pub(crate) async fn follow(
     mut events: Receiver<Event>,
     stacks: Arc<StackManager>,
 ) {
-    let notify = &stacks.context.notify;
+    let (notify, nodes) = (&stacks.context.notify, &stacks.context.nodes);
+    // The last report of each node that the stacks were told of.
+    let mut reports = BTreeMap::new();
     loop {
         match events.recv().await {
             Ok(Event::Changed(keys)) => stacks.take_over(keys),
@@ -48,7 +49,16 @@ pub(crate) async fn follow(
                 info!(nodes = cluster.nodes().len(), "the members changed");
                 notify.repair_stacks();
             }
-            Ok(Event::Liveness | Event::Report(_)) => notify.place_stacks(),
+            Ok(Event::Liveness) => notify.place_stacks(),
+            Ok(Event::Report(id)) => {
+                if let Some(new) = nodes
+                    .by_id(&id.to_string())
+                    .and_then(|n| nodes.report_of(&n))
+                {
+                    let old = reports.insert(id, Arc::clone(&new));
+                    stacks.report_changed(old.as_deref(), &new);
+                }
+            }
             Ok(Event::Missed) | Err(RecvError::Lagged(_)) => stacks.take_over_all().await,
             Err(RecvError::Closed) => return,
         }
@@ -100,20 +110,18 @@ impl StackManager {
     /// for long.
     fn take_over(self: &Arc<Self>, keys: Vec<Key>) {
         self.context.notify.ledgers(keys.iter().cloned());
-        if keys.iter().any(|k| is_cached(&k.kind)) {
-            let context = Arc::clone(&self.context);
-            // Containers on a changed network may have to be recreated.
-            let networks = keys
-                .iter()
-                .any(|k| matches!(k.kind.as_str(), NETWORK | SLICE));
+        let cached: Vec<Key> = keys
+            .iter()
+            .filter(|k| is_cached(&k.kind))
+            .cloned()
+            .collect();
+        if !cached.is_empty() {
+            let manager = Arc::clone(self);
             tokio::task::spawn_blocking(move || {
-                if let Err(e) = context.reread() {
+                if let Err(e) = manager.context.reread_changed(&cached) {
                     warn!("{}", e.text());
                 }
-                context.notify.place_stacks();
-                if networks {
-                    context.notify.repair_stacks();
-                }
+                manager.objects_changed(&cached);
             });
         }
         if keys.iter().any(|k| is_of_secrets(&k.kind)) {

@@ -263,17 +263,12 @@ impl StackManager {
             stack.map(|s| s.halted.clone()).unwrap_or_default()
         };
         let stopped_before = stopped(&state);
-        let unwritten = |failure: Failure| {
-            // If the disk is full, another node coordinates from now on.
-            self.context.set_unwritable(true);
-            one(failure)
-        };
         // Nodes wait while the assignments and the stack do not match. The assignments are written first, so that no
         // node starts a task of the new version that is assigned to another one.
         let placed = self.write_placement(&mut state, placement, word).await;
-        let placed = placed.map_err(unwritten)?;
+        let placed = placed.map_err(one)?;
         let written = self.write_stack(&mut state, change, word, unfinished).await;
-        let written = written.map_err(unwritten)?;
+        let written = written.map_err(one)?;
         let shared = self.share_secrets(&state, &written).await;
         let stopped = stopped(&state);
         let stopped: BTreeSet<String> = stopped.difference(&stopped_before).cloned().collect();

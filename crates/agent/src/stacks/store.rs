@@ -92,7 +92,7 @@ impl StackManager {
         let wanted = wanted.unwrap_or(up);
         let replicated = self.context.nodes.replicate(vec![record], wanted, timeout);
         async move {
-            let on = replicated.await;
+            let on = replicated.await.len() + 1;
             (nodes > 1).then_some(Durable { on, nodes })
         }
     }

@@ -71,6 +71,8 @@ pub(crate) struct StackWorker {
     shown: Mutex<Option<StackInfo>>,
     /// Wakes the reconcile loop: the containers may need a repair.
     pub(crate) wake: Notify,
+    /// Wakes the reconcile loop: the placement or the local tasks may have changed.
+    pub(super) check: Notify,
     /// Number of requests that wait for the state or hold it. They interrupt repairs.
     requests: watch::Sender<usize>,
     /// Whether the Engine was away since the last observation.
@@ -123,6 +125,7 @@ impl StackWorker {
             state: tokio::sync::Mutex::new(state),
             shown: Mutex::default(),
             wake: Notify::new(),
+            check: Notify::new(),
             requests: watch::Sender::default(),
             engine_was_away: AtomicBool::new(false),
             rechecks: AtomicU8::new(0),

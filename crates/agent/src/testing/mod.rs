@@ -178,8 +178,15 @@ impl Cluster {
                 id: id.clone(),
             });
             let log = log::init(settings.log_level, settings.log_format);
-            let (agent, router) =
-                Agent::start(start, settings, Arc::clone(&replica), (None, peers), log).unwrap();
+            let (agent, router) = Agent::start(
+                start,
+                settings,
+                Arc::clone(&replica),
+                (None, peers),
+                log,
+                crate::executors::Executors::current(),
+            )
+            .unwrap();
             let nodes = Arc::downgrade(agent.nodes());
             net.agents.lock().unwrap().insert(id, nodes);
             let listener = http::bind(&socket, None).await.unwrap();

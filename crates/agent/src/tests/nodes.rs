@@ -159,7 +159,7 @@ fn put(cluster: &Cluster, name: &str, node: &str) {
     };
     let assignment = Assignment {
         tasks: [(1, node.to_owned())].into(),
-        rollout: None,
+        ..Assignment::default()
     };
     let replica = &cluster.members[0].agent.context.replica;
     let put = |kind: &str, name: &str, value| {

@@ -38,7 +38,7 @@ async fn a_waiting_rollout_does_not_wake_the_worker() {
     let agent = &cluster.members[0].agent;
     let web = Assignment {
         tasks: [(1, "alpha-id".to_owned())].into(),
-        rollout: None,
+        ..Assignment::default()
     };
     let mut assignments = Assignments::from([("web".to_owned(), web)]);
     let after = stack("busybox:2");

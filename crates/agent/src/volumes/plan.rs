@@ -113,9 +113,11 @@ pub(super) fn stacks_using(context: &Context, names: &[String]) -> Vec<String> {
         .filter_map(|n| known.get(n))
         .map(|place| place.stack.as_str())
         .collect();
-    let stacks = context.cache.stacks().into_iter();
-    let using = stacks.filter(|(_, entry)| !services_mounting(&entry.stack, names).is_empty());
-    let mut using: Vec<String> = using.map(|(name, _)| name).collect();
+    let stacks = context.cache.stacks();
+    let using = stacks
+        .iter()
+        .filter(|(_, entry)| !services_mounting(&entry.stack, names).is_empty());
+    let mut using: Vec<String> = using.map(|(name, _)| name.clone()).collect();
     using.sort_by_key(|name| (owners.contains(name.as_str()), name.clone()));
     using
 }
@@ -201,12 +203,13 @@ pub(super) fn placement(
         .collect();
     let mut snapshot = manager.context.snapshot();
     manager.networks.confine(&mut snapshot, stack);
+    let mut snapshot = Arc::unwrap_or_clone(snapshot);
     snapshot.stored.volumes.extend(tied.clone());
     let entry = StackEntry {
         stack: Arc::clone(stack),
         assignments: Arc::clone(&controller.assignments),
     };
-    snapshot.stored.stacks.insert(name.clone(), entry);
+    Arc::make_mut(&mut snapshot.stored.stacks).insert(name.clone(), entry);
     let running = snapshot.running(name);
     let current = tasks(&controller.assignments);
     let placed = schedule::explain(stack, &current, &running, &snapshot.cluster());
@@ -244,9 +247,12 @@ pub(super) fn placement(
     }
     let each = stack.active.iter().map(|service| {
         let tasks = placed.tasks.get(service).cloned().unwrap_or_default();
-        let before = controller.assignments.get(service);
-        let rollout = before.and_then(|a| a.rollout.clone());
-        (service.clone(), Assignment { tasks, rollout })
+        let before = controller
+            .assignments
+            .get(service)
+            .cloned()
+            .unwrap_or_default();
+        (service.clone(), Assignment { tasks, ..before })
     });
     Ok(Placement {
         assignments: each.collect(),

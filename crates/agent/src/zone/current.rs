@@ -100,8 +100,8 @@ impl ZoneManager {
             .context
             .cache
             .stacks()
-            .into_values()
-            .map(|e| e.stack)
+            .values()
+            .map(|e| Arc::clone(&e.stack))
             .collect();
         let sources = ZoneSources {
             settings,

@@ -15,6 +15,7 @@ use tracing::warn;
 use wharfie_core::director::{Director, Range};
 use wharfie_hostnet::{Error, Namespace, OwnAddress, on_link_subnets, own_addresses};
 
+use crate::executors::blocking;
 use crate::network;
 use crate::zone::ZoneManager;
 
@@ -44,17 +45,17 @@ impl Snapshot {
 
 impl HostAddresses {
     fn get(&self) -> Snapshot {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = lock().clone();
         if let Some((_, snapshot)) = last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TTL) {
             return snapshot.clone();
         }
-        let snapshot = Snapshot::take().unwrap_or_else(|e| {
+        // The kernel makes a dump wait while it creates or removes devices.
+        let snapshot = blocking(Snapshot::take).unwrap_or_else(|e| {
             warn!("cannot list the addresses of this host: {e}");
-            last.take()
-                .map(|(_, snapshot)| snapshot)
-                .unwrap_or_default()
+            last.map(|(_, snapshot)| snapshot).unwrap_or_default()
         });
-        *last = Some((Instant::now(), snapshot.clone()));
+        *lock() = Some((Instant::now(), snapshot.clone()));
         snapshot
     }
 }

@@ -242,8 +242,8 @@ impl ZoneServer {
             .context
             .cache
             .stacks()
-            .into_values()
-            .map(|e| e.stack)
+            .values()
+            .map(|e| Arc::clone(&e.stack))
             .collect();
         let added = self.parse_added(objects, &origin).await;
         let sources = ZoneSources {

@@ -4,10 +4,12 @@ use std::fs;
 use std::path::Path;
 
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE, STORE_FILE};
+use wharfie_cluster::{
+    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, MEMBERS_FILE, PREVIOUS_FILE, STORE_FILE,
+};
 
 /// The files and directories that Wharfie creates in the state directory. `boot` is the user's.
-const OWN: [&str; 20] = [
+const OWN: [&str; 22] = [
     "access.log",
     "access.log.1",
     "agent.log",
@@ -17,6 +19,8 @@ const OWN: [&str; 20] = [
     "audit-refused.log.1",
     "dockermod-token",
     "jobs",
+    MEMBERS_FILE,
+    "members.draft",
     "node.key",
     "node.key.new",
     "node.key.next",
@@ -39,7 +43,9 @@ pub(crate) fn remove(dir: &Path, dry: bool, lines: &mut Vec<String>) -> Result<(
         digest.len() == 64 && digest.bytes().all(|b| b.is_ascii_hexdigit())
     };
     remove_entries(&dir.join(STAGING_DIR), &is_layer, dry, lines)?;
-    remove_entries(dir, &|name| OWN.contains(&name), dry, lines)
+    let is_damaged_store = |name: &str| name.starts_with(&format!("{STORE_FILE}.damaged-"));
+    let is_own = |name: &str| OWN.contains(&name) || is_damaged_store(name);
+    remove_entries(dir, &is_own, dry, lines)
 }
 
 fn remove_entries(

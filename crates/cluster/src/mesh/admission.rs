@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
+use std::time::Instant;
 
 use tokio::io::AsyncReadExt;
 use tracing::{info, warn};
@@ -11,7 +12,7 @@ use super::Mesh;
 use crate::clock::now_millis;
 use crate::id::NodeId;
 use crate::join::{IssuedToken, JOIN_TIMEOUT, MAX_CLOCK_DIFFERENCE_MS, TOKEN_KEY_PREFIX};
-use crate::replica::Key;
+use crate::replica::{Key, Record, Replica};
 use crate::roster::{MEMBER, Member, REMOVED, Roster};
 use crate::token::fingerprint;
 use crate::transport::{CloseReason, Link};
@@ -155,14 +156,14 @@ async fn admit(
     let now = now_millis();
     let me = mesh.me();
     let of = Arc::clone(mesh);
+    let token_key = format!("{TOKEN_KEY_PREFIX}{}", fingerprint(&request.secret));
+    let key = token_key.clone();
     let outcome = mesh.with_replica(move |replica| -> Result<_, Reason> {
         let failed = |e: crate::store::Error| {
             Reason::new(format!("the issuing node cannot use its store: {e}"))
         };
-        let one = of.admission.lock();
-        let _one = one.unwrap_or_else(PoisonError::into_inner);
+        let mut admitted = of.admission.lock().unwrap_or_else(PoisonError::into_inner);
         let roster = Roster::read(replica).map_err(failed)?;
-        let key = format!("{TOKEN_KEY_PREFIX}{}", fingerprint(&request.secret));
         let bytes = replica.store().local(&key).map_err(failed)?;
         let issued: Option<IssuedToken> = bytes.and_then(|b| serde_json::from_slice(&b).ok());
         // Check the token first. Without a valid one, a stranger must not make this node read more.
@@ -202,6 +203,9 @@ async fn admit(
             );
             written = Some(record.map_err(failed)?);
         }
+        if written.is_some() || admitted.contains_key(&peer) {
+            admitted.insert(peer, Instant::now());
+        }
         let keys: Vec<Key> = [MEMBER, REMOVED]
             .into_iter()
             .map(|kind| replica.list(kind).map(|all| (kind, all)))
@@ -224,6 +228,8 @@ async fn admit(
                 info!(peer = peer.short(), name, "a node joined");
                 mesh.update_members(&[record.key()]).await;
                 mesh.push(&[record]);
+                let awaited = await_contact(Arc::clone(mesh), peer, token_key);
+                mesh.spawn("admission", awaited);
             }
             JoinReply::Welcome {
                 cluster: mesh.cluster(),
@@ -233,6 +239,58 @@ async fn admit(
         Some(Err(reason)) => JoinReply::refused(reason),
         None => JoinReply::refused(shutting_down()),
     }
+}
+
+/// Withdraws an admitted node that makes no contact: the answer to its request may have been lost.
+/// Its token then admits a node again.
+async fn await_contact(mesh: Arc<Mesh>, peer: NodeId, token_key: String) {
+    let grace = mesh.setup.timing.join_grace();
+    let mut presence = mesh.presence.subscribe();
+    loop {
+        let contact = presence.wait_for(|all| all.contains_key(&peer));
+        let has_contact = tokio::time::timeout(grace, contact).await.is_ok();
+        let (of, token_key) = (Arc::clone(&mesh), token_key.clone());
+        // Returns none while the node may still make contact.
+        let decide = move |replica: &Replica| {
+            let mut admitted = of.admission.lock().unwrap_or_else(PoisonError::into_inner);
+            let has_asked_again = admitted.get(&peer).is_some_and(|at| at.elapsed() < grace);
+            if !has_contact && has_asked_again {
+                return None;
+            }
+            admitted.remove(&peer);
+            Some((!has_contact).then(|| withdraw(replica, peer, &token_key)))
+        };
+        match mesh.with_replica(decide).await.flatten() {
+            None => continue,
+            Some(None) => {}
+            Some(Some(Err(e))) => warn!(peer = peer.short(), "cannot undo a failed join: {e}"),
+            Some(Some(Ok(record))) => {
+                warn!(
+                    peer = peer.short(),
+                    "a node has not finished its join within {grace:?}, and is no longer a member"
+                );
+                mesh.update_members(&[record.key()]).await;
+                mesh.push(&[record]);
+            }
+        }
+        return;
+    }
+}
+
+/// Deletes a member and frees its token, in one transaction.
+fn withdraw(replica: &Replica, peer: NodeId, token_key: &str) -> Result<Record, crate::Error> {
+    let issued = replica.store().local(token_key)?.and_then(|bytes| {
+        let used: IssuedToken = serde_json::from_slice(&bytes).ok()?;
+        let used_by = None;
+        serde_json::to_vec(&IssuedToken { used_by, ..used }).ok()
+    });
+    replica.put(
+        (MEMBER, &peer.to_string()),
+        None,
+        ("failed join", now_millis()),
+        crate::Options::default(),
+        Some((token_key, issued.as_deref())),
+    )
 }
 
 fn shutting_down() -> Reason {

@@ -1,6 +1,6 @@
 //! Task of the failure detector. It receives links and datagrams, and publishes which nodes are up.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,10 +9,11 @@ use foca::Member;
 use rand::SeedableRng;
 use rand::rngs::{StdRng, SysRng};
 use tokio::sync::{mpsc, oneshot};
+use tracing::info;
 
 use super::{Event, Mesh, Presence, now_millis};
 use crate::id::NodeId;
-use crate::swim::{Life, Liveness, Swim};
+use crate::swim::{Life, Liveness, Outgoing, Swim};
 use crate::wire::MemberUpdates;
 
 /// An input of the failure detector.
@@ -21,8 +22,12 @@ pub(super) enum Input {
     Datagram(Bytes),
     /// A link to a peer is up. The members are those that the peer knows.
     Linked(Life, Vec<Member<Life>>),
-    /// The link to a peer was lost.
+    /// The link to a peer was lost, or has fallen silent.
     Lost(NodeId),
+    /// The silent link to a peer has traffic again.
+    Resumed(NodeId),
+    /// [`Mesh::is_linked`] may have changed for a peer.
+    LinkChanged(NodeId),
     /// A peer left, or was disconnected.
     Left(NodeId),
     /// Requests the known members, to send them to a peer.
@@ -46,6 +51,7 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
     let rng =
         StdRng::try_from_rng(&mut SysRng).unwrap_or_else(|_| StdRng::seed_from_u64(now_millis()));
     let mut swim = Swim::new(mesh.life, &mesh.setup.timing, rng);
+    let mut observed = Observed::default();
     let (mut changed, mut published) = (false, Instant::now());
     loop {
         let large = mesh.is_large();
@@ -66,13 +72,13 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
         let mut outgoing = tokio::select! {
             input = inputs.recv() => match input {
                 None => return,
-                Some(input) => handle_input(&mut swim, input),
+                Some(input) => handle_input(&mut swim, &mut observed, input),
             },
             () = sleep => Vec::new(),
         };
         // Handle everything that already waits in one go.
         while let Ok(input) = inputs.try_recv() {
-            outgoing.extend(handle_input(&mut swim, input));
+            outgoing.extend(handle_input(&mut swim, &mut observed, input));
         }
         // Timers run after the queued input, so that no node counts as silent while its answer
         // waits there.
@@ -80,11 +86,12 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
         for (to, datagram) in outgoing {
             mesh.send_datagram(to, datagram);
         }
-        changed |= swim.has_changed();
+        changed |= swim.has_changed() || !observed.changed.is_empty();
         // In a large cluster many nodes come up at once. Publish them together.
         if changed && published.elapsed() >= delay {
             let updates = swim.news();
-            publish(&mesh, &updates);
+            observed.apply(&updates);
+            publish(&mesh, &mut observed);
             if large && !updates.is_empty() {
                 mesh.broadcast(&MemberUpdates(updates), None);
             }
@@ -93,12 +100,57 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
     }
 }
 
-fn handle_input(swim: &mut Swim, input: Input) -> Vec<crate::swim::Outgoing> {
+/// The evidence from which the presence of the nodes follows.
+#[derive(Default)]
+struct Observed {
+    /// The verdict of SWIM about each node.
+    verdicts: BTreeMap<NodeId, (Life, Liveness)>,
+    /// How this node lost contact with a peer itself, until the peer is up again.
+    losses: BTreeMap<NodeId, Loss>,
+    /// Nodes whose presence has to be published again.
+    changed: BTreeSet<NodeId>,
+}
+
+/// How a node lost contact with a peer.
+#[derive(Clone, Copy)]
+enum Loss {
+    Silent,
+    Left,
+}
+
+impl Observed {
+    fn apply(&mut self, updates: &[Member<Life>]) {
+        for member in updates {
+            let life = *member.id();
+            let verdict = (life, crate::swim::liveness(member));
+            self.verdicts.insert(life.node, verdict);
+            self.changed.insert(life.node);
+        }
+    }
+
+    fn note(&mut self, input: &Input) {
+        match *input {
+            Input::Lost(node) => drop(self.losses.insert(node, Loss::Silent)),
+            Input::Left(node) => drop(self.losses.insert(node, Loss::Left)),
+            Input::Linked(Life { node, .. }, _) | Input::Resumed(node) => {
+                self.losses.remove(&node);
+                self.changed.insert(node);
+            }
+            Input::LinkChanged(node) => drop(self.changed.insert(node)),
+            _ => {}
+        }
+    }
+}
+
+fn handle_input(swim: &mut Swim, observed: &mut Observed, input: Input) -> Vec<Outgoing> {
     let now = Instant::now();
+    observed.note(&input);
     match input {
         Input::Datagram(datagram) => swim.heard(&datagram, now),
         Input::Linked(life, known) => swim.linked(life, known, now),
         Input::Lost(node) => swim.lost(node, now),
+        Input::Resumed(node) => swim.resumed(node, now),
+        Input::LinkChanged(_) => Vec::new(),
         Input::Left(node) => swim.left(node, now),
         Input::ReadMembers(answer) => {
             let _ = answer.send(swim.known(MAX_MEMBERS_SENT));
@@ -117,21 +169,33 @@ fn handle_input(swim: &mut Swim, input: Input) -> Vec<crate::swim::Outgoing> {
     }
 }
 
-/// Applies member updates to the published presence.
-fn publish(mesh: &Mesh, updates: &[Member<Life>]) {
+/// Publishes the presence of the nodes that have changed.
+fn publish(mesh: &Mesh, observed: &mut Observed) {
     let before = mesh.presence();
     let mut presence = BTreeMap::clone(&before);
     let mut came_up = false;
-    for member in updates.iter().filter(|m| m.id().node != mesh.me) {
-        let node = member.id().node;
-        let liveness = crate::swim::liveness(member);
-        let same = before.get(&node).filter(|p| p.liveness == liveness);
+    for node in std::mem::take(&mut observed.changed) {
+        let Some(&(life, verdict)) = observed.verdicts.get(&node).filter(|_| node != mesh.me)
+        else {
+            continue;
+        };
+        let liveness = match verdict {
+            // SWIM is quicker than the failure timeout, and other nodes may not reach a peer that
+            // this one does.
+            Liveness::Down if mesh.is_linked(node) => Liveness::Suspect,
+            verdict => verdict,
+        };
+        let last = before.get(&node);
+        let same = last.filter(|p| p.liveness == liveness);
         came_up |= same.is_none() && liveness == Liveness::Up;
         let known = Presence {
-            life: *member.id(),
+            life,
             liveness,
             since: same.map_or_else(now_millis, |p| p.since),
         };
+        if let Some(last) = last {
+            log_change(mesh, last, &known, observed.losses.get(&node).copied());
+        }
         presence.insert(node, known);
     }
     if presence == *before {
@@ -141,6 +205,27 @@ fn publish(mesh: &Mesh, updates: &[Member<Life>]) {
     mesh.emit(Event::Liveness);
     if came_up {
         mesh.dial.notify_one();
+    }
+}
+
+/// Logs that a member is down, and why, or that it is back.
+fn log_change(mesh: &Mesh, before: &Presence, after: &Presence, loss: Option<Loss>) {
+    let roster = mesh.membership.roster();
+    let Some(node) = roster.members.get(&after.life.node).map(|m| &m.name) else {
+        return;
+    };
+    let timeout = mesh.setup.timing.failure_timeout;
+    match [before, after].map(|p| p.liveness == Liveness::Down) {
+        [false, true] => match loss {
+            Some(Loss::Silent) => info!("node {node} is down: no answer within {timeout:?}"),
+            Some(Loss::Left) => info!("node {node} is down: its agent has stopped"),
+            None => info!("node {node} is down: other nodes report it, and there is no link to it"),
+        },
+        [true, false] => {
+            let down = Duration::from_millis(after.since.saturating_sub(before.since));
+            info!("node {node} is back after it was down for {down:.1?}");
+        }
+        _ => {}
     }
 }
 

@@ -107,13 +107,14 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
     }
 }
 
-/// Members that this node has no link to.
+/// Members that this node has no usable link to. A silent peer may have restarted, or have another
+/// address now.
 fn unlinked_members(mesh: &Mesh) -> Vec<NodeId> {
     let roster = mesh.membership.roster();
     let links = mesh.links();
     let others = roster.members.keys().filter(|id| **id != mesh.me);
     others
-        .filter(|id| !links.contains_key(id))
+        .filter(|id| !links.get(id).is_some_and(|p| mesh.is_usable(p)))
         .copied()
         .collect()
 }
@@ -130,6 +131,7 @@ fn choose_targets_in_large(mesh: &Mesh, choose: bool) -> Vec<NodeId> {
     let next = ring::around(mesh.me, &presence).find(|(id, known)| up(id, known));
     targets.extend(next.map(|(id, _)| *id));
     let links = mesh.links();
+    let links = mesh.usable(&links);
     let missing =
         |id: &NodeId| *id != mesh.me && roster.members.contains_key(id) && !links.contains_key(id);
     targets.retain(missing);

@@ -1,6 +1,6 @@
 //! Life cycle of the links to peers, from the handshake to the end.
 
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,9 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, info, warn};
 
 use super::detect::Input;
+use super::silence::Silence;
 use super::tracked::TrackedStream;
-use super::{Event, Mesh, PeerLink, admission, now_millis, sync};
+use super::{Event, Mesh, PeerLink, admission, now_millis, skew, sync};
 use crate::id::NodeId;
 use crate::replica::Replica;
 use crate::roster::{MEMBER, REMOVED};
@@ -31,8 +32,7 @@ const MAX_QUEUED_FRAMES: usize = 1_024;
 const OPENING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Largest number of join requests served at a time.
 const MAX_JOIN_REQUESTS: usize = 16;
-/// Pause before a failed greeting or comparison is retried, and between checks whether a replaced
-/// link is still in use.
+/// Pause before a failed greeting or comparison is retried, and before a replaced link is closed.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long to try to reach a node without a link.
 const REACH_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,8 +40,10 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(3);
 const RELINK_DELAY: Duration = Duration::from_millis(20);
 /// How often to try another link.
 const MAX_ATTEMPTS: usize = 5;
-/// Clock difference from which the node logs a warning, in milliseconds.
-const SKEW_WARNING_MS: i64 = 60_000;
+/// Links that two nodes open to each other within this time count as opened at once.
+const SIMULTANEOUS_WINDOW: Duration = Duration::from_secs(3);
+/// Pause between checks whether a replaced link is still in use.
+const REPLACED_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a service of another node cannot be used.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -81,32 +83,29 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
     let peer = link.peer();
     let (outbox, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
     let greeted = Arc::new(watch::Sender::new(false));
+    let epoch = Arc::<AtomicU64>::default();
     let held = Arc::new(());
     let streams = Arc::downgrade(&held);
     {
         let dialler = |link: &dyn Link| if link.outgoing() { mesh.me } else { peer };
         let mut links = mesh.links();
         if let Some(other) = links.get(&peer).filter(|p| p.link.has_ended().is_none()) {
+            // If both nodes connected at once, the link from the smaller id stays. Otherwise the
+            // newer one does: its node has restarted, or has given up on the older link.
+            let at_once = other.opened.elapsed() < SIMULTANEOUS_WINDOW && mesh.is_usable(other);
             let (old, new) = (dialler(&*other.link), dialler(&*link));
-            // A second link from the same side means that the node restarted. The first link is
-            // dead.
-            if old != new && old == mesh.me.min(peer) {
+            if at_once && old != new && old == mesh.me.min(peer) {
                 link.close(CloseReason::Redundant);
                 return;
             }
-            match old == new {
-                true => other.link.close(CloseReason::Redundant),
-                // Both nodes connected at once, perhaps some time ago. Let the streams on the other
-                // link finish.
-                false => {
-                    let closing = close_when_unused(Arc::clone(mesh), other);
-                    tokio::spawn(Arc::clone(mesh).run_until_stopped(closing));
-                }
-            }
+            mesh.spawn("replaced link", close_when_unused(Arc::clone(mesh), other));
         }
         let peer_link = PeerLink {
             link: Arc::clone(&link),
             outbox,
+            opened: Instant::now(),
+            silence: Silence::default(),
+            epoch: Arc::clone(&epoch),
             used: Instant::now(),
             streams: held,
             greeted: greeted.subscribe(),
@@ -124,25 +123,32 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
         }
     }
     debug!(peer = peer.short(), "linked");
+    mesh.notify_detector(Input::LinkChanged(peer));
     let context = LinkContext {
         mesh: Arc::clone(mesh),
         link,
         greeted,
+        epoch,
         streams,
     };
-    let work = run_link(context, frames);
-    tokio::spawn(Arc::clone(mesh).run_until_stopped(work));
+    mesh.spawn("link", run_link(context, frames));
 }
 
-/// Closes a replaced link once no streams are open on it.
+/// Closes a replaced link once no streams are open on it, or the agent at its other end has
+/// restarted.
 fn close_when_unused(mesh: Arc<Mesh>, replaced: &PeerLink) -> impl Future<Output = ()> + use<> {
     let (link, streams) = (Arc::clone(&replaced.link), Arc::clone(&replaced.streams));
+    let (epoch, since) = (Arc::clone(&replaced.epoch), Instant::now());
     async move {
+        let peer = link.peer();
+        let is_later = |p: &PeerLink| p.epoch.load(Ordering::SeqCst) > epoch.load(Ordering::SeqCst);
         loop {
-            // Give the peer time to switch to the other link as well.
-            tokio::time::sleep(RETRY_DELAY).await;
-            let member = mesh.membership.roster().members.contains_key(&link.peer());
-            if Arc::strong_count(&streams) == 1 || !member || link.has_ended().is_some() {
+            tokio::time::sleep(REPLACED_CHECK_INTERVAL).await;
+            // The peer gets time to switch to the other link as well.
+            let is_unused = Arc::strong_count(&streams) == 1 && since.elapsed() >= RETRY_DELAY;
+            let has_restarted = mesh.links().get(&peer).is_some_and(is_later);
+            let is_member = mesh.membership.roster().members.contains_key(&peer);
+            if is_unused || has_restarted || !is_member || link.has_ended().is_some() {
                 break;
             }
         }
@@ -156,6 +162,8 @@ struct LinkContext {
     mesh: Arc<Mesh>,
     link: Arc<dyn Link>,
     greeted: Arc<watch::Sender<bool>>,
+    /// See [`PeerLink::epoch`].
+    epoch: Arc<AtomicU64>,
     /// Counts open streams, including those that the peer opens after another link has replaced
     /// this one.
     streams: Weak<()>,
@@ -167,9 +175,7 @@ async fn run_link(context: LinkContext, mut frames: mpsc::Receiver<Arc<Vec<u8>>>
     let peer = link.peer();
     let streams = async {
         while let Ok(stream) = link.accept().await {
-            tokio::spawn(
-                Arc::clone(&mesh).run_until_stopped(serve_stream(context.clone(), stream)),
-            );
+            mesh.spawn("stream", serve_stream(context.clone(), stream));
         }
     };
     let datagrams = async {
@@ -212,12 +218,7 @@ async fn run_link(context: LinkContext, mut frames: mpsc::Receiver<Arc<Vec<u8>>>
         return;
     }
     debug!(peer = peer.short(), ?ended, "link ended");
-    let known = mesh.presence().get(&peer).map(|p| p.liveness);
-    if known == Some(Liveness::Down) {
-        // While the link was up, `Cluster::nodes` did not show the peer as down. The detector
-        // already reported it down and sends no new event.
-        mesh.emit(Event::Liveness);
-    }
+    mesh.notify_detector(Input::LinkChanged(peer));
     match ended {
         Ended::ByPeer(CloseReason::Leaving) => mesh.notify_detector(Input::Left(peer)),
         Ended::ByPeer(CloseReason::Removed) => {
@@ -265,6 +266,7 @@ async fn serve_stream(context: LinkContext, mut stream: Stream) {
     let outcome = match service.as_str() {
         PUSH => receive_changes(&context, stream).await,
         SYNC => sync::respond(mesh, peer, stream).await,
+        skew::CLOCK => skew::respond(stream).await,
         _ => {
             mesh.services.serve(peer, service, stream).await;
             Ok(())
@@ -297,7 +299,7 @@ async fn send_changes(
         cluster: mesh.setup.cluster,
         life: mesh.life,
         time: now_millis(),
-        stale: mesh.replica.is_stale(now_millis()),
+        stale: mesh.replica.is_stale(now_millis()) || mesh.replica.is_incomplete(),
         known,
     };
     wire::send(&mut stream, &hello).await?;
@@ -350,16 +352,8 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
         link.close(CloseReason::Protocol);
         return Ok(());
     }
-    let ours = i128::from(now_millis());
-    let skew = i64::try_from(i128::from(hello.time) - ours).unwrap_or(i64::MAX);
-    if skew.abs() > SKEW_WARNING_MS {
-        warn!(
-            peer = peer.short(),
-            "the peer's clock differs by {} s from this node's",
-            skew / 1000
-        );
-    }
-    mesh.skews().insert(peer, skew);
+    context.epoch.store(hello.life.epoch, Ordering::SeqCst);
+    mesh.note_greeting_time(peer, hello.time);
     info!(peer = peer.short(), version = hello.software, "connected");
     let known_up = mesh.presence().get(&peer).is_some_and(|known| {
         known.life.epoch >= hello.life.epoch && known.liveness == Liveness::Up
@@ -370,6 +364,7 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
     }
     // Only now, so that the peer is not sent stale state that was about to be archived.
     context.greeted.send_replace(true);
+    mesh.measure_skew(peer);
     // The side that opened the link fetches missed changes at once. In a large cluster most links
     // are to nodes that were up all the time, so there is nothing to fetch.
     if link.outgoing() && !(mesh.is_large() && known_up) {
@@ -378,7 +373,7 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
             // Another link may be replacing this one.
             for _ in 0..MAX_ATTEMPTS {
                 match sync::compare(&mesh, peer).await {
-                    Ok(()) => return,
+                    Ok(_) => return,
                     Err(e) => debug!(peer = peer.short(), "cannot compare state: {e}"),
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
@@ -391,14 +386,9 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
     loop {
         // Changes do not count as use of the link, because they can go over any link.
         let frame = wire::next(&mut read).await?;
-        if let Some(Records(bytes)) = frame.read()? {
-            match crate::replica::decode(&bytes) {
-                Ok(batch) => {
-                    let durable = mesh.merge_records(batch, peer).await;
-                    wire::send(&mut write, &Durable(durable)).await?;
-                }
-                Err(e) => warn!(peer = peer.short(), "the peer's records are refused: {e}"),
-            }
+        if let Some(records) = frame.read()? {
+            let durable = mesh.merge_records(records, peer).await;
+            wire::send(&mut write, &Durable(durable)).await?;
         } else if let Some(report) = frame.read::<Report>()? {
             mesh.store_report(report, Some(peer));
         } else if let Some(MemberUpdates(lives)) = frame.read()? {
@@ -434,11 +424,11 @@ impl Mesh {
         }
     }
 
-    /// The open link to a node, if there is one.
+    /// The usable link to a node, if there is one.
     fn open_link(&self, node: NodeId) -> Option<Arc<dyn Link>> {
         let links = self.links();
-        let link = &links.get(&node)?.link;
-        link.has_ended().is_none().then(|| Arc::clone(link))
+        let usable = links.get(&node).filter(|p| self.is_usable(p));
+        usable.map(|p| Arc::clone(&p.link))
     }
 
     /// The link to a node. Connects if there is none.
@@ -463,8 +453,14 @@ impl Mesh {
             .connect(node, member.addresses, Purpose::Member);
         match tokio::time::timeout(REACH_TIMEOUT, call).await {
             Ok(Ok(link)) => {
+                // The peer has connected meanwhile, or its pause is over. It never registers a link
+                // that was not used.
+                if let Some(usable) = self.open_link(node) {
+                    link.close(CloseReason::Redundant);
+                    return Ok(usable);
+                }
                 register_link(self, Arc::clone(&link));
-                // The peer may have connected at the same moment, and its link may have won.
+                // A link from the peer may have won all the same.
                 Ok(self.open_link(node).unwrap_or(link))
             }
             Ok(Err(Unreachable::Refused(why))) => Err(OpenError::Refused(why.to_string())),

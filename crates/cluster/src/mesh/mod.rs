@@ -7,7 +7,10 @@ mod dial;
 mod links;
 mod push;
 mod ring;
+mod silence;
+mod skew;
 mod sync;
+mod tasks;
 mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,6 +19,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tracing::{error, warn};
 
@@ -23,11 +27,11 @@ use crate::clock::Stamp;
 pub use crate::clock::now_millis;
 use crate::compiled_here;
 use crate::id::NodeId;
-use crate::replica::{Batch, Key, Lost, Record, Replica};
+use crate::replica::{Key, Lost, Record, Replica};
 use crate::roster::{MEMBER, Membership, REMOVED, Roster};
 use crate::swim::{Life, Liveness, Timing};
 use crate::transport::{BoxFuture, CloseReason, Link, Stream, Transport};
-use crate::wire::{self, ClusterId};
+use crate::wire::{self, ClusterId, Records};
 
 pub use links::OpenError;
 
@@ -148,6 +152,12 @@ pub struct Traffic {
 struct PeerLink {
     link: Arc<dyn Link>,
     outbox: mpsc::Sender<Arc<Vec<u8>>>,
+    /// When the link was registered.
+    opened: std::time::Instant,
+    /// How long the peer has been silent.
+    silence: silence::Silence,
+    /// The epoch of the peer's run; 0 until its greeting has arrived.
+    epoch: Arc<AtomicU64>,
     /// When a stream was last opened on the link.
     used: std::time::Instant,
     /// Each stream between services holds a clone, so a link with open streams does not count as
@@ -166,9 +176,8 @@ pub struct Mesh {
     services: Arc<dyn Services>,
     membership: Arc<Membership>,
     links: Mutex<BTreeMap<NodeId, PeerLink>>,
-    /// By how many milliseconds each peer's clock was ahead in its last greeting. Includes peers
-    /// that are disconnected by now.
-    skews: Mutex<BTreeMap<NodeId, i64>>,
+    /// The clocks of peers, including those that are disconnected by now.
+    skews: Mutex<BTreeMap<NodeId, skew::Skew>>,
     reports: Mutex<BTreeMap<NodeId, wire::Report>>,
     detector: mpsc::UnboundedSender<detect::Input>,
     presence: watch::Sender<Arc<BTreeMap<NodeId, Presence>>>,
@@ -186,17 +195,22 @@ pub struct Mesh {
     dial_locks: Mutex<BTreeMap<NodeId, Arc<tokio::sync::Mutex<()>>>>,
     /// Allows one reload of the member list at a time.
     roster_reload: tokio::sync::Mutex<()>,
-    /// Allows one admission at a time: a token admits one node, and names are unique.
-    pub(crate) admission: Mutex<()>,
+    /// Allows one admission at a time: a token admits one node, and names are unique. It has the
+    /// time of the last request of each admitted node that has not made contact yet.
+    admission: Mutex<BTreeMap<NodeId, std::time::Instant>>,
     stopping: watch::Sender<bool>,
+    /// Runs all tasks of the mesh.
+    runtime: Handle,
+    /// Name of the first task that has failed.
+    failed: watch::Sender<Option<&'static str>>,
     life: Life,
     started_at: std::time::Instant,
     traffic: Traffic,
 }
 
 impl Mesh {
-    /// Starts the mesh. Must be called in a Tokio runtime. The transport must use the policy of
-    /// `membership`.
+    /// Starts the mesh. Its tasks run on the Tokio runtime in which this is called, and wait neither
+    /// for the disk nor for its callers. The transport must use the policy of `membership`.
     ///
     /// # Errors
     /// The store cannot be read.
@@ -207,6 +221,7 @@ impl Mesh {
         services: Arc<dyn Services>,
         membership: Arc<Membership>,
     ) -> Result<Arc<Self>, crate::store::Error> {
+        replica.keep_unstored(REMOVED);
         membership.set_roster(Arc::new(Roster::read(&replica)?));
         let (detector, inputs) = mpsc::unbounded_channel();
         let me = transport.id();
@@ -236,28 +251,19 @@ impl Mesh {
             roster_reload: tokio::sync::Mutex::default(),
             admission: Mutex::default(),
             stopping: watch::Sender::new(false),
+            runtime: Handle::current(),
+            failed: watch::Sender::default(),
             life,
             started_at: std::time::Instant::now(),
             traffic: Traffic::default(),
         });
-        tokio::spawn(
-            mesh.clone()
-                .run_until_stopped(detect::run(mesh.clone(), inputs)),
-        );
-        tokio::spawn(
-            mesh.clone()
-                .run_until_stopped(links::accept_links(mesh.clone())),
-        );
-        tokio::spawn(mesh.clone().run_until_stopped(dial::run(mesh.clone())));
-        tokio::spawn(mesh.clone().run_until_stopped(sync::run(mesh.clone())));
+        let shared = || Arc::clone(&mesh);
+        mesh.spawn_loop("failure detector", detect::run(shared(), inputs));
+        mesh.spawn_loop("listener", links::accept_links(shared()));
+        mesh.spawn_loop("dialler", dial::run(shared()));
+        mesh.spawn_loop("link monitor", silence::run(shared()));
+        mesh.spawn_loop("comparison", sync::run(shared()));
         Ok(mesh)
-    }
-
-    async fn run_until_stopped(self: Arc<Self>, work: impl Future<Output = ()>) {
-        tokio::select! {
-            () = work => {}
-            () = self.stopped() => {}
-        }
     }
 
     /// Tells the peers that this node leaves, and stops all tasks.
@@ -305,9 +311,11 @@ impl Mesh {
             .members
             .get(&node)
             .map_or(0, |m| m.joined);
-        let timeout = self.setup.timing.failure_timeout;
+        let (timing, uptime) = (self.setup.timing, self.started_at.elapsed());
         let since = Duration::from_millis(now_millis().abs_diff(joined));
-        since.min(self.started_at.elapsed()) < timeout
+        // A join that fails must not cost the cluster its majority before the member is withdrawn.
+        let is_joining = since < uptime && since < timing.join_grace() + timing.failure_timeout;
+        is_joining || since.min(uptime) < timing.failure_timeout
     }
 
     /// Waits until a node is known to be up, or `timeout` is over.
@@ -362,10 +370,12 @@ impl Mesh {
         self.transport.announce(addresses);
     }
 
-    /// Whether there is a link to a node.
+    /// Whether there is a link to a node, with traffic within the failure timeout.
     #[must_use]
     pub fn is_linked(&self, node: NodeId) -> bool {
-        self.links().contains_key(&node)
+        let timeout = self.setup.timing.failure_timeout;
+        let links = self.links();
+        links.get(&node).is_some_and(|p| !p.is_silent_for(timeout))
     }
 
     /// Local addresses of the current links, one for each link.
@@ -373,13 +383,6 @@ impl Mesh {
     pub fn link_addresses(&self) -> Vec<std::net::IpAddr> {
         let links: Vec<_> = self.links().values().map(|p| Arc::clone(&p.link)).collect();
         links.iter().filter_map(|link| link.local()).collect()
-    }
-
-    /// By how many milliseconds a peer's clock was ahead in its last greeting. None if it never
-    /// sent one.
-    #[must_use]
-    pub fn skew(&self, node: NodeId) -> Option<i64> {
-        self.skews().get(&node).copied()
     }
 
     /// Traffic counters.
@@ -396,10 +399,6 @@ impl Mesh {
 
     fn links(&self) -> MutexGuard<'_, BTreeMap<NodeId, PeerLink>> {
         self.links.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn skews(&self) -> MutexGuard<'_, BTreeMap<NodeId, i64>> {
-        self.skews.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn link_requests(&self) -> MutexGuard<'_, BTreeSet<NodeId>> {
@@ -431,20 +430,24 @@ impl Mesh {
         f: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Option<T> {
         let replica = Arc::clone(&self.replica);
-        tokio::task::spawn_blocking(move || f(&replica)).await.ok()
+        self.runtime.spawn_blocking(move || f(&replica)).await.ok()
     }
 
-    /// Merges records from another node and returns the stamps that are on disk here now. The work
-    /// runs to its end even if the caller stops waiting, because written changes must also take
-    /// effect.
-    async fn merge_records(self: &Arc<Self>, batch: Batch, from: NodeId) -> Vec<Stamp> {
+    /// Merges encoded records from another node and returns the stamps that are on disk here now.
+    /// The work runs to its end even if the caller stops waiting, because written changes must also
+    /// take effect.
+    async fn merge_records(self: &Arc<Self>, records: Records, from: NodeId) -> Vec<Stamp> {
         let mesh = Arc::clone(self);
-        let work = tokio::spawn(async move { mesh.apply_records(batch, from).await });
-        work.await.unwrap_or_default()
+        let work = async move { mesh.apply_records(records, from).await };
+        self.runtime.spawn(work).await.unwrap_or_default()
     }
 
-    async fn apply_records(&self, batch: Batch, from: NodeId) -> Vec<Stamp> {
+    async fn apply_records(&self, Records(bytes): Records, from: NodeId) -> Vec<Stamp> {
         let merged = self.with_replica(move |r| {
+            let batch = crate::replica::decode(&bytes).unwrap_or_else(|e| {
+                warn!(peer = from.short(), "the peer's records are refused: {e}");
+                Vec::new().into()
+            });
             let told: Vec<(Key, Stamp)> =
                 batch.records.iter().map(|r| (r.key(), r.stamp)).collect();
             let merged = r.merge(batch, now_millis())?;
@@ -458,6 +461,11 @@ impl Mesh {
             Some(Ok(done)) => done,
             Some(Err(e)) => {
                 error!("cannot store changes from node {}: {e}", from.short());
+                let unstored: Vec<Key> = self.replica.unstored().iter().map(Record::key).collect();
+                if !unstored.is_empty() {
+                    self.update_members(&unstored).await;
+                    self.emit(Event::Changed(unstored));
+                }
                 return Vec::new();
             }
             None => return Vec::new(),
@@ -622,7 +630,7 @@ impl Mesh {
         note: &str,
     ) -> Result<Record, crate::store::Error> {
         let (mesh, note) = (Arc::clone(self), note.to_owned());
-        let work = tokio::spawn(async move {
+        let work = self.runtime.spawn(async move {
             let record = write(Arc::clone(&mesh.replica), key, value, note).await?;
             mesh.update_members(&[record.key()]).await;
             mesh.push(std::slice::from_ref(&record));

@@ -56,8 +56,10 @@ impl Mesh {
         };
         let large = self.is_large();
         let links = self.links();
-        let all = links.keys().filter(|id| Some(**id) != except);
+        let is_receiver = |id: &&NodeId| Some(**id) != except;
         let chosen: BTreeSet<NodeId> = if large {
+            let links = self.usable(&links);
+            let all = links.keys().filter(is_receiver);
             // Random peers spread the message fast. The ring neighbours make sure that it reaches
             // every node.
             let random = all.sample(&mut super::rng(), FANOUT).into_iter().copied();
@@ -65,7 +67,7 @@ impl Mesh {
                 .chain(super::ring::neighbours(self.me, &links))
                 .collect()
         } else {
-            all.copied().collect()
+            links.keys().filter(is_receiver).copied().collect()
         };
         for peer_link in chosen.iter().filter_map(|id| links.get(id)) {
             // A peer whose queue is full misses the frame. The next comparison repairs that.
@@ -136,11 +138,16 @@ impl Mesh {
     }
 
     /// Sends versions that were written here to all other nodes. Waits until `copies` nodes have
-    /// them on disk, or `timeout` is over. Returns how many nodes have them, this one included.
+    /// them on disk, this one included, or `timeout` is over. Returns the other nodes that have them.
     #[compiled_here]
-    pub async fn replicate(&self, records: &[Record], copies: usize, timeout: Duration) -> usize {
+    pub async fn replicate(
+        &self,
+        records: &[Record],
+        copies: usize,
+        timeout: Duration,
+    ) -> BTreeSet<NodeId> {
         let Some(last) = records.last().map(|r| r.stamp) else {
-            return 1;
+            return BTreeSet::new();
         };
         let (count, mut counted) = watch::channel(BTreeSet::new());
         self.acks().insert(last, count);
@@ -159,7 +166,7 @@ impl Mesh {
             }
         };
         let _ = tokio::time::timeout(timeout, enough).await;
-        counted.borrow().len() + 1
+        counted.borrow().clone()
     }
 
     fn acks(&self) -> MutexGuard<'_, BTreeMap<Stamp, watch::Sender<BTreeSet<NodeId>>>> {

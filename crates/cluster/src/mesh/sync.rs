@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use rand::seq::IteratorRandom;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use super::detect::Input;
 use super::{Mesh, links, now_millis, rng};
@@ -31,17 +31,18 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
     loop {
         let pause = mesh.setup.reconcile.mul_f64(rng().random_range(0.5..1.5));
         tokio::time::sleep(pause).await;
-        let peer = mesh.links().keys().choose(&mut rng()).copied();
-        if let Some(peer) = peer
-            && let Err(e) = compare(&mesh, peer).await
-        {
+        let Some(peer) = mesh.random_peer() else {
+            continue;
+        };
+        mesh.measure_skew(peer);
+        if let Err(e) = compare(&mesh, peer).await {
             debug!(peer = peer.short(), "cannot compare state: {e}");
         }
     }
 }
 
-/// Compares state with a peer and repairs the differences.
-pub(super) async fn compare(mesh: &Arc<Mesh>, peer: NodeId) -> Result<(), WireError> {
+/// Compares state with a peer and repairs the differences. Returns whether this node lacked nothing.
+pub(super) async fn compare(mesh: &Arc<Mesh>, peer: NodeId) -> Result<bool, WireError> {
     mesh.traffic.reconciliations.fetch_add(1, Ordering::Relaxed);
     match tokio::time::timeout(COMPARE_TIMEOUT, initiate(mesh, peer)).await {
         Ok(done) => done,
@@ -50,6 +51,19 @@ pub(super) async fn compare(mesh: &Arc<Mesh>, peer: NodeId) -> Result<(), WireEr
 }
 
 impl Mesh {
+    /// Compares state with a random peer. Returns whether this node has all that the peer has. A
+    /// peer whose own state is incomplete does not answer.
+    pub(crate) async fn fetch_state(self: &Arc<Self>) -> bool {
+        match self.random_peer() {
+            Some(peer) => compare(self, peer).await.unwrap_or(false),
+            None => false,
+        }
+    }
+
+    fn random_peer(&self) -> Option<NodeId> {
+        self.usable(&self.links()).into_keys().choose(&mut rng())
+    }
+
     /// Compares state with a node now. If it succeeds within `timeout`, this node has everything
     /// that the other one had.
     pub async fn compare_with(self: &Arc<Self>, node: NodeId, timeout: Duration) {
@@ -63,7 +77,7 @@ fn connection_reset<E>(_: E) -> WireError {
     std::io::Error::from(std::io::ErrorKind::ConnectionReset).into()
 }
 
-async fn initiate(mesh: &Arc<Mesh>, peer: NodeId) -> Result<(), WireError> {
+async fn initiate(mesh: &Arc<Mesh>, peer: NodeId) -> Result<bool, WireError> {
     let (link, _held) = mesh.greeted_link(peer).await.map_err(connection_reset)?;
     let mut stream = link.open().await.map_err(connection_reset)?;
     let service = links::SYNC.to_owned();
@@ -109,7 +123,7 @@ async fn initiate(mesh: &Arc<Mesh>, peer: NodeId) -> Result<(), WireError> {
         receive_records(mesh, &mut stream, theirs.batches, peer).await?;
     }
     mesh.mark_synced().await;
-    Ok(())
+    Ok(nothing)
 }
 
 /// Responder's side of a comparison. See [`initiate`] for the initiator's.
@@ -118,6 +132,10 @@ pub(super) async fn respond(
     peer: NodeId,
     mut stream: Stream,
 ) -> Result<(), WireError> {
+    if mesh.replica.is_incomplete() {
+        // The peer must not take what this node lacks for the state of the cluster.
+        return Ok(());
+    }
     let Compare {
         summary,
         reports,
@@ -190,11 +208,7 @@ async fn receive_records(
     peer: NodeId,
 ) -> Result<(), WireError> {
     for _ in 0..batches.min(MAX_BATCHES) {
-        let Records(bytes) = wire::expect(stream).await?;
-        match crate::replica::decode(&bytes) {
-            Ok(batch) => drop(mesh.merge_records(batch, peer).await),
-            Err(e) => warn!(peer = peer.short(), "the peer's records are refused: {e}"),
-        }
+        mesh.merge_records(wire::expect(stream).await?, peer).await;
     }
     Ok(())
 }

@@ -1,12 +1,12 @@
 //! Merge rules. The later version becomes current. A version that its author did not know is kept
 //! in the history and marked as lost.
 
-use super::{Entry, Inner, MAX_REMEMBERED_REFUSALS, entry, is_expired};
+use super::{Entry, Inner, MAX_REMEMBERED_REFUSALS, Replica, entry, is_expired};
 use crate::clock::{Clock, Stamp};
 use crate::id::NodeId;
 use crate::record::wire::{self, WireRecord};
 use crate::record::{self, Batch, Key, Record, Refusal, descends_from, refusal};
-use crate::store::{Error, Store, Stored, Write};
+use crate::store::{Error, Stored, Write};
 
 /// Result of merging versions from other nodes.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -67,18 +67,12 @@ pub(super) fn replace_current(write: &mut Write<'_>, record: &mut Record) -> Res
     Ok(())
 }
 
-/// Merges versions from other nodes.
-pub(super) fn merge(
-    store: &Store,
-    inner: &mut Inner,
-    batch: Batch,
-    now: u64,
-    limit: &dyn Fn(&str) -> usize,
-) -> Result<Merged, Error> {
+/// Merges versions from other nodes. The caller holds the replica's lock for writers.
+pub(super) fn merge(replica: &Replica, batch: Batch, now: u64) -> Result<Merged, Error> {
     let mut merged = Merged::default();
     let mut refused = batch.refused;
     let mut new_records = Vec::new();
-    let mut clock = inner.clock.clone();
+    let mut clock = replica.lock().clock.clone();
     for record in &batch.records {
         let text = record.value.as_ref().map(wire::to_json);
         let wire = WireRecord::new(record, text.as_deref());
@@ -86,8 +80,8 @@ pub(super) fn merge(
             refused.push((wire.key(), wire.stamp, refusal));
             continue;
         }
-        let known = match inner.index.get(&record.key()) {
-            Some(entry) => entry.stamp == record.stamp,
+        let known = match replica.newest(&record.key()) {
+            Some(stamp) => stamp == record.stamp,
             None => record.value.is_none() && is_expired(record.stamp, now),
         };
         if known {
@@ -97,23 +91,29 @@ pub(super) fn merge(
         }
     }
     for (key, stamp, refusal) in refused {
-        if inner.remember_refusal(&key, stamp, &refusal) {
+        if replica.lock().remember_refusal(&key, stamp, &refusal) {
             merged.refused.push((key, refusal));
         }
     }
     if new_records.is_empty() {
         return Ok(merged);
     }
-    let changes = store.write(|write| {
+    let changes = replica.store.write(|write| {
         let mut changes: Vec<(Key, Entry)> = Vec::new();
         for (record, text) in &new_records {
             let wire = WireRecord::new(record, text.as_deref());
-            if merge_version(write, &wire, limit(wire.kind), &mut merged)? {
+            if merge_version(write, &wire, replica.limits.of(wire.kind), &mut merged)? {
                 changes.push((record.key(), entry(&wire)));
             }
         }
         write.set_clock(clock.last())?;
         Ok(changes)
+    });
+    let mut inner = replica.lock();
+    let changes = changes.inspect_err(|_| {
+        new_records
+            .iter()
+            .for_each(|(record, _)| inner.unstored.add(record));
     })?;
     inner.clock = clock;
     for (key, entry) in changes {

@@ -9,14 +9,15 @@
 //! differ they exchange their [`Replica::versions`]. Then they exchange the [`Replica::records`]
 //! that one of them lacks according to [`Replica::compare`], and [`Replica::merge`] them.
 //!
-//! Methods that write wait for the disk and block other callers meanwhile. Do not call them from an
-//! async task.
+//! Methods that write wait for the disk and for other writers. Do not call them from an async task.
+//! Readers wait for neither.
 
 mod merge;
 mod summary;
+mod unstored;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
@@ -46,6 +47,8 @@ const STALE_AFTER_MS: u64 = TOMBSTONE_TTL_MS - 60 * 60 * 1000;
 const SYNCED_SAVE_INTERVAL_MS: u64 = 10 * 60 * 1000;
 /// Store key of the time of the last contact. It is local to this node.
 const SYNCED_KEY: &str = "cluster/synced";
+/// Store key that is set while the replica [`Replica::is_incomplete`]. It is local to this node.
+const INCOMPLETE_KEY: &str = "cluster/incomplete";
 /// How many refused versions are remembered, so that each is reported only once.
 const MAX_REMEMBERED_REFUSALS: usize = 1000;
 
@@ -53,11 +56,16 @@ const MAX_REMEMBERED_REFUSALS: usize = 1000;
 #[derive(Debug)]
 pub struct Replica {
     store: Arc<Store>,
+    /// Never held during a disk access.
     inner: Mutex<Inner>,
+    /// Held from the first read of a write to the update of the index, so that the index changes in
+    /// the order of the transactions.
+    writer: Mutex<()>,
     limits: HistoryLimits,
     /// When this node last compared its state with another one, in milliseconds since 1970. 0 if
     /// never.
     last_synced: AtomicU64,
+    incomplete: AtomicBool,
 }
 
 /// How many overwritten versions of each object are kept.
@@ -91,6 +99,7 @@ struct Inner {
     saved_synced: Option<u64>,
     /// Refused versions. The value is whether the refusal is permanent.
     refused: BTreeMap<(Key, Stamp), bool>,
+    unstored: unstored::Unstored,
 }
 
 /// What two nodes lack of each other's objects.
@@ -117,15 +126,18 @@ impl Replica {
                 index: Index::default(),
                 saved_synced,
                 refused: BTreeMap::new(),
+                unstored: unstored::Unstored::default(),
             }),
+            writer: Mutex::default(),
             limits: HistoryLimits {
                 default_limit: AtomicUsize::new(Options::default().history),
                 by_kind: Mutex::default(),
             },
             last_synced: AtomicU64::new(saved_synced.unwrap_or(0)),
+            incomplete: AtomicBool::new(store.local(INCOMPLETE_KEY)?.is_some()),
             store,
         };
-        replica.load(&mut replica.lock(), NodeId::NONE)?;
+        replica.load(NodeId::NONE)?;
         replica.set_node_id(me)?;
         replica.lock().index.expire(now);
         Ok(replica)
@@ -137,18 +149,18 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. Nothing has changed then.
     pub fn set_node_id(&self, me: NodeId) -> Result<(), Error> {
-        let mut inner = self.lock();
-        if me == inner.clock.me() || me == NodeId::NONE {
+        let _writer = self.lock_writer();
+        if me == self.me() || me == NodeId::NONE {
             return Ok(());
         }
         self.store.write(|write| merge::set_author(write, me))?;
-        self.load(&mut inner, me)
+        self.load(me)
     }
 
-    fn load(&self, inner: &mut Inner, me: NodeId) -> Result<(), Error> {
+    fn load(&self, me: NodeId) -> Result<(), Error> {
         let mut clock = Clock::new(me);
         let mut index = Index::default();
-        clock.advance_to(inner.clock.last());
+        clock.advance_to(self.lock().clock.last());
         clock.advance_to(self.store.clock()?);
         self.store.for_each_current(|stored| {
             let wire = &stored.wire;
@@ -156,6 +168,7 @@ impl Replica {
             index.insert(Key::new(wire.kind, wire.name), entry(wire));
             Ok(())
         })?;
+        let mut inner = self.lock();
         (inner.clock, inner.index) = (clock, index);
         Ok(())
     }
@@ -249,8 +262,8 @@ impl Replica {
         for (key, _) in &puts {
             self.set_history(&key.kind, options.history);
         }
-        let mut inner = self.lock();
-        let mut clock = inner.clock.clone();
+        let _writer = self.lock_writer();
+        let mut clock = self.lock().clock.clone();
         let mut all = Vec::with_capacity(puts.len());
         for (key, value) in puts {
             let record = Record {
@@ -285,6 +298,7 @@ impl Replica {
                 None => Ok(()),
             }
         })?;
+        let mut inner = self.lock();
         inner.clock = clock;
         let each = all.into_iter().map(|(record, text)| {
             let entry = entry(&WireRecord::new(&record, text.as_deref()));
@@ -308,6 +322,14 @@ impl Replica {
     /// The store cannot be read.
     pub fn list(&self, kind: &str) -> Result<Vec<Record>, Error> {
         self.store.list(kind)
+    }
+
+    /// The same for the objects whose names start with a prefix.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub fn list_prefixed(&self, kind: &str, prefix: &str) -> Result<Vec<Record>, Error> {
+        self.store.list_prefixed(kind, prefix)
     }
 
     /// All versions of an object that this node keeps, the current one first.
@@ -336,7 +358,7 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. Nothing has changed then.
     pub fn forget(&self, kinds: &[&str]) -> Result<(), Error> {
-        let mut inner = self.lock();
+        let _writer = self.lock_writer();
         let gone = self.store.write(|write| {
             let mut gone = Vec::new();
             for bytes in write.all_current()? {
@@ -349,6 +371,7 @@ impl Replica {
             }
             Ok(gone)
         })?;
+        let mut inner = self.lock();
         gone.iter().for_each(|key| inner.index.remove(key));
         Ok(())
     }
@@ -430,9 +453,8 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. Nothing has changed then.
     pub fn merge(&self, batch: impl Into<Batch>, now: u64) -> Result<Merged, Error> {
-        let batch = batch.into();
-        let limit = |kind: &str| self.limits.of(kind);
-        merge::merge(&self.store, &mut self.lock(), batch, now, &limit)
+        let _writer = self.lock_writer();
+        merge::merge(self, batch.into(), now)
     }
 
     /// Purges deletions that are older than [`TOMBSTONE_TTL_MS`], and the history of objects that
@@ -447,15 +469,19 @@ impl Replica {
         if self.is_stale(now) {
             return Ok(0);
         }
-        let mut inner = self.lock();
-        inner.index.expire(now);
-        let expired = inner.index.expired();
+        let _writer = self.lock_writer();
+        let expired = {
+            let mut inner = self.lock();
+            inner.index.expire(now);
+            inner.index.expired()
+        };
         self.store.write(|write| {
             for key in &expired {
                 self.archive_current(write, (&key.kind, &key.name), false)?;
             }
             write.purge_deleted_history(now.saturating_sub(DELETED_HISTORY_TTL_MS))
         })?;
+        let mut inner = self.lock();
         expired.iter().for_each(|key| inner.index.remove(key));
         Ok(expired.len())
     }
@@ -483,14 +509,28 @@ impl Replica {
     /// The store cannot be written.
     pub fn mark_synced(&self, now: u64) -> Result<(), Error> {
         self.last_synced.store(now, Ordering::Relaxed);
-        let mut inner = self.lock();
-        if inner
-            .saved_synced
-            .is_none_or(|s| s.abs_diff(now) >= SYNCED_SAVE_INTERVAL_MS)
-        {
+        let saved = self.lock().saved_synced;
+        if saved.is_none_or(|s| s.abs_diff(now) >= SYNCED_SAVE_INTERVAL_MS) {
             self.store.set_local(SYNCED_KEY, Some(&now.to_be_bytes()))?;
-            inner.saved_synced = Some(now);
+            self.lock().saved_synced = Some(now);
         }
+        Ok(())
+    }
+
+    /// Whether this node has ever compared its state with another one.
+    pub(crate) fn has_synced(&self) -> bool {
+        self.last_synced.load(Ordering::Relaxed) > 0
+    }
+
+    /// Whether the store has replaced a damaged one, and still lacks the cluster's objects.
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.incomplete.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_incomplete(&self, incomplete: bool) -> Result<(), Error> {
+        let value = incomplete.then_some(&b"yes"[..]);
+        self.store.set_local(INCOMPLETE_KEY, value)?;
+        self.incomplete.store(incomplete, Ordering::SeqCst);
         Ok(())
     }
 
@@ -518,7 +558,8 @@ impl Replica {
     /// # Errors
     /// The store cannot be written. Nothing has changed then.
     pub fn archive_state(&self, except: &[&str], now: u64) -> Result<Vec<Key>, Error> {
-        self.archive(&mut self.lock(), except, now)
+        let _writer = self.lock_writer();
+        self.archive(except, now)
     }
 
     /// Calls [`Replica::archive_state`] if this node [`Replica::is_stale`]. If several tasks call
@@ -531,14 +572,12 @@ impl Replica {
         except: &[&str],
         now: u64,
     ) -> Result<Option<Vec<Key>>, Error> {
-        let mut inner = self.lock();
+        let _writer = self.lock_writer();
         let stale = self.is_stale(now);
-        stale
-            .then(|| self.archive(&mut inner, except, now))
-            .transpose()
+        stale.then(|| self.archive(except, now)).transpose()
     }
 
-    fn archive(&self, inner: &mut Inner, except: &[&str], now: u64) -> Result<Vec<Key>, Error> {
+    fn archive(&self, except: &[&str], now: u64) -> Result<Vec<Key>, Error> {
         let mut kept = Vec::new();
         let archived = self.store.write(|write| {
             kept.clear();
@@ -558,12 +597,17 @@ impl Replica {
             write.set_local(SYNCED_KEY, Some(&now.to_be_bytes()))?;
             Ok(archived)
         })?;
+        let mut inner = self.lock();
         inner.index = Index::default();
         kept.into_iter()
             .for_each(|(key, entry)| inner.index.insert(key, entry));
         inner.saved_synced = Some(now);
         self.last_synced.store(now, Ordering::Relaxed);
         Ok(archived)
+    }
+
+    fn lock_writer(&self) -> MutexGuard<'_, ()> {
+        self.writer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -575,5 +619,38 @@ fn entry(wire: &WireRecord<'_>) -> Entry {
     Entry {
         stamp: wire.stamp,
         deleted: wire.value.is_none(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn readers_do_not_wait_for_a_write() {
+        let store = Arc::new(Store::in_memory().unwrap());
+        let replica = Replica::open(Arc::clone(&store), NodeId([1; 32]), 1).unwrap();
+        let put = |name| {
+            let (value, options) = (Some(Value::Null), Options::default());
+            replica.put(("stack", name), value, ("up", 1), options, None)
+        };
+        put("old").unwrap();
+        let (read, received) = mpsc::channel();
+        let keys = std::thread::scope(|scope| {
+            // This transaction stands for a slow flush: the other write cannot end before it does.
+            store.write(|_| {
+                scope.spawn(|| put("new").unwrap());
+                while replica.writer.try_lock().is_ok() {
+                    std::thread::yield_now();
+                }
+                scope.spawn(|| read.send(replica.keys()).unwrap());
+                Ok(received.recv_timeout(Duration::from_secs(60)))
+            })
+        });
+        assert_eq!(keys.unwrap().unwrap(), [Key::new("stack", "old")]);
+        assert_eq!(replica.len(), 2);
     }
 }

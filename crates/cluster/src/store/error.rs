@@ -1,5 +1,6 @@
 //! Errors of the store, with messages for users.
 
+use std::io::ErrorKind::{InvalidData, UnexpectedEof};
 use std::path::{Path, PathBuf};
 
 use crate::record::{Key, Refusal};
@@ -72,7 +73,7 @@ impl Error {
                 "the copy is made at an upgrade, and removed when the node creates, joins or leaves a cluster"
             }
             Self::Damaged(_) => {
-                "move the state directory away and deploy again, or restore a backup"
+                "containers keep running. Move state.redb out of the state directory and start the agent, then run `wharfie restore` with a backup, or `wharfie up` for each stack"
             }
             Self::Refused { .. } => return None,
         })
@@ -134,7 +135,7 @@ impl From<redb::StorageError> for Error {
     fn from(error: redb::StorageError) -> Self {
         match error {
             redb::StorageError::Corrupted(what) => Self::Damaged(what),
-            redb::StorageError::Io(e) if e.kind() == std::io::ErrorKind::InvalidData => {
+            redb::StorageError::Io(e) if matches!(e.kind(), InvalidData | UnexpectedEof) => {
                 Self::Damaged(e.to_string())
             }
             redb::StorageError::Io(e) => disk(e),

@@ -2,6 +2,7 @@
 //!
 //! A write is atomic, even if the power fails, and is on disk when the call returns.
 
+mod damage;
 mod error;
 mod migrate;
 mod previous;
@@ -12,10 +13,12 @@ mod write;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError, RwLock};
 
+pub use damage::MEMBERS_FILE;
 pub use error::Error;
 pub use migrate::FORMAT;
 pub use previous::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE};
 use redb::{Database, Durability, ReadableDatabase, TableDefinition};
+use tokio::sync::watch;
 
 use crate::clock::STAMP_BYTES;
 use crate::record::{Record, Version};
@@ -61,6 +64,8 @@ pub struct Store {
     database: RwLock<Option<Database>>,
     /// Held during a write. After a failure the next writer starts with the file opened again.
     writing: Mutex<()>,
+    /// Changes with each write that the disk has refused.
+    write_failures: watch::Sender<()>,
 }
 
 impl Store {
@@ -73,13 +78,14 @@ impl Store {
     pub fn open(dir: &Path) -> Result<Self, Error> {
         make_dir(dir)?;
         let path = dir.join(FILE);
-        let database = open_file(&path)?;
+        let database = damage::open_checked(dir)?;
         let other_version = previous::keep(&database, dir).map_err(|e| e.at(&path))?;
         migrate::run(&database).map_err(|e| e.at(&path))?;
         let store = Self {
             path: Some(path),
             database: RwLock::new(Some(database)),
             writing: Mutex::default(),
+            write_failures: watch::Sender::default(),
         };
         if other_version {
             // An agent starts on a full disk too, and reports that it cannot write.
@@ -102,7 +108,14 @@ impl Store {
             path: None,
             database: RwLock::new(Some(database)),
             writing: Mutex::default(),
+            write_failures: watch::Sender::default(),
         })
+    }
+
+    /// Notifies of each write that fails because the disk is full or failing.
+    #[must_use]
+    pub fn write_failures(&self) -> watch::Receiver<()> {
+        self.write_failures.subscribe()
     }
 
     /// The current version of an object, even if that is a deletion.
@@ -124,12 +137,20 @@ impl Store {
     /// # Errors
     /// The file cannot be read.
     pub fn list(&self, kind: &str) -> Result<Vec<Record>, Error> {
+        self.list_prefixed(kind, "")
+    }
+
+    /// The same for the objects whose names start with a prefix.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn list_prefixed(&self, kind: &str, prefix: &str) -> Result<Vec<Record>, Error> {
         self.with_database(|db| {
             let table = db.begin_read()?.open_table(OBJECTS)?;
             let mut list = Vec::new();
-            for entry in table.range((kind, "")..)? {
+            for entry in table.range((kind, prefix)..)? {
                 let (key, bytes) = entry?;
-                if key.value().0 != kind {
+                if key.value().0 != kind || !key.value().1.starts_with(prefix) {
                     break;
                 }
                 let stored = Stored::read(bytes.value())?;

@@ -8,6 +8,7 @@ use std::path::Path;
 use redb::{Database, ReadableDatabase};
 use tracing::{info, warn};
 
+use super::damage::catch_damage;
 use super::renew::{disk, overwrite};
 use super::{Error, FILE, FORMAT, LOCAL, Store, migrate};
 use crate::identity::Identity;
@@ -101,7 +102,7 @@ impl Store {
             return Err(Error::NoPrevious { path: plain });
         }
         // This locks the store. One that is damaged or missing may be replaced as well.
-        let _lock = match Database::open(dir.join(FILE)).map_err(Error::from) {
+        let _lock = match catch_damage(|| Ok(Database::open(dir.join(FILE))?)) {
             Err(e @ Error::InUse { .. }) => return Err(e.at(&dir.join(FILE))),
             other => other.ok(),
         };
@@ -159,7 +160,17 @@ fn replace(
     name: &str,
     write: impl FnOnce(&mut File) -> io::Result<()>,
 ) -> Result<(), Error> {
-    let (draft, path) = (dir.join(DRAFT_FILE), dir.join(name));
+    replace_via(dir, DRAFT_FILE, name, write)
+}
+
+/// The same with another name for the incomplete file.
+pub(super) fn replace_via(
+    dir: &Path,
+    draft: &str,
+    name: &str,
+    write: impl FnOnce(&mut File) -> io::Result<()>,
+) -> Result<(), Error> {
+    let (draft, path) = (dir.join(draft), dir.join(name));
     let written = || {
         let mut options = File::options();
         options.write(true).create(true).truncate(true).mode(0o600);

@@ -42,7 +42,7 @@ impl Store {
         f: impl FnOnce(&mut Write<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let _one = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
-        self.with_database(|db| {
+        let written = self.with_database(|db| {
             let mut transaction = db.begin_write()?;
             transaction.set_durability(durability)?;
             let (done, changed) = {
@@ -61,7 +61,11 @@ impl Store {
                 transaction.abort()?;
             }
             Ok(done)
-        })
+        });
+        if matches!(written, Err(Error::Disk { .. })) {
+            self.write_failures.send_replace(());
+        }
+        written
     }
 
     /// Calls a closure for the current version of each object.

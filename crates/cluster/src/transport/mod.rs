@@ -7,6 +7,7 @@ mod keys;
 pub mod memory;
 mod nearby;
 mod quic;
+mod runtime;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -167,6 +168,12 @@ pub trait Link: Send + Sync + 'static {
 
     /// The local address of the link, if known.
     fn local(&self) -> Option<IpAddr> {
+        None
+    }
+
+    /// A count that grows with the traffic from the peer, keep-alives included. None if the link is
+    /// never silent while it is open.
+    fn received(&self) -> Option<u64> {
         None
     }
 

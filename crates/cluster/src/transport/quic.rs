@@ -12,20 +12,22 @@ use futures_util::stream::FuturesUnordered;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming,
-    RecvStream, SendStream, ServerConfig, Side, TokioRuntime, TransportConfig, VarInt,
+    RecvStream, SendStream, ServerConfig, Side, TransportConfig, VarInt,
 };
 use rustls::pki_types::CertificateDer;
+use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 
 use super::keys::{Keys, node_of};
 use super::nearby::Nearby;
+use super::runtime::FixedRuntime;
 use super::{
     BoxFuture, CloseReason, Ended, Link, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose, Stream,
     Transport, Unreachable,
 };
 use crate::bridges::is_bridge;
-use crate::compiled_here;
 use crate::id::NodeId;
+use crate::swim::Timing;
 
 /// ALPN name (RFC 7301) of the protocol between members. An incompatible protocol gets another
 /// number.
@@ -87,8 +89,8 @@ pub struct Listen {
     /// UDP address to listen on. An unspecified IPv4 address listens on all IPv6 addresses too, if
     /// there are any.
     pub address: SocketAddr,
-    /// A link on which the peer is silent for this long is lost.
-    pub silence: Duration,
+    /// Determines the interval of keep-alives, and when a silent link ends.
+    pub timing: Timing,
     /// Whether to discover nodes on the same LAN by multicast (mDNS).
     pub discover: bool,
 }
@@ -107,11 +109,13 @@ pub struct QuicTransport {
 }
 
 /// QUIC parameters of all connections.
-fn transport_config(silence: Duration) -> Result<TransportConfig, quinn::VarIntBoundsExceeded> {
+fn transport_config(timing: Timing) -> Result<TransportConfig, quinn::VarIntBoundsExceeded> {
     let mut config = TransportConfig::default();
     config
-        .max_idle_timeout(Some(IdleTimeout::try_from(silence)?))
-        .keep_alive_interval(Some(silence / 3))
+        // The shorter timeout of the two peers applies (RFC 9000, 10.1). Released nodes ask for
+        // `timing.silence()`.
+        .max_idle_timeout(Some(IdleTimeout::try_from(timing.link_timeout())?))
+        .keep_alive_interval(Some(timing.silence() / 3))
         .initial_rtt(INITIAL_RTT)
         .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
@@ -140,23 +144,19 @@ fn socket(address: SocketAddr) -> std::io::Result<UdpSocket> {
 }
 
 impl QuicTransport {
-    /// Binds the socket and starts accepting connections. `key` is the node's private key.
+    /// Binds the socket and starts accepting connections. `key` is the node's private key. All
+    /// connections run on the Tokio runtime in which this is called.
     ///
     /// # Errors
     /// The address cannot be used.
-    #[compiled_here]
-    pub async fn bind(
-        key: [u8; 32],
-        listen: &Listen,
-        policy: PeerPolicy,
-    ) -> Result<Self, BindError> {
+    pub fn bind(key: [u8; 32], listen: &Listen, policy: PeerPolicy) -> Result<Self, BindError> {
         let address = listen.address;
         let bad = |e: &dyn std::fmt::Display| BindError::Failed {
             address,
             reason: e.to_string(),
         };
         let keys = Keys::new(key).map_err(|e| bad(&e))?;
-        let config = Arc::new(transport_config(listen.silence).map_err(|e| bad(&e))?);
+        let config = Arc::new(transport_config(listen.timing).map_err(|e| bad(&e))?);
         let server = keys
             .server(&[MEMBER_ALPN, JOIN_ALPN])
             .map_err(|e| bad(&e))?;
@@ -169,7 +169,8 @@ impl QuicTransport {
         })?;
         let at = socket.local_addr().map_err(|e| bad(&e))?;
         let of = EndpointConfig::default();
-        let endpoint = Endpoint::new(of, Some(server), socket, Arc::new(TokioRuntime));
+        let runtime = Arc::new(FixedRuntime(Handle::current()));
+        let endpoint = Endpoint::new(of, Some(server), socket, runtime);
         let endpoint = endpoint.map_err(|e| bad(&e))?;
         let nearby = listen.discover.then(|| Nearby::start(keys.node));
         let nearby = nearby.and_then(|begun| match begun {
@@ -594,6 +595,13 @@ impl Link for QuicLink {
         // An incoming connection shows its local address. For an outgoing one the kernel chose it.
         let shown = self.connection.local_ip().map(|ip| ip.to_canonical());
         shown.or_else(|| source_address(self.address()?).ok())
+    }
+
+    fn received(&self) -> Option<u64> {
+        // Frames are authenticated, unlike the count of UDP datagrams. A keep-alive is a ping on one
+        // side and an acknowledgement on the other.
+        let frames = self.connection.stats().frame_rx;
+        Some(frames.acks + frames.ping + frames.datagram + frames.stream)
     }
 
     fn open(&self) -> BoxFuture<'_, Result<Stream, Ended>> {

@@ -206,7 +206,10 @@ impl Surroundings for SnapshotSurroundings<'_> {
             return Some("its node has left the cluster".to_owned());
         };
         let (node, place) = (&self.snapshot.nodes[i], self.snapshot.places.get(i)?);
-        let is_lost = !node.has_engine() && matches!(place.readiness, Readiness::Gone(_));
+        // A run has no other task, so a silent node is awaited as for such a service.
+        let is_lost = !node.has_engine()
+            && matches!(place.readiness, Readiness::Gone(_))
+            && !place.is_awaited(crate::extension::DEFAULT_MOVE_AFTER_MS);
         is_lost.then(|| format!("node {} was lost, so the result is unknown", node.name))
     }
 

@@ -60,7 +60,7 @@ impl ObservedTask {
     }
 
     /// Whether it is known to run and to be healthy, at any revision.
-    fn serves(&self) -> bool {
+    pub(crate) fn serves(&self) -> bool {
         let healthy = matches!(self.health, Health::None | Health::Healthy);
         self.reachable && self.running && healthy
     }

@@ -3,7 +3,7 @@
 //!
 //! Placement is sticky: a task leaves its node only if the node is lost or drained, or if the task
 //! no longer fits there. A task with local data runs on the node that has the data, or waits for
-//! that node.
+//! that node. A service whose tasks are all on silent nodes waits for `x-wharfie.move-after`.
 //!
 //! ```text
 //! let mut cluster = Cluster::new(&nodes, &volumes);

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::heal::Millis;
+
 /// A node, as placement sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Node {
@@ -25,10 +27,21 @@ pub struct Node {
     pub generic: BTreeMap<String, i64>,
     /// Whether the node accepts tasks.
     pub readiness: Readiness,
+    /// How long the node has been silent, if that is why it is [`Readiness::Gone`]. It may only be
+    /// paused, and still run its tasks.
+    pub silence: Option<Millis>,
     /// Names of its images, as Engines list them.
     pub images: BTreeSet<String>,
     /// Host ports in use by anything other than Wharfie's tasks.
     pub ports: BTreeSet<Port>,
+}
+
+impl Node {
+    /// Whether a service with this `x-wharfie.move-after` and no other task still waits for the node.
+    #[must_use]
+    pub fn is_awaited(&self, move_after: Millis) -> bool {
+        self.silence.is_some_and(|silence| silence < move_after)
+    }
 }
 
 /// Whether a node accepts tasks. Reasons are shown to users and begin with a verb, such as

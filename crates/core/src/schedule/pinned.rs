@@ -144,13 +144,7 @@ impl Placer<'_> {
                 }
             }
         };
-        for (index, slot) in tasks {
-            let node = self.previous[index][slot];
-            if node != NO_NODE {
-                self.assign(index, slot, node);
-            }
-        }
-        self.blocked[group] = Some(stay);
+        self.block(group, stay);
     }
 
     /// Keeps the tasks of a group that fit on their node. This reserves their capacity until it is

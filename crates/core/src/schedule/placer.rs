@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wharfie_compose::units::format_duration;
+
 use super::capacity::Capacity;
 use super::pinned::RequiredNode;
 use super::spec::{Group, ServiceSpec};
@@ -170,7 +172,9 @@ impl<'p> Placer<'p> {
     pub(super) fn keep_existing(&mut self) {
         for group in 0..self.groups.len() {
             let index = self.groups[group].members[0];
-            if self.groups[group].is_pinned() {
+            if let Some(why) = self.awaited_node(group) {
+                self.block(group, why);
+            } else if self.groups[group].is_pinned() {
                 self.keep_pinned(group);
             } else if self.specs[index].malformed.is_some() {
                 // A service with invalid constraints runs nowhere.
@@ -188,6 +192,42 @@ impl<'p> Placer<'p> {
                 }
             }
         }
+    }
+
+    /// Why a group waits, if all of its tasks are on nodes that fell silent a moment ago. A move would
+    /// end its only containers, and with them all that they hold in memory.
+    fn awaited_node(&self, group: usize) -> Option<String> {
+        let g = &self.groups[group];
+        let specs = g.members.iter().map(|i| &self.specs[*i]);
+        if g.has_local_data() || specs.clone().any(|spec| spec.global) {
+            return None;
+        }
+        let move_after = specs.map(|spec| spec.move_after).max()?;
+        let tasks = g.members.iter().flat_map(|i| &self.previous[*i]);
+        let mut nodes = tasks
+            .filter(|node| **node < REMOVED_NODE)
+            .map(|node| self.cluster.node(*node))
+            .peekable();
+        let first = *nodes.peek()?;
+        nodes.all(|node| node.is_awaited(move_after)).then(|| {
+            format!(
+                "waits for node {}, which {}; it moves after {} of silence (`x-wharfie.move-after`)",
+                first.name,
+                first.readiness.why_not().unwrap_or_default(),
+                format_duration(move_after.saturating_mul(1_000_000))
+            )
+        })
+    }
+
+    /// Leaves the tasks of a group on their nodes, and gives it no others.
+    pub(super) fn block(&mut self, group: usize, why: String) {
+        for (index, slot) in self.tasks_of(group) {
+            let node = self.previous[index][slot];
+            if node != NO_NODE {
+                self.assign(index, slot, node);
+            }
+        }
+        self.blocked[group] = Some(why);
     }
 
     /// The nodes that run tasks of a service.

@@ -10,7 +10,8 @@ use super::hash;
 use super::local_data::LocalData;
 use super::needs::Needs;
 use crate::desired::Stack;
-use crate::{names, pod, shared};
+use crate::heal::Millis;
+use crate::{extension, names, pod, shared};
 
 /// Placement requirements of one service.
 #[derive(Debug)]
@@ -29,6 +30,8 @@ pub(super) struct ServiceSpec<'s> {
     /// Whether the service has no placement settings. A stack keeps such services together on one
     /// node.
     pub(super) colocate: bool,
+    /// How long it waits for a silent node that has all of its tasks.
+    pub(super) move_after: Millis,
     /// Nodes that have its image.
     pub(super) image: &'s [u32],
     pub(super) hash: u64,
@@ -93,6 +96,7 @@ impl<'s> ServiceSpec<'s> {
                 .unwrap_or(u32::MAX),
             spread,
             colocate: has_no_placement,
+            move_after: extension::move_after(project, service),
             image: cluster.with_image(&names::image(project, service)),
             hash: hash::pair(hash::text(&project.name), hash::text(name)),
             local_data: if global {
@@ -272,6 +276,7 @@ impl Group {
             max_per_node: u32::MAX,
             spread: Vec::new(),
             colocate: members().any(|i| i.colocate),
+            move_after: root.move_after,
             image: root.image,
             hash: root.hash,
             sidecars: Vec::new(),

@@ -108,7 +108,7 @@ impl TestCluster {
         let tasks = (1..=count).map(|n| (n, node(n))).collect();
         let assignment = Assignment {
             tasks,
-            rollout: None,
+            ..Assignment::default()
         };
         let mut world = Self {
             stack,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use maud::html;
 use wharfie_access::session::check_password;
-use wharfie_api::access::{NewUser, SetPassword};
+use wharfie_api::access::{NewUser, Revoked, SetPassword};
 use wharfie_api::failure::Failure;
 use wharfie_api::percent_encode;
 
@@ -78,8 +78,13 @@ pub(super) async fn set_password(view: &View) -> Result<Update, Failure> {
 pub(super) async fn remove(view: &View) -> Result<Update, Failure> {
     let title = format!("Remove {}", view.params.get("user"));
     if is_confirmed(view) {
-        let () = view.api.delete(&path(view)).await?;
-        return Ok(done(&title, "the user was removed."));
+        let path = format!("{}?unconfirmed=true", path(view));
+        let revoked: Revoked = view.api.delete(&path).await?;
+        let outcome = match revoked.warning() {
+            Some(warning) => format!("the user was removed, but {warning}."),
+            None => "the user was removed.".to_owned(),
+        };
+        return Ok(done(&title, &outcome));
     }
     let body = html! {
         p { "The user loses all tokens and sessions. The user's stacks keep running, and only admins change them." }

@@ -29,6 +29,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use tokio::net::{TcpListener, UdpSocket};
+use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use wharfie_core::network::Catalog;
@@ -53,7 +54,7 @@ const MAX_CONNECTIONS: usize = 256;
 const MAX_CONNECTIONS_PER_CLIENT: usize = 64;
 
 /// Settings of the server.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Settings {
     /// The upstream resolvers, which get all queries that the catalog does not answer.
     pub upstreams: Upstreams,
@@ -62,6 +63,8 @@ pub struct Settings {
     /// UDP sockets per address. The kernel distributes clients over them, so that several threads
     /// can answer.
     pub sockets: usize,
+    /// The runtime that answers queries. By default it is that of the caller who adds a socket.
+    pub runtime: Option<Handle>,
 }
 
 impl Default for Settings {
@@ -71,6 +74,7 @@ impl Default for Settings {
             upstreams: Upstreams::default(),
             limits: Limits::default(),
             sockets: threads.min(4),
+            runtime: None,
         }
     }
 }
@@ -80,6 +84,7 @@ impl Default for Settings {
 pub struct Server {
     shared: Arc<Shared>,
     sockets: usize,
+    runtime: Option<Handle>,
     listeners: ListenerQuery<AddressListener>,
 }
 
@@ -143,6 +148,7 @@ impl Server {
                 connections: ConnectionLimiter::new(MAX_CONNECTIONS, MAX_CONNECTIONS_PER_CLIENT),
             }),
             sockets: settings.sockets.max(1),
+            runtime: settings.runtime,
             listeners: ListenerQuery::default(),
         }
     }
@@ -161,6 +167,7 @@ impl Server {
     }
 
     fn open(&self, address: SocketAddr) -> io::Result<AddressListener> {
+        let _entered = self.runtime.as_ref().map(Handle::enter);
         let (listener, at, sockets) = crate::bind::bind_tcp_and_udp(address, self.sockets)?;
         let task = tcp::serve(listener, Arc::clone(&self.shared), None);
         let mut tasks = vec![tokio::spawn(task)];
@@ -187,6 +194,7 @@ impl Server {
         tcp: std::net::TcpListener,
         client: IpAddr,
     ) -> io::Result<DedicatedSockets> {
+        let _entered = self.runtime.as_ref().map(Handle::enter);
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
         let udp = udp::serve(udp, Arc::clone(&self.shared), Some(client));
         let tcp = tcp::serve(tcp, Arc::clone(&self.shared), Some(client));

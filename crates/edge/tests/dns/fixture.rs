@@ -167,6 +167,7 @@ pub(crate) async fn serve_with(
         upstreams: Upstreams::Fixed(upstreams.to_vec()),
         limits,
         sockets: 2,
+        runtime: None,
     };
     let (names, receiver) = watch::channel(catalog);
     let server = Server::new(settings, receiver);

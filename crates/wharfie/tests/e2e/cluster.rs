@@ -202,6 +202,14 @@ impl Node {
         self.agent().as_ref().unwrap().kill().unwrap();
     }
 
+    /// Freezes the agent while a function runs. Its host and its containers go on.
+    pub(crate) fn with_frozen_agent(&self, meanwhile: impl FnOnce()) {
+        let agent = self.agent().clone().unwrap();
+        agent.freeze().unwrap();
+        meanwhile();
+        agent.thaw().unwrap();
+    }
+
     /// Stops the agent gracefully and waits for its end.
     pub(crate) fn stop_agent(&self) {
         let agent = self.agent().clone().unwrap();

@@ -8,6 +8,7 @@ use wharfie_lab::{Direction, throughout};
 use crate::cluster::{Cluster, Node};
 use crate::cluster_spread::running_tasks;
 use crate::stack::{agent_env, wait_until};
+use crate::user::User;
 
 const SIX: &str = "
 services:
@@ -90,14 +91,6 @@ fn the_tasks_of_a_dead_engine_start_elsewhere() {
     cluster.node(1).ok("up -d");
     let first = wait_until(|| tasks_by_node(&cluster, "dead"));
     let h2 = cluster.node(2);
-    // The tasks wait for an Engine that returns soon. On a busy machine it may take too long.
-    let began = Instant::now();
-    h2.host.engine().restart().unwrap();
-    let was_soon = began.elapsed() < Duration::from_secs(7);
-    let again = wait_until(|| tasks_by_node(&cluster, "dead"));
-    if was_soon {
-        assert_eq!(again, first);
-    }
     h2.host.engine().kill().unwrap();
     wait_until(|| {
         let all = running_tasks(&cluster, "dead");
@@ -156,18 +149,14 @@ fn long_a_power_cut_of_all_hosts_moves_no_task() {
     for node in cluster.nodes() {
         node.host.power_on().unwrap();
     }
-    // One host takes longer to boot, and the others wait for it. On a busy machine it may take too long.
+    // One host takes longer to boot, and the others wait for it.
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
-    let began = Instant::now();
     [h1, h2].into_iter().for_each(Node::spawn_agent);
     h1.wait_to_see(h3, "down");
     h3.spawn_agent();
     cluster.wait_until_all_up();
-    let was_soon = began.elapsed() < Duration::from_secs(9);
     let after = wait_until(|| tasks_by_node(&cluster, "atonce"));
-    if was_soon {
-        assert_eq!(after, first);
-    }
+    assert_eq!(after, first);
     throughout(Duration::from_secs(3), || {
         tasks_by_node(&cluster, "atonce").map(drop)
     })
@@ -332,6 +321,7 @@ fn a_node_with_a_full_disk_keeps_its_tasks_and_gets_no_new_ones() {
     cluster.wait_until_all_up();
     h1.ok("up -d");
     wait_until(|| tasks_by_node(&cluster, "full"));
+    let eve = User::add(h1, h2, "eve", "admin");
     disk.fill(h2);
     // The store's file has room of its own. Objects use it up, the last gaps with the smallest ones.
     for kilobytes in [300, 30, 3, 1] {
@@ -341,6 +331,18 @@ fn a_node_with_a_full_disk_keeps_its_tasks_and_gets_no_new_ones() {
         let refused = (0..100).map(create).find(|ran| !ran.status.success());
         refused.unwrap().says(["make room"]);
     }
+    // Any failed write counts, and the node honours a revocation that it cannot store.
+    wait_until(|| {
+        let status = h1.ok("status").stdout;
+        ensure!(status.contains("node h2: it cannot save"), "{status}");
+        Ok(())
+    });
+    eve.run("ls").has_code(0);
+    h1.ok("user rm eve");
+    wait_until(|| {
+        ensure!(eve.run("ls").status.code() == Some(4));
+        Ok(())
+    });
     // The command reports the node that cannot store a large change. The other nodes carry it out.
     let large = format!("{SIX}\nx-filler: {}\n", "x".repeat(200 << 10));
     h1.write("compose.yaml", &large);
@@ -365,6 +367,8 @@ fn a_node_with_a_full_disk_keeps_its_tasks_and_gets_no_new_ones() {
         Ok(())
     });
     assert_eq!(there("h2"), own);
+    h1.ok("user add bob --role viewer");
+    h1.ok("user rm bob").says(["not stored on", "h3 yet"]);
     h3.host.machine().heal().unwrap();
     cluster.wait_until_all_up();
     wait_until(|| tasks_by_node(&cluster, "full"));

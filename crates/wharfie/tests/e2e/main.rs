@@ -30,6 +30,7 @@ mod cluster_ingress;
 mod cluster_jobs;
 mod cluster_names;
 mod cluster_networks;
+mod cluster_pauses;
 mod cluster_plan;
 mod cluster_pods;
 mod cluster_ports;

@@ -310,8 +310,30 @@ impl Stack {
     }
 }
 
-impl Drop for Stack {
-    fn drop(&mut self) {
+impl Stack {
+    /// The lines with a panic in the logs of the host's agents and proxies, and of all else that was started there.
+    fn panics(&self) -> Vec<String> {
+        let [_, (_, state)] = agent_env(&self.host);
+        let dirs = [self.host.dir().to_owned(), state];
+        let files = dirs.into_iter().filter_map(|dir| fs::read_dir(dir).ok());
+        let files = files.flatten().flatten().map(|entry| entry.path());
+        let mut panics = Vec::new();
+        for file in files.filter(|file| file.extension().is_some_and(|e| e == "log")) {
+            let log = fs::read(&file).unwrap_or_default();
+            let log = String::from_utf8_lossy(&log);
+            let lines = log
+                .lines()
+                .skip_while(|line| !line.contains(" panicked at "));
+            panics.extend(
+                lines
+                    .take(2)
+                    .map(|line| format!("{}: {line}", file.display())),
+            );
+        }
+        panics
+    }
+
+    fn clean_up(&self) {
         if std::thread::panicking() {
             eprintln!("──── {} in {}", self.name, self.dir.display());
             for Entry { text, times, took } in self.transcript().iter() {
@@ -353,6 +375,15 @@ impl Drop for Stack {
             }
         }
         let _ = fs::remove_dir_all(&self.root); // best effort: it is in the temporary directory
+    }
+}
+
+impl Drop for Stack {
+    fn drop(&mut self) {
+        self.clean_up();
+        if !std::thread::panicking() {
+            assert_eq!(self.panics(), [""; 0]);
+        }
     }
 }
 

@@ -39,13 +39,15 @@ const NOT_APPLIED: [(&str, &str); 7] = [
 ];
 
 /// Directives that forbid nothing.
-const NOT_RESTRICTING: [&str; 14] = [
+const NOT_RESTRICTING: [&str; 16] = [
     "Type",
     "ExecStart",
     "ExecReload",
     "Restart",
     "RestartSec",
     "TimeoutStopSec",
+    "WatchdogSec",
+    "WatchdogSignal",
     "KillMode",
     "OOMScoreAdjust",
     "LimitNOFILE",

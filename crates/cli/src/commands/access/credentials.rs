@@ -75,7 +75,7 @@ impl Credentials {
                 },
             ),
             Self::Revoke { id } if only_says(context, &format!("revoke {id}"))? => Ok(()),
-            Self::Revoke { id } => agent.delete(&format!("/v1/tokens/{id}")).await,
+            Self::Revoke { id } => super::revoke(context, &format!("/v1/tokens/{id}")).await,
         }
     }
 }

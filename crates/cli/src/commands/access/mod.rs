@@ -10,6 +10,7 @@ pub(crate) mod user;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use wharfie_api::access::Revoked;
 use wharfie_api::failure::Failure;
 
 use crate::context::Context;
@@ -49,6 +50,16 @@ fn only_says(context: &Context, what: &str) -> Result<bool, Failure> {
         output::line(&format!("Would {what}"))?;
     }
     Ok(context.dry_run())
+}
+
+/// Deletes a user or a credential, and names the nodes that lack the change. Released agents name none.
+async fn revoke(context: &Context, path: &str) -> Result<(), Failure> {
+    let path = format!("{path}?unconfirmed=true");
+    let revoked: Option<Revoked> = context.agent().delete(&path).await?;
+    if let Some(warning) = revoked.and_then(|revoked| revoked.warning()) {
+        output::warn(&warning);
+    }
+    Ok(())
 }
 
 /// Parses a name that becomes a part of a path, for clap.

@@ -8,7 +8,7 @@ use wharfie_access::Role;
 use wharfie_api::access::{ChangeUser, NewUser, SetPassword, UserInfo};
 use wharfie_api::failure::{Failure, Message};
 
-use super::{Ls, only_says, plain_name};
+use super::{Ls, only_says, plain_name, revoke};
 use crate::context::Context;
 use crate::terminal;
 
@@ -120,7 +120,7 @@ impl User {
                     )
                     .await
             }
-            OfUser::Rm { name } => agent.delete(&format!("/v1/users/{name}")).await,
+            OfUser::Rm { name } => revoke(context, &format!("/v1/users/{name}")).await,
         }
     }
 }

@@ -3,16 +3,21 @@
 //! A node that has neither made nor used a join token listens on no port. Everything then works on
 //! that node alone.
 
+mod joining;
+mod refill;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
+use std::panic::AssertUnwindSafe;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use rand::RngExt;
+use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
-use tokio::sync::broadcast;
+use tokio::runtime::Handle;
+use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
 
 use crate::compiled_here;
@@ -24,14 +29,15 @@ use crate::replica::{Key, Record, Replica};
 use crate::roster::{MEMBER, Member, Membership, REMOVED};
 use crate::store;
 use crate::swim::{Liveness, Timing};
-use crate::token::Token;
-use crate::transport::{BindError, Listen, QuicTransport, Stream, Transport, own_addresses};
-use crate::wire::{ClusterId, JoinRequest, Reason, VERSION};
+use crate::transport::{
+    BindError, BoxFuture, Listen, QuicTransport, Stream, Transport, own_addresses,
+};
+use crate::wire::{ClusterId, Reason};
+
+pub use refill::open_store;
 
 /// Store key under which the node saves which cluster it belongs to.
 const CLUSTER_KEY: &str = "cluster";
-/// How long a node that has just joined waits for its first link.
-const FIRST_LINK_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the node retries to bind its address while it is still in use.
 const BIND_TIMEOUT: Duration = Duration::from_secs(6);
 /// How often the node checks its own addresses, and whether a join token is still valid.
@@ -148,12 +154,35 @@ fn unknown_node() -> ClusterError {
     ClusterError::Refused(Reason::new("there is no such node"))
 }
 
+/// Serves streams on the runtime of the agent, so that no service delays the mesh.
+struct ServicesOn {
+    runtime: Handle,
+    services: Arc<dyn Services>,
+}
+
+impl Services for ServicesOn {
+    fn serve(&self, peer: NodeId, service: String, stream: Stream) -> BoxFuture<'static, ()> {
+        // The set aborts its task if the mesh stops. A panic ends this stream only.
+        let mut task = tokio::task::JoinSet::new();
+        task.spawn_on(self.services.serve(peer, service, stream), &self.runtime);
+        Box::pin(async move { drop(task.join_next().await) })
+    }
+
+    fn is_own(&self, me: NodeId, record: &Record) -> bool {
+        self.services.is_own(me, record)
+    }
+}
+
 /// The agent's connection to its cluster.
 pub struct Cluster {
     config: Config,
     identity: RwLock<Identity>,
     replica: Arc<Replica>,
     services: Arc<dyn Services>,
+    /// Runs the links and the failure detector.
+    mesh_runtime: Handle,
+    /// Name of a task that has failed.
+    failed: watch::Sender<Option<&'static str>>,
     /// None while the node is in no cluster.
     running: RwLock<Option<Arc<Mesh>>>,
     events: broadcast::Sender<Event>,
@@ -170,7 +199,8 @@ pub struct Cluster {
 
 impl Cluster {
     /// Opens the node's cluster state, and connects to the cluster that the node belongs to, if
-    /// any. Must be called in a Tokio runtime.
+    /// any. `services` run on the caller's Tokio runtime. The links and the failure detector run on
+    /// `mesh_runtime`: if that has no other work, a busy node never looks dead.
     ///
     /// # Errors
     /// The key, the store or the address cannot be used.
@@ -179,6 +209,7 @@ impl Cluster {
         config: Config,
         replica: Arc<Replica>,
         services: Arc<dyn Services>,
+        mesh_runtime: Handle,
     ) -> Result<Arc<Self>, ClusterError> {
         let identity = Identity::load_or_make(&config.dir)?;
         replica.set_node_id(identity.id())?;
@@ -186,7 +217,12 @@ impl Cluster {
             config,
             identity: RwLock::new(identity),
             replica,
-            services,
+            services: Arc::new(ServicesOn {
+                runtime: Handle::current(),
+                services,
+            }),
+            mesh_runtime,
+            failed: watch::Sender::default(),
             running: RwLock::default(),
             events: broadcast::channel(1024).0,
             own_report: Mutex::default(),
@@ -203,7 +239,20 @@ impl Cluster {
                 cluster.bind_and_start(saved.id).await?;
             }
         }
+        if cluster.mesh().is_none() {
+            cluster.replica.store().set_member_list(None)?;
+        }
         Ok(cluster)
+    }
+
+    /// Waits until a task of the cluster has ended or panicked, and returns its name. The node does
+    /// not recover from that.
+    #[compiled_here]
+    pub async fn failed(&self) -> &'static str {
+        let mut failed = self.failed.subscribe();
+        let name = failed.wait_for(Option::is_some).await;
+        // This value holds the sender, so it outlives the call.
+        name.ok().and_then(|name| *name).unwrap_or_default()
     }
 
     /// The id of this node.
@@ -259,13 +308,15 @@ impl Cluster {
     ) -> Result<Arc<QuicTransport>, BindError> {
         let listen = Listen {
             address: self.config.listen,
-            silence: self.config.timing.silence(),
+            timing: self.config.timing,
             discover: self.config.discover,
         };
         let deadline = tokio::time::Instant::now() + BIND_TIMEOUT;
         loop {
-            let bound =
-                QuicTransport::bind(identity.secret(), &listen, membership.peer_policy()).await;
+            let bound = {
+                let _entered = self.mesh_runtime.enter();
+                QuicTransport::bind(identity.secret(), &listen, membership.peer_policy())
+            };
             match bound {
                 // This node's previous socket may still hold the address.
                 Err(BindError::InUse(_)) if tokio::time::Instant::now() < deadline => {
@@ -301,7 +352,10 @@ impl Cluster {
             ..Setup::default()
         };
         let (replica, services) = (Arc::clone(&self.replica), Arc::clone(&self.services));
-        let mesh = Mesh::start(setup, replica, transport, services, membership)?;
+        let mesh = {
+            let _entered = self.mesh_runtime.enter();
+            Mesh::start(setup, replica, transport, services, membership)?
+        };
         if let Some(own) = &*self
             .own_report
             .lock()
@@ -310,34 +364,57 @@ impl Cluster {
             mesh.publish(own.clone());
         }
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&mesh));
-        tokio::spawn(Arc::clone(self).run_events(Arc::clone(&mesh)));
+        tokio::spawn(Arc::clone(self).follow_mesh(Arc::clone(&mesh), mesh.events()));
         info!(node = mesh.me().short(), cluster = %id, "cluster networking started");
         Ok(mesh)
     }
 
-    /// Forwards events and runs the periodic tasks while the mesh runs.
-    async fn run_events(self: Arc<Self>, mesh: Arc<Mesh>) {
-        let mut events = mesh.events();
-        let mut addresses = tokio::time::interval(ADDRESS_CHECK_INTERVAL);
-        let mut collect = tokio::time::interval(PURGE_INTERVAL);
+    /// Runs the cluster's own tasks until the mesh stops, and notes if one of them fails.
+    async fn follow_mesh(self: Arc<Self>, mesh: Arc<Mesh>, events: broadcast::Receiver<Event>) {
+        let tasks = async {
+            tokio::select! {
+                () = self.forward_events(&mesh, events) => None,
+                () = self.run_periodic_tasks(&mesh) => None,
+                () = refill::keep_member_list(&mesh) => None,
+                name = mesh.failed() => Some(name),
+            }
+        };
+        let failed = AssertUnwindSafe(tasks).catch_unwind().await;
+        if let Some(name) = failed.unwrap_or(Some("events")) {
+            self.failed.send_replace(Some(name));
+        }
+    }
+
+    /// Forwards events until the mesh stops.
+    async fn forward_events(&self, mesh: &Mesh, mut events: broadcast::Receiver<Event>) {
         loop {
             tokio::select! {
                 event = events.recv() => match event {
-                    Ok(Event::Expelled) => return self.handle_expulsion(&mesh).await,
+                    Ok(Event::Expelled) => return self.handle_expulsion(mesh).await,
                     Ok(event) => drop(self.events.send(event)),
                     Err(broadcast::error::RecvError::Lagged(_)) => {
                         // The removal of this node may be among the missed events.
                         if mesh.membership().roster().removed.contains(&mesh.me()) {
-                            return self.handle_expulsion(&mesh).await;
+                            return self.handle_expulsion(mesh).await;
                         }
                         let _ = self.events.send(Event::Missed);
                     }
                     Err(broadcast::error::RecvError::Closed) => return,
                 },
                 () = mesh.stopped() => return,
+            }
+        }
+    }
+
+    /// Never returns.
+    async fn run_periodic_tasks(&self, mesh: &Arc<Mesh>) {
+        let mut addresses = tokio::time::interval(ADDRESS_CHECK_INTERVAL);
+        let mut collect = tokio::time::interval(PURGE_INTERVAL);
+        loop {
+            tokio::select! {
                 _ = addresses.tick() => {
-                    self.publish_addresses(&mesh).await;
-                    self.update_joins_allowed(&mesh).await;
+                    self.publish_addresses(mesh).await;
+                    self.update_joins_allowed(mesh).await;
                 }
                 _ = collect.tick() => {
                     let done = mesh.with_replica(|r| r.collect(now_millis())).await;
@@ -448,248 +525,10 @@ impl Cluster {
         let _ = self.events.send(Event::Expelled);
     }
 
-    /// Makes a join token that admits one node within `ttl`. The first token creates the cluster.
-    ///
-    /// # Errors
-    /// The address to listen on or the store cannot be used.
-    pub async fn token(self: &Arc<Self>, ttl: Duration) -> Result<Token, ClusterError> {
-        let _one = self.membership_change.lock().await;
-        let mesh = match self.mesh() {
-            Some(mesh) => mesh,
-            None => self.create_cluster().await?,
-        };
-        let token = Token {
-            issuer: self.me(),
-            addresses: self.addresses(mesh.addresses()),
-            secret: rand::rng().random(),
-            expires: now_millis() / 1000 + ttl.as_secs(),
-        };
-        let remembered = token.clone();
-        let done = mesh.with_replica(move |r| join::store_token(r, &remembered, now_millis()));
-        done.await.unwrap_or(Ok(()))?;
-        mesh.membership().set_joins_allowed(true);
-        Ok(token)
-    }
-
-    /// Creates a cluster with this node as its only member.
-    async fn create_cluster(self: &Arc<Self>) -> Result<Arc<Mesh>, ClusterError> {
-        if self.saved_cluster()?.is_some_and(|b| b.expelled) {
-            return Err(ClusterError::Refused(
-                Reason::new("this node was removed from its cluster")
-                    .help("run `wharfie join` with a token from another node to join again"),
-            ));
-        }
-        let id = ClusterId(rand::rng().random());
-        let membership = Arc::new(Membership::default());
-        // Bind first: if the address cannot be used, no cluster is created.
-        let transport = self.bind(&membership, &self.identity()).await?;
-        let member = Member {
-            name: self.config.name.clone(),
-            addresses: self.addresses(transport.addresses()),
-            labels: BTreeMap::new(),
-            joined: now_millis(),
-        };
-        // Drop members that a failed join left behind. They belong to another cluster.
-        self.replica.forget(&[MEMBER, REMOVED])?;
-        self.write_member(&member)?;
-        self.save_cluster(&SavedCluster {
-            id,
-            expelled: false,
-        })?;
-        self.start_mesh(id, transport, membership)
-    }
-
-    fn write_member(&self, member: &Member) -> Result<Record, store::Error> {
-        self.replica.put(
-            (MEMBER, &self.me().to_string()),
-            serde_json::to_value(member).ok(),
-            ("found", now_millis()),
-            crate::Options::default(),
-            None,
-        )
-    }
-
-    /// Joins a cluster with a token. With `new_key` the node joins under a new identity. The join
-    /// runs to its end even if the caller stops waiting.
-    ///
-    /// # Errors
-    /// The cluster refuses the node. Nothing has changed then.
-    pub async fn join(
-        self: &Arc<Self>,
-        token: &Token,
-        name: Option<String>,
-        new_key: bool,
-    ) -> Result<(), ClusterError> {
-        let (this, token) = (Arc::clone(self), token.clone());
-        let work = tokio::spawn(async move {
-            let _one = this.membership_change.lock().await;
-            this.check_can_join(&token)?;
-            // Leave the cluster that this node created itself. It has no other members.
-            let own = this.mesh().map(|mesh| mesh.cluster());
-            if let Some(mesh) = this.mesh() {
-                this.disconnect(&mesh).await;
-            }
-            let joined = this.join_with(&token, name, new_key).await;
-            if let (Err(_), Some(own)) = (&joined, own)
-                && this.mesh().is_none()
-                && this.saved_cluster()?.is_some_and(|b| b.id == own)
-                && let Err(e) = this.bind_and_start(own).await
-            {
-                warn!("cannot return to this node's own cluster: {e}");
-            }
-            joined
-        });
-        work.await.unwrap_or_else(|e| {
-            let reason = Reason::new(format!("the join was aborted: {e}"));
-            Err(ClusterError::Refused(reason))
-        })
-    }
-
     /// Disconnects the node from its cluster.
     async fn disconnect(&self, mesh: &Mesh) {
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = None;
         mesh.stop().await;
-    }
-
-    fn check_can_join(&self, token: &Token) -> Result<(), ClusterError> {
-        let saved = self.saved_cluster()?;
-        let alone = self
-            .mesh()
-            .is_none_or(|m| m.membership().roster().members.len() <= 1);
-        if saved.as_ref().is_some_and(|b| !b.expelled) && !alone {
-            let mesh = self.mesh();
-            let own =
-                mesh.is_some_and(|m| m.membership().roster().members.contains_key(&token.issuer));
-            if own {
-                return Err(ClusterError::Refused(
-                    Reason::new("this node is already in the cluster of this token")
-                        .help("use the token on the node that should join"),
-                ));
-            }
-            return Err(ClusterError::Refused(
-                Reason::new("this node is in a cluster already, and two clusters do not merge")
-                    .help("remove this node from its cluster first (`wharfie node rm` on another node), or join the other cluster's nodes one by one"),
-            ));
-        }
-        if token.issuer == self.me() {
-            return Err(ClusterError::Refused(
-                Reason::new("this token was created on this node")
-                    .help("use it on the node that should join"),
-            ));
-        }
-        let now = now_millis() / 1000;
-        if token.expires <= now {
-            let ago = now - token.expires;
-            return Err(ClusterError::Refused(
-                Reason::new(format!(
-                    "the token expired {ago} s ago by this node's clock"
-                ))
-                .help("make a new one with `wharfie token`, and check the clock"),
-            ));
-        }
-        Ok(())
-    }
-
-    async fn join_with(
-        self: &Arc<Self>,
-        token: &Token,
-        name: Option<String>,
-        new_key: bool,
-    ) -> Result<(), ClusterError> {
-        let dir = &self.config.dir;
-        let expelled = self.saved_cluster()?.is_some_and(|b| b.expelled);
-        let fresh = new_key || expelled || Identity::has_next(dir);
-        let identity = if fresh {
-            Identity::load_or_make_next(dir)?
-        } else {
-            self.identity()
-        };
-        let membership = Arc::new(Membership::default());
-        let transport = self.bind(&membership, &identity).await?;
-        let (brings, leaves) = self.split_objects(expelled)?;
-        let request = JoinRequest {
-            version: VERSION,
-            software: self.config.software.clone(),
-            secret: token.secret,
-            name: name.unwrap_or_else(|| self.config.name.clone()),
-            port: self.config.listen.port(),
-            addresses: self.addresses(transport.addresses()),
-            time: now_millis(),
-            brings: brings.iter().map(|r| (r.key(), r.stamp)).collect(),
-        };
-        let mut asked = join::request_join(&*transport, token, &request).await;
-        if matches!(asked, Err(JoinError::Broken(..))) {
-            // A busy machine may have been silent for too long. The token still admits this node.
-            asked = join::request_join(&*transport, token, &request).await;
-        }
-        let (id, records) = match asked {
-            Ok(welcome) => welcome,
-            Err(e) => {
-                transport.close().await;
-                // Only if the answer got lost may the cluster have accepted this key. The next
-                // attempt must then use the same one.
-                if fresh && !matches!(e, JoinError::Broken(..)) {
-                    Identity::delete_next(dir);
-                }
-                return Err(e.into());
-            }
-        };
-        // If the process ends from here on, the node is in no cluster, and the same token admits it
-        // again.
-        self.replica.store().set_local(CLUSTER_KEY, None)?;
-        if fresh {
-            Identity::activate_next(dir)?;
-            self.replica.set_node_id(identity.id())?;
-            let mut own = self.identity.write();
-            *own.as_deref_mut()
-                .unwrap_or_else(|poisoned| poisoned.get_mut()) = identity;
-        }
-        // Deletes objects that belong to the former cluster. `forget` then drops the deletions too,
-        // because they do not concern the new cluster.
-        for key in leaves {
-            let note = ("left behind", now_millis());
-            let options = crate::Options::default();
-            let id = (key.kind.as_str(), key.name.as_str());
-            self.replica.put(id, None, note, options, None)?;
-        }
-        self.replica.forget(&[MEMBER, REMOVED])?;
-        join::delete_tokens(&self.replica)?;
-        let merged = self.replica.merge(records, now_millis())?;
-        for (key, refusal) in merged.refused {
-            warn!("{} {} is refused: {refusal}", key.kind, key.name);
-        }
-        self.save_cluster(&SavedCluster {
-            id,
-            expelled: false,
-        })?;
-        self.expelled.store(false, Ordering::SeqCst);
-        let mesh = self.start_mesh(id, transport, membership)?;
-        // Write the node's own objects again, so that they win over old deletions of the same
-        // names.
-        for record in brings {
-            mesh.put(record.key(), record.value, "join").await?;
-        }
-        let _ = self.events.send(Event::Roster);
-        mesh.wait_until_up(token.issuer, FIRST_LINK_TIMEOUT).await;
-        mesh.compare_with(token.issuer, FIRST_LINK_TIMEOUT).await;
-        Ok(())
-    }
-
-    /// Splits the objects into those of this node, and those of the cluster that removed it.
-    fn split_objects(&self, expelled: bool) -> Result<(Vec<Record>, Vec<Key>), store::Error> {
-        let (mut own, mut others) = (Vec::new(), Vec::new());
-        let all = self.replica.keys().into_iter();
-        for key in all.filter(|k| k.kind != MEMBER && k.kind != REMOVED) {
-            let Some(record) = self.replica.get(&key.kind, &key.name)? else {
-                continue;
-            };
-            if expelled && !self.services.is_own(self.me(), &record) {
-                others.push(key);
-            } else {
-                own.push(record);
-            }
-        }
-        Ok((own, others))
     }
 
     /// The latest report of a node.
@@ -732,9 +571,6 @@ impl Cluster {
                     _ if me => State::Up,
                     Some(Liveness::Up) => State::Up,
                     Some(Liveness::Suspect) => State::Suspect,
-                    // Other nodes report it down because they do not reach it, or did not a moment
-                    // ago. This node does.
-                    Some(Liveness::Down) if mesh.is_linked(*id) => State::Suspect,
                     // There was no time yet to hear from it.
                     None if mesh.is_new(*id) => State::Suspect,
                     Some(Liveness::Down) | None => State::Down,
@@ -780,12 +616,17 @@ impl Cluster {
     }
 
     /// Sends records that were written here to the other nodes. Waits until `copies` nodes have
-    /// them on disk, or `timeout` is over. Returns how many nodes have them, this one included.
+    /// them on disk, this one included, or `timeout` is over. Returns the other nodes that have them.
     #[compiled_here]
-    pub async fn replicate(&self, records: &[Record], copies: usize, timeout: Duration) -> usize {
+    pub async fn replicate(
+        &self,
+        records: &[Record],
+        copies: usize,
+        timeout: Duration,
+    ) -> BTreeSet<NodeId> {
         match self.mesh() {
             Some(mesh) => mesh.replicate(records, copies, timeout).await,
-            None => 1,
+            None => BTreeSet::new(),
         }
     }
 

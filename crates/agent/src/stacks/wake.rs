@@ -1,0 +1,103 @@
+//! Wakes the reconcile loops of the stacks that a change concerns, and no others.
+
+use std::collections::BTreeSet;
+use std::sync::{MutexGuard, PoisonError};
+
+use wharfie_access::directory::ACCESS;
+use wharfie_cluster::Key;
+use wharfie_core::concerned::{self, Concerned};
+use wharfie_core::ingress::sleep::SLEEP;
+use wharfie_core::network::{self, NETWORK, SLICE, VIP, slice_of_name, vip_of_name};
+use wharfie_core::report::Report;
+
+use super::StackManager;
+use crate::context::cache::{VOLUME, stack_of};
+
+impl StackManager {
+    fn waiting_stacks(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Asks stacks to check their placement and their local tasks.
+    fn check<'a>(&self, stacks: impl IntoIterator<Item = &'a str>) {
+        let workers = self.lock();
+        let workers = stacks.into_iter().filter_map(|name| workers.get(name));
+        workers.for_each(|worker| worker.check.notify_one());
+    }
+
+    /// Asks the stacks that wait for room to check whether there is some now.
+    pub(super) fn check_waiting(&self) {
+        let waiting = self.waiting_stacks().clone();
+        self.check(waiting.iter().map(String::as_str));
+    }
+
+    /// Handles a change of a stack or of its assignments in the cache.
+    pub(super) fn stack_changed(&self, name: &str) {
+        let entry = self.context.cache.stack(name);
+        self.waiting_stacks().remove(name);
+        // The stack may have released what others wait for.
+        self.check_waiting();
+        if !self.context.is_alone() && entry.is_some_and(|e| concerned::waits_for_room(&e)) {
+            self.waiting_stacks().insert(name.to_owned());
+        }
+        self.context.notify.planes();
+    }
+
+    /// Handles a new report of a node.
+    pub(super) fn report_changed(&self, old: Option<&Report>, new: &Report) {
+        let notify = &self.context.notify;
+        notify.node_reports.send_replace(());
+        let has_lan = self.context.cache.director().settings.is_some();
+        match old.map_or(Concerned::All, |old| {
+            concerned::by_report(old, new, has_lan)
+        }) {
+            Concerned::All => notify.place_stacks(),
+            Concerned::Stacks(stacks) => {
+                self.check(stacks);
+                self.check_waiting();
+                notify.planes();
+            }
+        }
+    }
+
+    /// Handles objects that other nodes have changed, after the cache has read them.
+    pub(super) fn objects_changed(&self, keys: &[Key]) {
+        let (mut networks, mut addressed, mut volumes) =
+            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        for Key { kind, name } in keys {
+            match kind.as_str() {
+                NETWORK => drop(networks.insert(name.as_str())),
+                SLICE => networks.extend(slice_of_name(name).map(|(network, _)| network)),
+                VIP => addressed.extend(vip_of_name(name).map(|vip| vip.network)),
+                VOLUME => drop(volumes.insert(name.as_str())),
+                SLEEP => self.check([stack_of(name)]),
+                ACCESS => {}
+                _ => self.context.notify.place_stacks(),
+            }
+        }
+        // Of two networks that were given the same subnet, the one that has not changed may have to give way.
+        let has_conflicts =
+            || !network::conflicts(&self.context.cache.networks().networks).is_empty();
+        if keys.iter().any(|key| key.kind == NETWORK) && has_conflicts() {
+            self.context.notify.place_stacks();
+        }
+        let workers = self.lock();
+        for (name, entry) in self.context.cache.stacks().iter() {
+            let project = &entry.stack.project;
+            let mut used_networks = project.networks.values().map(|n| &n.name);
+            // Containers on a changed network may have to be recreated.
+            if used_networks.clone().any(|n| networks.contains(n.as_str())) {
+                workers.get(name).inspect(|worker| worker.wake.notify_one());
+            } else if used_networks.any(|n| addressed.contains(n))
+                || project
+                    .volumes
+                    .values()
+                    .any(|v| volumes.contains(v.name.as_str()))
+            {
+                workers
+                    .get(name)
+                    .inspect(|worker| worker.check.notify_one());
+            }
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! Which stacks a change concerns. The others need no new decision, so the cost of a change does not grow with their
+//! number. Every stack is also checked once per `resync`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::report::{Report, ReportedContainer};
+use crate::snapshot::StackEntry;
+
+/// The stacks that a change concerns, besides those that [`waits_for_room`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Concerned<'a> {
+    /// All stacks.
+    All,
+    /// The stacks with these names.
+    Stacks(BTreeSet<&'a str>),
+}
+
+/// The stacks that a node's new report concerns. `has_lan` says whether services may have LAN addresses.
+#[must_use]
+pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concerned<'a> {
+    // Without `..`, so that a new field has to be classified here.
+    let Report {
+        level,
+        cpus,
+        memory,
+        engine,
+        os,
+        arch,
+        engine_labels,
+        generic,
+        leaving,
+        going,
+        unwritable,
+        engine_away,
+        containers,
+        troubles,
+        routes,
+        taken,
+        vacant,
+        devices,
+        // Images only influence the choice of a node for a new task.
+        images: _,
+        time: _,
+        version: _,
+        bridges: _,
+        own: _,
+        underlay: _,
+        mtu: _,
+        encryption: _,
+        runs: _,
+        found_at: _,
+        macs: _,
+        zones: _,
+        network_faults: _,
+        boot: _,
+        identity_key: _,
+    } = new;
+    let is_same_host = (level, cpus, memory, engine, os, arch)
+        == (
+            &old.level,
+            &old.cpus,
+            &old.memory,
+            &old.engine,
+            &old.os,
+            &old.arch,
+        )
+        && (engine_labels, generic) == (&old.engine_labels, &old.generic)
+        && (leaving, going, unwritable) == (&old.leaving, &old.going, &old.unwritable)
+        && *engine_away == old.engine_away;
+    let is_same_lan =
+        (routes, taken, vacant, devices) == (&old.routes, &old.taken, &old.vacant, &old.devices);
+    if !is_same_host || (has_lan && !is_same_lan) {
+        return Concerned::All;
+    }
+    let by_id = |c: &'a ReportedContainer| (c.id.as_str(), c);
+    let mut gone: BTreeMap<_, _> = old.containers.iter().map(by_id).collect();
+    let changed = containers
+        .iter()
+        .filter(|c| gone.remove(c.id.as_str()) != Some(c));
+    let mut stacks: BTreeSet<&str> = changed.map(|c| c.project.as_str()).collect();
+    stacks.extend(gone.values().map(|c| c.project.as_str()));
+    let troubled = troubles.keys().chain(old.troubles.keys());
+    let troubled = troubled.filter(|stack| troubles.get(*stack) != old.troubles.get(*stack));
+    stacks.extend(troubled.map(String::as_str));
+    Concerned::Stacks(stacks)
+}
+
+/// Whether a stack may lack a task because other containers hold the ports or the resources that it needs. Any change
+/// of a stack or of a container concerns it then.
+#[must_use]
+pub fn waits_for_room(entry: &StackEntry) -> bool {
+    let stack = &entry.stack;
+    stack.active.iter().any(|name| {
+        let service = stack.project.any_service(name);
+        let deploy = service.and_then(|service| service.deploy.as_ref());
+        let assigned = entry.assignments.get(name).map_or(0, |a| a.tasks.len());
+        deploy.is_some_and(|d| d.mode.starts_with("global"))
+            || assigned < stack.count(name) as usize
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::observed::State;
+
+    fn report(containers: &[(&str, &str, State)]) -> Report {
+        let containers = containers
+            .iter()
+            .map(|(id, project, state)| ReportedContainer {
+                id: (*id).to_owned(),
+                project: (*project).to_owned(),
+                state: *state,
+                ..ReportedContainer::default()
+            });
+        Report {
+            containers: containers.collect(),
+            ..Report::default()
+        }
+    }
+
+    #[test]
+    fn a_report_concerns_the_stacks_whose_containers_changed() {
+        let (running, exited) = (State::Running, State::Exited);
+        let old = report(&[
+            ("1", "same", running),
+            ("2", "ended", running),
+            ("3", "gone", running),
+        ]);
+        let mut new = report(&[
+            ("1", "same", running),
+            ("2", "ended", exited),
+            ("4", "new", running),
+        ]);
+        new.troubles.insert("troubled".to_owned(), Vec::new());
+        new.routes
+            .push(("10.1.0.0/24".parse().unwrap(), "eth1".to_owned()));
+        let stacks = ["ended", "gone", "new", "troubled"].into();
+        assert_eq!(by_report(&old, &new, false), Concerned::Stacks(stacks));
+        assert_eq!(by_report(&old, &new, true), Concerned::All);
+        new.engine_away = Some("it does not answer".to_owned());
+        assert_eq!(by_report(&old, &new, false), Concerned::All);
+    }
+}

@@ -1,0 +1,253 @@
+//! What moves when a node falls silent, and what happens when it returns.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use wharfie_compose::model::{Deploy, Project, Service};
+use wharfie_core::assignment::{Assignment, Assignments};
+use wharfie_core::displaced::DISPLACED_LEVEL;
+use wharfie_core::heal::Millis;
+use wharfie_core::presence::{Liveness, Member, Presence, Times};
+use wharfie_core::report::{Report, ReportedContainer};
+use wharfie_core::snapshot::{StackEntry, StoredState};
+use wharfie_core::{ClusterSnapshot, Health, Stack, State, shared};
+
+/// When node `c` falls silent.
+const SILENT: Millis = 1_000_000_000;
+const FAILURE_TIMEOUT: Millis = 3_000;
+
+/// Three nodes, and a service whose first task is on `c`.
+struct Scenario {
+    stack: Stack,
+    assignments: Assignments,
+    reports: BTreeMap<&'static str, Report>,
+    /// The liveness of `c`, and since when.
+    c: (Liveness, Millis),
+    drained: bool,
+    presence: Presence,
+}
+
+impl Scenario {
+    fn new(nodes: &[&'static str], settings: Value) -> Self {
+        let web = Service {
+            name: "web".to_owned(),
+            deploy: Some(Deploy {
+                replicas: Some(nodes.len() as i64),
+                ..Deploy::default()
+            }),
+            extensions: [("x-wharfie".to_owned(), settings)].into(),
+            ..Service::default()
+        };
+        let project = Project {
+            name: "shop".to_owned(),
+            services: [("web".to_owned(), web)].into(),
+            ..Project::default()
+        };
+        let assignment = Assignment {
+            tasks: (1..).zip(nodes.iter().map(|n| (*n).to_owned())).collect(),
+            ..Assignment::default()
+        };
+        let report = Report {
+            engine: "28".to_owned(),
+            level: DISPLACED_LEVEL,
+            ..Report::default()
+        };
+        let mut scenario = Self {
+            stack: Stack {
+                project,
+                active: ["web".to_owned()].into(),
+                ..Stack::default()
+            },
+            assignments: [("web".to_owned(), assignment)].into(),
+            reports: ["a", "b", "c"].map(|id| (id, report.clone())).into(),
+            c: (Liveness::Up, 0),
+            drained: false,
+            presence: Presence::default(),
+        };
+        scenario.run_first_task("c", Health::Healthy);
+        assert_eq!(scenario.place(0), "c");
+        scenario.c = (Liveness::Down, SILENT + FAILURE_TIMEOUT);
+        scenario
+    }
+
+    fn run_first_task(&mut self, node: &str, health: Health) {
+        let project = &self.stack.project;
+        self.reports.get_mut(node).unwrap().containers = vec![ReportedContainer {
+            project: "shop".to_owned(),
+            service: "web".to_owned(),
+            number: 1,
+            state: State::Running,
+            health,
+            revision: shared::revision(project, &project.services["web"]),
+            ..ReportedContainer::default()
+        }];
+    }
+
+    /// The snapshot of node `a`, some time after `c` fell silent.
+    fn snapshot(&mut self, after: Millis) -> ClusterSnapshot {
+        let labels = BTreeMap::new();
+        let reports = self
+            .reports
+            .iter()
+            .map(|(id, r)| (*id, Arc::new(r.clone())));
+        let reports: Vec<_> = reports.collect();
+        let members = reports.iter().map(|(id, report)| {
+            let (liveness, since) = if *id == "c" {
+                self.c
+            } else {
+                (Liveness::Up, 0)
+            };
+            Member {
+                id,
+                name: id,
+                me: *id == "a",
+                liveness,
+                since,
+                labels: &labels,
+                skew: None,
+                drained: self.drained && *id == "c",
+                report: Some(report),
+            }
+        });
+        let times = Times {
+            now: SILENT + after,
+            booted: 0,
+            failure_timeout: FAILURE_TIMEOUT,
+        };
+        let entry = StackEntry {
+            stack: Arc::new(self.stack.clone()),
+            assignments: Arc::new(self.assignments.clone()),
+        };
+        let stored = StoredState {
+            stacks: Arc::new([("shop".to_owned(), entry)].into()),
+            ..StoredState::default()
+        };
+        let members: Vec<_> = members.collect();
+        ClusterSnapshot::take(&mut self.presence, &members, &times, stored, &|_| {
+            String::new()
+        })
+    }
+
+    /// Places the tasks, and returns the node of the first one.
+    fn place(&mut self, after: Millis) -> String {
+        let snapshot = self.snapshot(after);
+        self.assignments = snapshot.place(&self.stack, &self.assignments).assignments;
+        self.assignments["web"].tasks[&1].clone()
+    }
+
+    /// Whether a node that has a container of the first task keeps it, or one that has none starts it.
+    fn runs_on(&mut self, node: &str, after: Millis) -> bool {
+        let has_container = !self.reports[node].containers.is_empty();
+        let snapshot = self.snapshot(after).seen_from(node);
+        let local = snapshot.local_tasks(&self.stack, &self.assignments);
+        local.is_here("web", 1) || (has_container && local.is_aside("web", 1))
+    }
+
+    /// The task has moved, and `c` is back 5 s after it fell silent. Also returns the successor's node.
+    fn after_a_move(settings: Value) -> (Self, String) {
+        let mut scenario = Self::new(&["c", "a"], settings);
+        let successor = scenario.place(3_100);
+        assert_ne!(successor, "c");
+        scenario.c = (Liveness::Up, SILENT + 5_000);
+        (scenario, successor)
+    }
+}
+
+#[test]
+fn the_only_task_of_a_service_waits_for_move_after() {
+    let mut single = Scenario::new(&["c"], json!({}));
+    assert_eq!(single.snapshot(3_100).wake, Some(SILENT + 12_000));
+    assert_eq!(single.place(11_999), "c");
+    assert_ne!(single.place(12_000), "c");
+    assert_eq!(Scenario::new(&["c", "c"], json!({})).place(11_999), "c");
+    assert_eq!(
+        Scenario::new(&["c"], json!({"move-after": "1m"})).place(59_999),
+        "c"
+    );
+
+    let mut quick = Scenario::new(&["c"], json!({"move-after": "0s"}));
+    assert_eq!(quick.place(3_099), "c");
+    assert_ne!(quick.place(3_100), "c");
+}
+
+#[test]
+fn a_host_that_shut_down_is_not_awaited() {
+    let mut single = Scenario::new(&["c"], json!({}));
+    single.reports.get_mut("c").unwrap().going = true;
+    assert_ne!(single.place(3_000), "c");
+}
+
+#[test]
+fn tasks_wait_ten_seconds_for_an_engine() {
+    let mut scenario = Scenario::new(&["c", "a"], json!({}));
+    scenario.c = (Liveness::Up, 0);
+    scenario.reports.get_mut("c").unwrap().engine_away = Some("it restarts".to_owned());
+    assert_eq!(scenario.place(0), "c");
+    assert_eq!(scenario.place(9_999), "c");
+    assert_ne!(scenario.place(10_000), "c");
+}
+
+#[test]
+fn a_task_returns_to_its_healthy_container_unless_the_successor_is_ready() {
+    let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+    scenario.run_first_task(&successor, Health::Starting);
+    // The report of a node that has just returned may be outdated.
+    assert_eq!(scenario.place(5_000), successor);
+    assert!(scenario.runs_on("c", 5_000));
+    assert_eq!(scenario.place(7_000), "c");
+    assert!(scenario.runs_on("c", 7_000) && !scenario.runs_on(&successor, 7_000));
+    assert_eq!(scenario.assignments["web"].displaced, [].into());
+
+    let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+    scenario.run_first_task(&successor, Health::Healthy);
+    assert!(scenario.runs_on("c", 5_000), "only the coordinator decides");
+    assert_eq!(scenario.place(5_000), successor);
+    assert!(!scenario.runs_on("c", 5_000));
+}
+
+#[test]
+fn an_outdated_container_serves_until_its_successor_is_ready() {
+    let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+    scenario
+        .stack
+        .project
+        .services
+        .get_mut("web")
+        .unwrap()
+        .image = "new".to_owned();
+    assert_eq!(scenario.place(60_000), successor);
+    assert!(scenario.runs_on("c", 60_000) && scenario.runs_on(&successor, 60_000));
+    scenario.run_first_task(&successor, Health::Healthy);
+    assert_eq!(scenario.place(61_000), successor);
+    assert!(!scenario.runs_on("c", 61_000));
+}
+
+#[test]
+fn no_task_returns_to_a_drained_node_or_an_unhealthy_container() {
+    for drained in [true, false] {
+        let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+        scenario.drained = drained;
+        if !drained {
+            scenario.run_first_task("c", Health::Unhealthy);
+        }
+        assert_eq!(scenario.place(7_000), successor);
+        assert!(!scenario.runs_on("c", 7_000));
+    }
+}
+
+#[test]
+fn a_singleton_stops_before_its_successor_starts() {
+    let (mut scenario, successor) = Scenario::after_a_move(json!({"singleton": true}));
+    assert!(!scenario.runs_on("c", 5_000) && !scenario.runs_on(&successor, 5_000));
+}
+
+#[test]
+fn no_container_waits_for_a_released_coordinator() {
+    let (mut scenario, _) = Scenario::after_a_move(json!({}));
+    scenario.reports.get_mut("c").unwrap().unwritable = true;
+    for coordinator in ["a", "b"] {
+        scenario.reports.get_mut(coordinator).unwrap().level = DISPLACED_LEVEL - 1;
+    }
+    assert!(!scenario.runs_on("c", 5_000));
+}

@@ -1,0 +1,100 @@
+//! A node that is paused, or whose store is damaged, keeps its containers.
+
+use std::fs;
+
+use anyhow::ensure;
+
+use crate::cluster::{Cluster, Node};
+use crate::cluster_spread::running_tasks;
+use crate::stack::{agent_env, wait_until};
+
+/// A replica of `web` is ready once the test says so. `cache` outwaits any pause of the test.
+const SHOP: &str = "
+x-base: &base
+  image: busybox
+  init: true
+  command: sleep 1000
+  stop_grace_period: 0s
+  network_mode: none
+services:
+  cache:
+    <<: *base
+    x-wharfie: {move-after: 1h}
+  web:
+    <<: *base
+    healthcheck: {test: test -e /ready, interval: 500ms, start_interval: 500ms, start_period: 1h}
+    deploy: {replicas: 3}
+";
+
+fn wait_for_log(node: &Node, text: &str) {
+    wait_until(|| {
+        ensure!(
+            node.log().contains(text),
+            "no {text:?} in the log of {}",
+            node.name()
+        );
+        Ok(())
+    });
+}
+
+fn wait_for_tasks(cluster: &Cluster, count: usize) -> Vec<(String, String)> {
+    wait_until(|| {
+        let all = running_tasks(cluster, "paused");
+        ensure!(all.len() == count, "{all:?}");
+        Ok(all)
+    })
+}
+
+#[test]
+fn a_paused_or_damaged_node_keeps_its_containers() {
+    let Some(cluster) = Cluster::new(3, "paused", SHOP) else {
+        return;
+    };
+    cluster.node(1).ok("up -d");
+    for index in ["1", "2", "3"] {
+        cluster
+            .node(1)
+            .ok(["exec", "-T", "--index", index, "web", "touch", "/ready"]);
+    }
+    cluster.node(1).ok("up -d --wait");
+    let before = wait_for_tasks(&cluster, 4);
+    let has_cache = |node: &&Node| node.name() == before[0].1;
+    let node = cluster.nodes().iter().find(has_cache).unwrap();
+    let other = cluster.nodes().iter().find(|n| !has_cache(n)).unwrap();
+    let (name, ids) = (node.name(), node.ids());
+
+    // The replica gets a successor, which never becomes ready. The only task of `cache` gets none.
+    node.with_frozen_agent(|| {
+        wait_for_log(other, &format!("node {name} is down: no answer within 3s"));
+        let running = wait_for_tasks(&cluster, 5);
+        assert_eq!(
+            running.iter().filter(|(task, _)| task == "cache-1").count(),
+            1
+        );
+        other
+            .ok("status")
+            .says([&*format!("cache waits for node {name}"), "move-after"]);
+    });
+    wait_for_log(other, &format!("node {name} is back after"));
+    wait_for_log(node, "main thread was held up");
+    assert_eq!(wait_for_tasks(&cluster, 4), before);
+    assert_eq!(node.ids(), ids);
+
+    // The store is cut short.
+    node.stop_agent();
+    let [_, (_, state)] = agent_env(&node.host);
+    let store = fs::File::options()
+        .write(true)
+        .open(state.join("state.redb"))
+        .unwrap();
+    store
+        .set_len(store.metadata().unwrap().len() - 4096)
+        .unwrap();
+    node.start_agent();
+    wait_for_log(node, "state.redb.damaged-");
+    cluster.wait_until_all_up();
+    node.ok("ls").says(["paused"]);
+    node.ok("up -d --wait");
+    assert_eq!(node.ids(), ids);
+    assert_eq!(wait_for_tasks(&cluster, 4), before);
+}

@@ -360,24 +360,25 @@ impl StackController {
                 StepFailure::Failed(why) if service_of_step(plan, *step).is_none() => Some(why),
                 _ => None,
             });
+        let mut attempts: BTreeMap<&str, Vec<&String>> = BTreeMap::new();
         for task in repair.healing.attempts.keys() {
-            let service = service_of(task);
+            attempts.entry(service_of(task)).or_default().push(task);
+        }
+        let answered = begun.difference(&failed);
+        self.history
+            .answered(answered.filter(|s| attempts.contains_key(s.as_str())));
+        let waiting = attempts
+            .iter()
+            .filter(|(service, _)| !begun.contains(**service));
+        for task in waiting.flat_map(|(_, tasks)| tasks) {
             match resource {
-                _ if begun.contains(service) => {
-                    if !failed.contains(service) {
-                        self.history.answered([&service.to_owned()]);
-                    }
-                }
                 Some(why) => self.history.fail(task, why),
                 None => self.history.withdraw(task),
             }
         }
         for (step, failure) in &outcome.failed {
-            let Some(service) = service_of_step(plan, *step) else {
-                continue;
-            };
-            let attempts = repair.healing.attempts.keys();
-            for task in attempts.filter(|task| service_of(task) == service) {
+            let tasks = service_of_step(plan, *step).and_then(|service| attempts.get(service));
+            for task in tasks.into_iter().flatten() {
                 match failure {
                     StepFailure::ContainerLeaves => self.history.withdraw(task),
                     StepFailure::Failed(why) => self.history.fail(task, why),

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::desired::Stack;
-use crate::heal::Millis;
-use crate::schedule::{self, Decision, Readiness, Tasks};
+use crate::schedule::{self, Decision, Readiness};
 use crate::snapshot::{ClusterSnapshot, StackEntry, tasks};
 
 /// Stacks that see the same nodes as ready, and so can share one [`schedule::Cluster`].
@@ -21,7 +20,7 @@ pub fn plan(
     node: &str,
     confine: impl Fn(&mut ClusterSnapshot, &Stack),
 ) -> BTreeMap<String, Vec<Decision>> {
-    let mut running = running_by_stack(&snapshot);
+    let mut running = snapshot.running_by_stack(|_| true);
     let mut planned = BTreeMap::new();
     for group in group_stacks(&mut snapshot, node, confine) {
         set_readiness(&mut snapshot, &group.readiness);
@@ -80,24 +79,6 @@ fn set_readiness(snapshot: &mut ClusterSnapshot, readiness: &[Readiness]) {
     for (place, readiness) in snapshot.places.iter_mut().zip(readiness) {
         place.readiness.clone_from(readiness);
     }
-}
-
-/// [`ClusterSnapshot::running`] for all stacks, in one pass over the reports.
-fn running_by_stack(snapshot: &ClusterSnapshot) -> BTreeMap<String, Tasks> {
-    let mut running: BTreeMap<String, Tasks> = BTreeMap::new();
-    for node in &snapshot.nodes {
-        let Some(report) = &node.report else { continue };
-        let containers = report.containers.iter();
-        for c in containers.filter(|c| c.is_task() && c.is_running()) {
-            let removed = snapshot.stored.removed.get(&c.project).copied();
-            if node.me || report.time.saturating_sub(node.skew) > removed.unwrap_or(Millis::MIN) {
-                let stack = running.entry(c.project.clone()).or_default();
-                let service = stack.entry(c.service.clone()).or_default();
-                service.entry(c.number).or_insert_with(|| node.id.clone());
-            }
-        }
-    }
-    running
 }
 
 #[cfg(test)]
@@ -222,7 +203,7 @@ mod tests {
         for (name, time) in [("s0", 20), ("s1", 20), ("s2", 5)] {
             snapshot.stored.removed.insert(name.to_owned(), time);
         }
-        let mut running = running_by_stack(&snapshot);
+        let mut running = snapshot.running_by_stack(|_| true);
         assert_eq!(running.len(), 5);
         for name in snapshot.stored.stacks.keys() {
             let own = running.remove(name).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! The cluster as one node sees it at one moment: the desired stacks, where their tasks are assigned, and what
 //! each node reports. A decision reads one snapshot, so its parts cannot disagree about the state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::assignment::{self, Assignment, Assignments, Reported};
@@ -187,18 +187,27 @@ impl ClusterSnapshot {
     /// Where the tasks of a stack run, according to the nodes' reports.
     #[must_use]
     pub fn running(&self, stack: &str) -> Tasks {
-        let removed = self.stored.removed.get(stack).copied();
-        let removed = removed.unwrap_or(Millis::MIN);
-        let mut running = Tasks::new();
+        let mut running = self.running_by_stack(|name| name == stack);
+        running.remove(stack).unwrap_or_default()
+    }
+
+    /// The same for several stacks, in one pass over the reports.
+    pub(crate) fn running_by_stack(
+        &self,
+        is_wanted: impl Fn(&str) -> bool,
+    ) -> BTreeMap<String, Tasks> {
+        let mut running: BTreeMap<String, Tasks> = BTreeMap::new();
         for node in &self.nodes {
-            let reported = node.report.as_ref().map_or(0, |r| r.time);
-            if !node.me && reported.saturating_sub(node.skew) <= removed {
-                continue;
-            }
-            let tasks = node.containers(stack).filter(|c| c.is_task());
-            for c in tasks.filter(|c| c.is_running()) {
-                let service = running.entry(c.service.clone()).or_default();
-                service.entry(c.number).or_insert_with(|| node.id.clone());
+            let Some(report) = &node.report else { continue };
+            let containers = report.containers.iter().filter(|c| is_wanted(&c.project));
+            for c in containers.filter(|c| c.is_task() && c.is_running()) {
+                let removed = self.stored.removed.get(&c.project).copied();
+                if node.me || report.time.saturating_sub(node.skew) > removed.unwrap_or(Millis::MIN)
+                {
+                    let stack = running.entry(c.project.clone()).or_default();
+                    let service = stack.entry(c.service.clone()).or_default();
+                    service.entry(c.number).or_insert_with(|| node.id.clone());
+                }
             }
         }
         running
@@ -400,14 +409,27 @@ impl ClusterSnapshot {
         tasks: &BTreeMap<u32, String>,
     ) -> BTreeMap<u32, ObservedTask> {
         let stack = &project.name;
+        let used: BTreeSet<&String> = tasks.values().collect();
+        let nodes = self.nodes.iter().filter(|n| used.contains(&n.id));
+        let nodes: BTreeMap<&String, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect();
+        let mut containers = BTreeMap::new();
+        for (id, node) in &nodes {
+            for c in node
+                .containers(stack)
+                .filter(|c| c.service == service && !c.oneoff)
+            {
+                // While a new container replaces the old one there are two.
+                let known = containers.entry((*id, c.number)).or_insert(c);
+                if c.state == State::Running || known.state != State::Running {
+                    *known = c;
+                }
+            }
+        }
         let each = tasks.iter().map(|(number, id)| {
-            let Some(node) = self.nodes.iter().find(|n| n.id == *id) else {
+            let Some(node) = nodes.get(id) else {
                 return (*number, ObservedTask::default());
             };
-            let own = node.containers(stack);
-            let own = own.filter(|c| c.service == service && c.number == *number && !c.oneoff);
-            // While a new container replaces the old one there are two.
-            let container = own.max_by_key(|c| c.state == State::Running);
+            let container = containers.get(&(id, *number));
             let troubles = node.report.as_ref().and_then(|r| r.troubles.get(stack));
             let key = task(service, *number);
             let trouble = troubles.into_iter().flatten().find(|t| t.task == key);

@@ -32,7 +32,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         going,
         unwritable,
         engine_away,
-        containers,
+        containers: _,
         troubles,
         routes,
         taken,
@@ -72,17 +72,29 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
     if !is_same_host || (has_lan && !is_same_lan) {
         return Concerned::All;
     }
-    let by_id = |c: &'a ReportedContainer| (c.id.as_str(), c);
-    let mut gone: BTreeMap<_, _> = old.containers.iter().map(by_id).collect();
-    let changed = containers
-        .iter()
-        .filter(|c| gone.remove(c.id.as_str()) != Some(c));
+    let changed = changed_containers(old, new).into_iter();
     let mut stacks: BTreeSet<&str> = changed.map(|c| c.project.as_str()).collect();
-    stacks.extend(gone.values().map(|c| c.project.as_str()));
     let troubled = troubles.keys().chain(old.troubles.keys());
     let troubled = troubled.filter(|stack| troubles.get(*stack) != old.troubles.get(*stack));
     stacks.extend(troubled.map(String::as_str));
     Concerned::Stacks(stacks)
+}
+
+/// The containers that are in only one of two reports, and both versions of those that differ.
+pub(crate) fn changed_containers<'a>(
+    old: &'a Report,
+    new: &'a Report,
+) -> Vec<&'a ReportedContainer> {
+    let mut gone: BTreeMap<_, _> = old.containers.iter().map(|c| (&c.id, c)).collect();
+    let mut changed = Vec::new();
+    for container in &new.containers {
+        let before = gone.remove(&container.id);
+        if before != Some(container) {
+            changed.extend(before.into_iter().chain([container]));
+        }
+    }
+    changed.extend(gone.into_values());
+    changed
 }
 
 /// Whether a stack may lack a task because other containers hold the ports or the resources that it needs. Any change

@@ -165,7 +165,11 @@ impl Context {
             return self.reread();
         }
         self.cache.reread_networks(&self.replica, keys)?;
-        self.notify.planes();
+        let objects = self.cache.networks();
+        self.notify.planes_for(|interest| {
+            let mut names = keys.iter().filter_map(networks::network_of);
+            names.any(|name| interest.includes_network(&name, &objects.networks))
+        });
         Ok(())
     }
 

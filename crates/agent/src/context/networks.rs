@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use serde::de::DeserializeOwned;
-use wharfie_cluster::Replica;
+use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
 use wharfie_core::network::{
     self, Holder, NETWORK, Networks, NodeAddresses, SLICE, Slice, Slices, StaticAddresses, VIP,
@@ -25,6 +25,16 @@ pub(crate) struct NetworkObjects {
 /// Whether objects of a kind are about networks.
 pub(crate) fn is_of_networks(kind: &str) -> bool {
     matches!(kind, NETWORK | SLICE | VIP)
+}
+
+/// The name of the network that an object belongs to.
+pub(super) fn network_of(key: &Key) -> Option<String> {
+    match key.kind.as_str() {
+        NETWORK => Some(key.name.clone()),
+        SLICE => slice_of_name(&key.name).map(|(network, _)| network.to_owned()),
+        VIP => vip_of_name(&key.name).map(|vip| vip.network),
+        _ => None,
+    }
 }
 
 impl NetworkObjects {

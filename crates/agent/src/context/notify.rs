@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use tokio::sync::{Notify, watch};
 use wharfie_cluster::Key;
 use wharfie_core::jobs::LEDGER;
+use wharfie_core::network::interest::Interest;
 use wharfie_host::{Change, WatchEvent};
 
 /// Tells the parts of the agent that there may be something to do.
@@ -21,6 +22,8 @@ pub(crate) struct Notifications {
     pub(crate) revisions: watch::Sender<()>,
     /// Overlay networks may have changed.
     pub(crate) networks: Notify,
+    /// The changes in the cluster for which the networks are woken. They are also checked at an interval.
+    pub(crate) network_interest: watch::Sender<Interest>,
     /// LAN addresses may have changed.
     pub(crate) lan: Notify,
     /// The DNS zone may have changed.
@@ -115,8 +118,15 @@ impl Notifications {
 
     /// Wakes the parts that manage overlay networks, LAN addresses, the DNS zone, the proxy and jobs.
     pub(crate) fn planes(&self) {
+        self.planes_for(|_| true);
+    }
+
+    /// The same, but wakes the networks only for a change that concerns this node.
+    pub(crate) fn planes_for(&self, is_included: impl FnOnce(&Interest) -> bool) {
+        if is_included(&self.network_interest.borrow()) {
+            self.networks.notify_one();
+        }
         self.jobs.notify_one();
-        self.networks.notify_one();
         self.lan.notify_one();
         self.zone.notify_one();
         self.ingress.notify_one();

@@ -12,6 +12,7 @@ use wharfie_core::State;
 use wharfie_core::director::{self, Redirect};
 use wharfie_core::network::balance::balance;
 use wharfie_core::network::encrypt::Plan;
+use wharfie_core::network::interest::Interest;
 use wharfie_core::network::{self, Catalog, ForwardedDomains, bridge_name};
 use wharfie_core::report::NetworkFault;
 use wharfie_edge::dns;
@@ -110,7 +111,10 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let mut next_repair = Instant::now() + REPAIR_INTERVAL;
     // Whether the store says that the kernel may contain something of ours. `None` if this is not known yet.
     let mut recorded = None;
+    let interest = &manager.context.notify.network_interest;
     loop {
+        // A change during this run may concern networks that only this run finds.
+        interest.send_replace(Interest::All);
         let has_work = manager.has_networks()
             || !manager.context.ambassadors().is_empty()
             || !manager.context.sleepers.is_empty();
@@ -233,6 +237,9 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         manager.set_network_faults(FAULT_SOURCE, lasting);
         if !is_complete || has_failed || has_others {
             pause = pause.min(RETRY_DELAY);
+        }
+        if desired.firewalls.is_empty() {
+            interest.send_replace(manager.interest(&desired.state));
         }
         tokio::select! {
             () = manager.context.notify.networks.notified() => tokio::time::sleep(DEBOUNCE).await,

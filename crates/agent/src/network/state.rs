@@ -11,6 +11,7 @@ use wharfie_core::ingress::ambassador::{Ambassador, read_target};
 use wharfie_core::ingress::is_routed;
 use wharfie_core::network::encrypt::Encryption;
 use wharfie_core::network::firewall::has_firewall;
+use wharfie_core::network::interest::Interest;
 use wharfie_core::network::{
     self, DefaultGateways, NetworkSnapshot, Node, NodeContainer, StaticAddresses,
 };
@@ -176,6 +177,24 @@ impl NetworkManager {
     pub(crate) fn is_cluster_known(&self, uptime: Duration) -> bool {
         (self.is_observed() && uptime >= ENGINE_STARTUP_TIMEOUT)
             || self.state().is_cluster_known(uptime)
+    }
+
+    /// The changes that concern this node, if no service has a firewall.
+    pub(super) fn interest(&self, state: &NetworkState) -> Interest {
+        if state.director.settings.is_some() {
+            return Interest::All;
+        }
+        let ingress = self.context.cache.ingress();
+        state.with_snapshot(|snapshot| {
+            let networks = snapshot.networks.iter();
+            let bridged =
+                networks.filter(|(_, n)| state.bridges.contains(&network::bridge_name(n.vni)));
+            Interest::of(
+                snapshot,
+                bridged.map(|(name, _)| name.as_str()),
+                ingress.settings.as_ref(),
+            )
+        })
     }
 
     fn is_observed(&self) -> bool {

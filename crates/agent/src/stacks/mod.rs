@@ -216,7 +216,7 @@ impl StackManager {
         if !self.context.cache.set(name, stack.as_ref(), assignments) {
             return;
         }
-        self.stack_changed(name);
+        self.stack_changed(name, known.as_ref());
         let is_known = |stack| known.is_some_and(|known| Arc::ptr_eq(&known.stack, stack));
         if let Some(stack) = stack.as_ref().filter(|stack| !is_known(stack)) {
             self.secrets.note_project(&stack.project);

@@ -9,6 +9,7 @@ use wharfie_core::concerned::{self, Concerned};
 use wharfie_core::ingress::sleep::SLEEP;
 use wharfie_core::network::{self, NETWORK, SLICE, VIP, slice_of_name, vip_of_name};
 use wharfie_core::report::Report;
+use wharfie_core::snapshot::StackEntry;
 
 use super::StackManager;
 use crate::context::cache::{VOLUME, stack_of};
@@ -32,15 +33,19 @@ impl StackManager {
     }
 
     /// Handles a change of a stack or of its assignments in the cache.
-    pub(super) fn stack_changed(&self, name: &str) {
+    pub(super) fn stack_changed(&self, name: &str, before: Option<&StackEntry>) {
         let entry = self.context.cache.stack(name);
         self.waiting_stacks().remove(name);
         // The stack may have released what others wait for.
         self.check_waiting();
-        if !self.context.is_alone() && entry.is_some_and(|e| concerned::waits_for_room(&e)) {
+        if !self.context.is_alone() && entry.as_ref().is_some_and(concerned::waits_for_room) {
             self.waiting_stacks().insert(name.to_owned());
         }
-        self.context.notify.planes();
+        let (me, ingress) = (self.context.nodes.id(), self.context.cache.ingress());
+        self.context.notify.planes_for(|interest| {
+            let mut versions = before.into_iter().chain(&entry);
+            versions.any(|entry| interest.includes_stack(entry, &me, ingress.settings.as_ref()))
+        });
     }
 
     /// Handles a new report of a node.
@@ -55,7 +60,9 @@ impl StackManager {
             Concerned::Stacks(stacks) => {
                 self.check(stacks);
                 self.check_waiting();
-                notify.planes();
+                notify.planes_for(|interest| {
+                    old.is_none_or(|old| interest.includes_report(old, new))
+                });
             }
         }
     }

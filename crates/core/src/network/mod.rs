@@ -28,6 +28,7 @@ mod conflict;
 pub mod encrypt;
 pub mod firewall;
 mod gateways;
+pub mod interest;
 mod layout;
 mod local;
 mod mtu;

@@ -1,0 +1,193 @@
+//! Which changes in the cluster concern the networks of one node. The others need no pass over its kernel state, whose
+//! cost grows with the number of stacks.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::overlay::networks_here;
+use super::{NetworkSnapshot, Networks};
+use crate::Stack;
+use crate::concerned::changed_containers;
+use crate::ingress::{self, ambassador};
+use crate::report::Report;
+use crate::snapshot::StackEntry;
+
+/// The networks and stacks whose changes concern a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Interest {
+    /// Every change does, or it is not known which.
+    #[default]
+    All,
+    /// Only these do.
+    Only {
+        /// Networks that the node takes part in, or has a bridge of.
+        networks: BTreeSet<String>,
+        /// Stacks with ports, routes or ambassadors, which every node serves.
+        stacks: BTreeSet<String>,
+    },
+}
+
+/// Whether every node has to know the tasks of a stack, or the ports that it opens.
+fn is_served_everywhere(stack: &Stack, settings: Option<&ingress::Settings>) -> bool {
+    let project = &stack.project;
+    let mut services = project
+        .services
+        .values()
+        .chain(project.disabled_services.values());
+    services.any(|s| !s.ports.is_empty() || ingress::is_routed(s, settings))
+        || !ambassador::all([stack], &BTreeMap::new()).is_empty()
+}
+
+impl Interest {
+    /// The interest of a node without firewalls and LAN addresses, which may refer to any service. `bridged` names the
+    /// networks that have a bridge there.
+    #[must_use]
+    pub fn of<'a>(
+        snapshot: &NetworkSnapshot<'a>,
+        bridged: impl Iterator<Item = &'a str>,
+        settings: Option<&ingress::Settings>,
+    ) -> Self {
+        let networks = networks_here(snapshot).into_iter().chain(bridged);
+        let served = snapshot
+            .stacks
+            .iter()
+            .filter(|s| is_served_everywhere(s, settings));
+        let routed = snapshot.routed.iter().map(|(stack, _)| stack.clone());
+        Self::Only {
+            networks: networks.map(str::to_owned).collect(),
+            stacks: served
+                .map(|s| s.project.name.clone())
+                .chain(routed)
+                .collect(),
+        }
+    }
+
+    fn has_network(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only { networks, .. } => networks.contains(name),
+        }
+    }
+
+    fn has_stack(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only { stacks, .. } => stacks.contains(name),
+        }
+    }
+
+    /// Whether a change of a network, or of the addresses on it, concerns the node.
+    #[must_use]
+    pub fn includes_network(&self, name: &str, networks: &Networks) -> bool {
+        // The rules of an internal network exist before its first container.
+        self.has_network(name) || networks.get(name).is_none_or(|n| n.internal)
+    }
+
+    /// Whether a stack with these assignments concerns the node `me`. Ask for the versions before and after a change.
+    #[must_use]
+    pub fn includes_stack(
+        &self,
+        entry: &StackEntry,
+        me: &str,
+        settings: Option<&ingress::Settings>,
+    ) -> bool {
+        let project = &entry.stack.project;
+        let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
+        self.has_stack(&project.name)
+            || project.networks.values().any(|n| self.has_network(&n.name))
+            || assigned.any(|node| node == me)
+            || is_served_everywhere(&entry.stack, settings)
+    }
+
+    /// Whether a new report of another node concerns the node.
+    #[must_use]
+    pub fn includes_report(&self, old: &Report, new: &Report) -> bool {
+        let mut own = old.own.keys().chain(new.own.keys());
+        (old.underlay, old.mtu, &old.encryption) != (new.underlay, new.mtu, &new.encryption)
+            || own.any(|name| self.has_network(name) && old.own.get(name) != new.own.get(name))
+            || changed_containers(old, new).iter().any(|c| {
+                self.has_stack(&c.project)
+                    || c.attachments.keys().any(|name| self.has_network(name))
+            })
+            || *self == Self::All
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use wharfie_compose::model::{Network, Port, Project, Service};
+
+    use super::*;
+    use crate::assignment::Assignment;
+    use crate::network::Attachment;
+    use crate::report::ReportedContainer;
+
+    fn interest() -> Interest {
+        Interest::Only {
+            networks: ["here".to_owned()].into(),
+            stacks: ["routed".to_owned()].into(),
+        }
+    }
+
+    #[test]
+    fn a_report_concerns_the_nodes_that_share_a_network_or_serve_the_stack() {
+        let with = |project: &str, network: &str| Report {
+            containers: vec![ReportedContainer {
+                project: project.to_owned(),
+                attachments: [(network.to_owned(), Attachment::default())].into(),
+                ..ReportedContainer::default()
+            }],
+            ..Report::default()
+        };
+        let (empty, apart) = (Report::default(), with("other", "there"));
+        assert!(!interest().includes_report(&empty, &apart));
+        assert!(Interest::All.includes_report(&empty, &apart));
+        assert!(interest().includes_report(&empty, &with("routed", "there")));
+        // The same container has left a network of this node.
+        assert!(interest().includes_report(&with("other", "here"), &apart));
+        let moved = Report {
+            underlay: Some([192, 0, 2, 1].into()),
+            ..Report::default()
+        };
+        assert!(interest().includes_report(&empty, &moved));
+    }
+
+    #[test]
+    fn a_stack_concerns_the_nodes_of_its_tasks_and_networks_and_all_if_it_has_ports() {
+        let concerns = |network: &str, node: &str, ports: Vec<Port>| {
+            let network = Network {
+                name: network.to_owned(),
+                ..Network::default()
+            };
+            let project = Project {
+                services: [(
+                    "web".to_owned(),
+                    Service {
+                        ports,
+                        ..Service::default()
+                    },
+                )]
+                .into(),
+                networks: [("default".to_owned(), network)].into(),
+                ..Project::default()
+            };
+            let assignment = Assignment {
+                tasks: [(1, node.to_owned())].into(),
+                ..Assignment::default()
+            };
+            let entry = StackEntry {
+                stack: Arc::new(Stack {
+                    project,
+                    ..Stack::default()
+                }),
+                assignments: Arc::new([("web".to_owned(), assignment)].into()),
+            };
+            interest().includes_stack(&entry, "me", None)
+        };
+        assert!(!concerns("there", "other", Vec::new()));
+        assert!(concerns("here", "other", Vec::new()));
+        assert!(concerns("there", "me", Vec::new()));
+        assert!(concerns("there", "other", vec![Port::default()]));
+    }
+}

@@ -87,7 +87,7 @@ class Host:
     def run(self, *command: str, stdin: str = "") -> str:
         return run(self.lab.command("exec", self.name, "--", *command), stdin=stdin)
 
-    def wharfie_command(self, *arguments: str) -> list[str]:
+    def wharfie_command(self, *arguments: str, environment: tuple[str, ...] = ()) -> list[str]:
         return self.lab.command(
             *("exec", self.name, "--", "unshare", "--mount", "--propagation", "slave"),
             *("sh", "-c", WITH_OWN_ENGINE, self.engine.removeprefix("unix://")),
@@ -95,6 +95,7 @@ class Host:
             f"WHARFIE_STATE_DIR={self.disk}/state",
             "WHARFIE_CONFIG=/dev/null",
             f"DOCKER_CONFIG={self.disk}/docker",
+            *environment,
             str(self.lab.programs / "wharfie"),
             *arguments,
         )
@@ -117,12 +118,17 @@ class Host:
     def start_agent(self) -> None:
         self.disk.mkdir(exist_ok=True)
         self.memory.mkdir()
-        command = self.wharfie_command("agent", "--node-name", self.name, "--engine", self.engine)
+        slow_flush = (f"LD_PRELOAD={self.lab.slow_flush}", f"SLOW_FLUSH={self.disk}/slow")
+        arguments = ("agent", "--node-name", self.name, "--engine", self.engine)
+        command = self.wharfie_command(*arguments, environment=slow_flush)
         with self.log.open("a") as log:
             self.agent = subprocess.Popen(
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
         eventually(lambda: expect((self.memory / "wharfie.sock").exists(), f"the agent of {self.name} has no socket"))
+
+    def ask_agent(self, path: str) -> str:
+        return run(["curl", "-fsS", "--unix-socket", str(self.memory / "wharfie.sock"), f"http://agent{path}"])
 
     def power_off(self) -> None:
         run(self.lab.command("power-off", self.name))
@@ -148,6 +154,24 @@ class Host:
         while children := {pid for pid, parent in parents.items() if parent in found} - found:
             found |= children
         return found
+
+    @contextlib.contextmanager
+    def slow_disk(self) -> Iterator[None]:
+        """Each flush of the agent takes 5 s."""
+        (self.disk / "slow").touch()
+        try:
+            yield
+        finally:
+            (self.disk / "slow").unlink()
+
+    @contextlib.contextmanager
+    def frozen_agent(self) -> Iterator[None]:
+        agent = {json.loads(self.ask_agent("/v1/info"))["pid"]}
+        send(signal.SIGSTOP, agent)
+        try:
+            yield
+        finally:
+            send(signal.SIGCONT, agent)
 
     @contextlib.contextmanager
     def frozen(self) -> Iterator[None]:
@@ -184,6 +208,7 @@ class Lab:
         # Like /run. An Engine would not see a tmpfs that its agent mounts for secrets in a mount namespace of its own.
         self.memory = Path("/dev/shm", self.directory.name)
         self.project = self.directory / "project"
+        self.slow_flush = self.directory / "slow_flush.so"
         self.hosts: dict[str, Host] = {}
 
     def command(self, *arguments: str) -> list[str]:
@@ -192,6 +217,7 @@ class Lab:
 
     def start(self, engines: list[str]) -> None:
         self.memory.mkdir(mode=0o700)
+        run(["cc", "-shared", "-fPIC", "-o", str(self.slow_flush), str(Path(__file__).with_name("slow_flush.c"))])
         created = run(self.command("up", "3", "--client", "c1", *(f"--engine={engine}" for engine in engines)))
         rows = [line.split() for line in created.splitlines()[1:]]
         self.hosts = {row[0]: Host(self, *row) for row in rows if row[0] != "c1"}

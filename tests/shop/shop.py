@@ -108,6 +108,32 @@ class Shop:
         after = self.ids(*services)
         expect(before == after, f"containers of {', '.join(services) or 'the shop'} changed from {before} to {after}")
 
+    def lan_range(self) -> str:
+        return self.hosts()[0].address.rpartition(".")[0] + ".208/28"
+
+    def lan_addresses(self) -> set[tuple[str, str]]:
+        """The LAN addresses on the hosts' devices, with their hosts."""
+        listed = ((host.name, host.run("ip", "-o", "address", "show", "to", self.lan_range())) for host in self.hosts())
+        return {(line.split()[3], name) for name, lines in listed for line in lines.splitlines()}
+
+    @contextlib.contextmanager
+    def in_place(self) -> Iterator[None]:
+        """The database, Redis and its LAN address must be where they were, with the same containers."""
+        before = self.lan_addresses()
+        with self.untouched("db", "cache"):
+            yield
+        after = self.lan_addresses()
+        expect(before == after, f"the LAN addresses have changed from {before} to {after}")
+
+    @contextlib.contextmanager
+    def nobody_down(self) -> Iterator[None]:
+        """No agent may declare another node down."""
+        starts = {host: len(host.log.read_text()) for host in self.hosts()}
+        yield
+        logs = (host.log.read_text()[start:] for host, start in starts.items())
+        verdicts = [line for log in logs for line in log.splitlines() if " is down: " in line]
+        expect(not verdicts, f"a healthy node was declared down: {verdicts}")
+
     @contextlib.contextmanager
     def outage(self, reason: str, *, answer: str = "", per_node: float = math.inf) -> Iterator[None]:
         """Requests may fail from now on, until the block has ended and the shop has recovered."""

@@ -8,8 +8,12 @@ orders. After every step the test checks that
 - every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
 """
 
+import os
+import subprocess
+import sys
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 
 from lab import Host, eventually, expect, run
 from shop import NO_DATABASE, Shop
@@ -21,6 +25,8 @@ NIGHTLY = 'cron: "0 3 * * *"'
 # Half a day from now, so that no dump starts in the middle of another step.
 NOT_DURING_THE_TEST = f'cron: "0 {(time.gmtime().tm_hour + 12) % 24} * * *"'
 OFTEN = 'cron: "@every 15s"'
+
+PAUSE_SECONDS = (1, 3, 5, 10)
 
 # The proxy repeats no POST, and each client has one open at a time.
 OPEN_REQUEST = "one for each node may be open at the silent replica"
@@ -157,27 +163,76 @@ def undrain(shop: Shop) -> None:
         spread_replicas(shop)
 
 
-def pause(shop: Shop, host: Host) -> None:
-    """Freezes a host until the others have noticed, which takes them at least 3 s, and for 2 s more."""
-    with host.frozen():
-        shop.wait_until_reported(f"node {host.name} ", but=host)
-        time.sleep(2)
+@step
+def lan_address(shop: Shop) -> None:
+    """Redis gets an address on the LAN."""
+    host = shop.hosts()[0]
+    shop.edit("compose.yaml", "target: redis}\n", "target: redis}\n    x-wharfie: {address: true}\n")
+    with shop.untouched("web", "db"):
+        host.wharfie("director", "init", "--range", shop.lan_range(), "--default", "labelled", "--page", "0")
+        host.wharfie("up", "-d", "--wait", "cache")
+
+    def check() -> None:
+        holders = [holder for _, holder in shop.lan_addresses()]
+        expect(holders == [shop.host_of("cache").name], f"the address of Redis is on {holders}")
+
+    eventually(check)
 
 
 @step
-def pause_of_a_host(shop: Shop) -> None:
-    host = host_without_database(shop)
-    with shop.untouched("db"), shop.outage(OPEN_REQUEST, per_node=1):
-        pause(shop, host)
+def pauses_of_agents(shop: Shop) -> None:
+    """Each agent is frozen for 1, 3, 5 and 10 s. Its containers go on."""
+    with shop.in_place():
+        for host in shop.hosts():
+            for seconds in PAUSE_SECONDS:
+                with shop.outage("a frozen agent answers no DNS queries of its containers"), host.frozen_agent():
+                    time.sleep(seconds)
     spread_replicas(shop)
 
 
 @step
-def pause_of_the_database(shop: Shop) -> None:
-    host = shop.host_of("db")
-    with shop.untouched("db"), shop.outage("the only database is frozen"):
-        pause(shop, host)
+def pauses_of_hosts(shop: Shop) -> None:
+    """Each host is frozen for 1, 3, 5 and 10 s, also those of the database and of Redis."""
+    with shop.in_place():
+        for host in shop.hosts():
+            for seconds in PAUSE_SECONDS:
+                with shop.outage("a frozen host answers no requests, and may have the database"), host.frozen():
+                    time.sleep(seconds)
     spread_replicas(shop)
+
+
+def roll_out_label(shop: Shop, label: str) -> None:
+    """Replaces all replicas with ones that have a label."""
+    shop.edit("compose.yaml", "    image: shop/web\n", f"    image: shop/web\n    labels: {{{label}: test}}\n")
+    shop.hosts()[0].wharfie("up", "-d", "--wait", "web")
+    shop.edit("compose.yaml", f"    labels: {{{label}: test}}\n", "")
+
+
+@step
+def slow_disk(shop: Shop) -> None:
+    """Each flush on the host of Redis takes 5 s, during a deploy and while Prometheus scrapes all nodes."""
+    with shop.in_place(), shop.nobody_down(), shop.host_of("cache").slow_disk(), ThreadPoolExecutor() as pool:
+        deployed = pool.submit(roll_out_label, shop, "slow-disk")
+        while not deployed.done():
+            for host in shop.hosts():
+                expect("wharfie_executor_lag_seconds" in host.ask_agent("/metrics"), f"{host.name} reports no lag")
+            time.sleep(0.2)
+        deployed.result()
+
+
+@step
+def busy_processors(shop: Shop) -> None:
+    """Twice as many busy processes as there are processors run during a deploy."""
+    # In sessions of their own, since the kernel shares processors among sessions first.
+    spin = [sys.executable, "-c", "while True: pass"]
+    burners = [subprocess.Popen(spin, start_new_session=True) for _ in range(2 * (os.cpu_count() or 1))]
+    try:
+        with shop.in_place(), shop.nobody_down():
+            roll_out_label(shop, "busy-processors")
+    finally:
+        for burner in burners:
+            burner.kill()
+            burner.wait()
 
 
 @step

@@ -204,7 +204,8 @@ def pauses_of_hosts(shop: Shop) -> None:
 def roll_out_label(shop: Shop, label: str) -> None:
     """Replaces all replicas with ones that have a label. It builds, since the last build may be that of `bad-deploy`."""
     shop.edit("compose.yaml", "    image: shop/web\n", f"    image: shop/web\n    labels: {{{label}: test}}\n")
-    shop.hosts()[0].wharfie("up", "-d", "--wait", "--build", "web")
+    shop.hosts()[0].wharfie("build", "web")
+    shop.hosts()[0].wharfie("up", "-d", "--wait", "web")
     shop.version = "2" if 'VERSION = "2"' in (shop.lab.project / "web/app.py").read_text() else "1"
     shop.edit("compose.yaml", f"    labels: {{{label}: test}}\n", "")
 

@@ -202,7 +202,7 @@ def pauses_of_hosts(shop: Shop) -> None:
 
 
 def roll_out_label(shop: Shop, label: str) -> None:
-    """Replaces all replicas with ones that have a label. It builds, since the last build may be that of `bad-deploy`."""
+    """Replaces all replicas with ones that have a label. It builds, since the last build may be broken."""
     shop.edit("compose.yaml", "    image: shop/web\n", f"    image: shop/web\n    labels: {{{label}: test}}\n")
     shop.hosts()[0].wharfie("build", "web")
     shop.hosts()[0].wharfie("up", "-d", "--wait", "web")

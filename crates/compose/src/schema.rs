@@ -48,6 +48,8 @@ pub(crate) enum Shape {
     SizeText,
     /// A duration.
     Duration,
+    /// A duration that is not negative.
+    Wait,
     /// Permission bits.
     Mode,
     /// A number of devices or `all`.
@@ -201,7 +203,7 @@ use Shape::{
     Any, Bool, Choice, Command, Contexts, Count, Dict, Duration, Environment, External, Flag, Gpus,
     Hosts, Int, Labels, List, Matching, Mode, Named, Names, NaturalSize, Number, OneOrMany,
     OptionalObject, OptionalText, Options, Scalar, Set, Short, Size, SizeText, Ssh, StrictBool,
-    StrictInt, Test, Text, Ulimit, Value, WholeValue, Words,
+    StrictInt, Test, Text, Ulimit, Value, Wait, WholeValue, Words,
 };
 
 const INT: Shape = Int(i64::MIN, i64::MAX);
@@ -809,7 +811,7 @@ static X_WHARFIE: [Field; 21] = [
         "job-labels",
         OneOrMany(&Choice(&["ofelia", "swarm-cronjob"])),
     ),
-    f("move-after", Duration),
+    f("move-after", Wait),
     f("names", OneOrMany(&Text)),
     f("notify", OneOrMany(&Short(short::notify, &NOTIFY))),
     f(

@@ -798,3 +798,10 @@ fn too_many_tasks_are_refused_at_their_attribute() {
         "{found}"
     );
 }
+
+#[test]
+fn a_negative_wait_is_refused() {
+    let text = "services:\n  web:\n    image: x\n    x-wharfie: {move-after: -5m}\n";
+    let found = faults("negative-wait", text).concat();
+    assert!(found.contains("cannot be negative"), "{found}");
+}

@@ -240,9 +240,12 @@ impl Checker<'_> {
                 }),
                 _ => self.reject_type(node, "a string with a size, such as \"512m\""),
             },
-            Shape::Duration => match &node.value {
+            Shape::Duration | Shape::Wait => match &node.value {
                 Value::Str(text) if self.has_variable(text) => node,
                 Value::Str(text) => match units::parse_duration(text) {
+                    Ok(..0) if matches!(shape, Shape::Wait) => {
+                        self.reject_value(node, "it cannot be negative; 0s does not wait")
+                    }
                     Ok(_) => node,
                     Err(message) => self.reject_value(node, &message),
                 },

@@ -182,7 +182,7 @@ pub(crate) async fn refuse_while_refilling(listener: &UnixListener) -> Infallibl
         let failure = Failure::failed(
             "this node's state was damaged, and it waits for another node to send it; containers keep running",
         )
-        .help("start the agent of another node. If none is left, stop this agent, move its state directory away, and run `wharfie restore` with a backup");
+        .help("start the agent of another node. If none is left, restart this agent with its state directory moved away, and run `wharfie restore FILE --key KEY` with a backup");
         let status = StatusCode::SERVICE_UNAVAILABLE;
         Ok::<_, Infallible>(error_response(status, failure))
     };

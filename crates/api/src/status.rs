@@ -142,9 +142,12 @@ impl Status {
         for stack in &self.stacks {
             let name = &stack.name;
             if let Some(trouble) = &stack.trouble {
-                let fix = format!(
-                    "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"
-                );
+                let fix = match trouble.contains("`x-wharfie.move-after`") {
+                    true => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
+                    false => format!(
+                        "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"
+                    ),
+                };
                 add(
                     Subject::Stack(name.clone()),
                     format!("stack {name}: {trouble}"),

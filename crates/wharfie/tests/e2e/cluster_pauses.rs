@@ -71,9 +71,11 @@ fn a_paused_or_damaged_node_keeps_its_containers() {
             running.iter().filter(|(task, _)| task == "cache-1").count(),
             1
         );
-        other
-            .ok("status")
-            .says([&*format!("cache waits for node {name}"), "move-after"]);
+        other.ok("status").says([
+            &*format!("cache waits for node {name}"),
+            "move-after",
+            "it moves by itself",
+        ]);
     });
     wait_for_log(other, &format!("node {name} is back after"));
     wait_for_log(node, "main thread was held up");

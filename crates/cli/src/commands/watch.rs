@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use futures_util::StreamExt;
@@ -22,6 +23,9 @@ use crate::input;
 use crate::output::progress::Mode;
 use crate::output::{self, say, warn, when};
 use crate::signals::Interrupts;
+
+/// Time in which the Engine shows that a container has ended.
+const STOP_NOTICE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Watches source files, and updates the containers according to "develop.watch".
 ///
@@ -315,10 +319,8 @@ impl<'a> Watching<'a> {
             let containers = self.containers(control, service).await?;
             let work = containers.iter().map(|c| async {
                 let control = control.at(c);
-                match c.is_running() {
-                    _ if gone.is_empty() => {}
-                    true => remove(&control, c, &gone).await?,
-                    false => control.engine().remove_files(&c.id, &gone).await?,
+                if !gone.is_empty() {
+                    remove(&control, c, &gone).await?;
                 }
                 if !there.is_empty() {
                     let copied = control.engine().copy_files_in(&c.id, there.clone());
@@ -460,7 +462,7 @@ fn is_mounted(service: &Service, path: &str) -> bool {
         .any(|m| !m.source.is_empty() && Path::new(path).starts_with(&m.source))
 }
 
-/// Removes paths in a running container, with the container's own `rm`.
+/// Removes paths in a container: with its own `rm` while it runs, otherwise through the Engine.
 async fn remove(control: &Control, container: &Container, paths: &[String]) -> Result<(), Failure> {
     let command = ["rm", "-rf", "--"].map(str::to_owned);
     let options = ExecOptions {
@@ -469,7 +471,18 @@ async fn remove(control: &Control, container: &Container, paths: &[String]) -> R
         user: "0".to_owned(),
         ..ExecOptions::default()
     };
-    run(control, container, &options).await
+    let engine = control.engine();
+    if container.is_running() {
+        let Err(failure) = run(control, container, &options).await else {
+            return Ok(());
+        };
+        // The container may have ended since it was listed. The Engine notices that after the command has failed.
+        let ended = tokio::time::timeout(STOP_NOTICE_TIMEOUT, engine.wait(&container.id));
+        if !matches!(ended.await, Ok(Ok(_))) {
+            return Err(failure);
+        }
+    }
+    Ok(engine.remove_files(&container.id, paths).await?)
 }
 
 /// Runs a command in a container, and prints its output.

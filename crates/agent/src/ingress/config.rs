@@ -7,7 +7,6 @@ use std::sync::PoisonError;
 use wharfie_compose::model::Service;
 use wharfie_core::Stack;
 use wharfie_core::ingress::ambassador::{Ambassador, read_remote, read_target, weight};
-use wharfie_core::ingress::certificates::names;
 use wharfie_core::ingress::{Protocol, Route, Rule, Settings, Target, Tls, publisher};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks};
 use wharfie_edge::forward::{ClientHeader, Destination};
@@ -47,16 +46,7 @@ impl IngressManager {
             true => self.table(&settings).routes.clone(),
             false => Vec::new(),
         };
-        self.certificates.set_wanted(Wanted {
-            names: if settings.https == 0 {
-                BTreeSet::new()
-            } else {
-                names(&routes)
-            },
-            acme: settings.acme.clone(),
-            http_port: settings.http,
-            files: settings.certificate_files.clone(),
-        });
+        self.certificates.set_wanted(Wanted::of(&settings, &routes));
         let (certificates, challenges) = self.certificates.for_proxy().await;
         routes.splice(0..0, challenges);
         let ambassadors = self.context.ambassadors();

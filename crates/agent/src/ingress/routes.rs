@@ -19,6 +19,7 @@ use wharfie_core::ingress::{
     self, ADDED, INGRESS, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
 };
 
+use super::certificates::Wanted;
 use super::{IngressManager, connect, ports, sleep};
 use crate::context::{PORT_OWNER_PATH, Puts};
 use crate::handler::reply;
@@ -113,7 +114,10 @@ async fn renew(
     State(manager): State<Arc<IngressManager>>,
     Json(names): Json<Vec<String>>,
 ) -> Response {
-    reply(manager.certificates.renew(&names).await)
+    let settings = manager.context.ingress_settings();
+    let wanted = settings.map(|s| Wanted::of(&s, &manager.table(&s).routes));
+    let wanted = wanted.unwrap_or_default();
+    reply(manager.certificates.renew(&wanted, &names).await)
 }
 
 async fn list_certificates(State(manager): State<Arc<IngressManager>>) -> Json<Vec<CertifiedName>> {
@@ -325,7 +329,10 @@ impl IngressManager {
         let targets = route.iter().flat_map(|r| &r.targets);
         let tasks = targets.flat_map(|t| services.get(&t.to_string()).into_iter().flatten());
         let certificate = match &explained.secure_host {
-            Some(host) if settings.https != 0 => Some(self.certificates.describe(host).await),
+            Some(host) if settings.https != 0 => {
+                let wanted = Wanted::of(&settings, &table.routes);
+                Some(self.certificates.describe(&wanted, host).await)
+            }
             _ => None,
         };
         Ok(Explained {

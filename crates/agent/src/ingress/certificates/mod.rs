@@ -22,7 +22,9 @@ use wharfie_core::heal::Millis;
 use wharfie_core::ingress::certificates::{
     Challenge, FROM_FILES, Issuer, Order, issuer, order_name, secret_name,
 };
-use wharfie_core::ingress::{Acme, CERTIFICATE, CertificateFiles, Filter, Route, Rule, Tls};
+use wharfie_core::ingress::{
+    Acme, CERTIFICATE, CertificateFiles, Filter, Route, Rule, Settings, Tls,
+};
 use wharfie_proxy::Certificate;
 
 use crate::context::{Context, now};
@@ -48,12 +50,28 @@ pub(super) struct Wanted {
     pub(super) files: Vec<CertificateFiles>,
 }
 
+impl Wanted {
+    /// The certificates that routes need.
+    pub(super) fn of(settings: &Settings, routes: &[Route]) -> Self {
+        Self {
+            names: match settings.https {
+                0 => BTreeSet::new(),
+                _ => wharfie_core::ingress::certificates::names(routes),
+            },
+            acme: settings.acme.clone(),
+            http_port: settings.http,
+            files: settings.certificate_files.clone(),
+        }
+    }
+}
+
 /// Manages the certificates of the cluster.
 pub(crate) struct CertificateManager {
     context: Arc<Context>,
     networks: Arc<NetworkManager>,
     secrets: Arc<SecretManager>,
     zone: Arc<ZoneManager>,
+    /// Follows the proxy's configuration, so it is empty after a start and late after a change. Requests bring their own.
     wanted: watch::Sender<Wanted>,
     /// Signalled when a certificate or an order may have changed, or the nodes that are up.
     changed: watch::Sender<()>,
@@ -221,8 +239,7 @@ impl CertificateManager {
     }
 
     /// Asks for new certificates before they are due.
-    pub(super) async fn renew(&self, names: &[String]) -> Result<(), Failure> {
-        let wanted = self.wanted.borrow().clone();
+    pub(super) async fn renew(&self, wanted: &Wanted, names: &[String]) -> Result<(), Failure> {
         let stored = self.stored().await;
         for name in names {
             if !wanted.names.contains(name) {
@@ -266,8 +283,7 @@ impl CertificateManager {
     }
 
     /// The certificate for a name, or why there is none.
-    pub(super) async fn describe(&self, name: &str) -> String {
-        let wanted = self.wanted.borrow().clone();
+    pub(super) async fn describe(&self, wanted: &Wanted, name: &str) -> String {
         let stored = self.stored().await;
         let failure = self.why_not(name, &stored);
         let failure = failure.map(|why| format!("; the last order failed: {why}"));

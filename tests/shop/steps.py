@@ -8,6 +8,7 @@ orders. After every step the test checks that
 - every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
 """
 
+import math
 import os
 import subprocess
 import sys
@@ -185,8 +186,9 @@ def pauses_of_agents(shop: Shop) -> None:
     with shop.in_place():
         for host in shop.hosts():
             for seconds in PAUSE_SECONDS:
-                with shop.outage("a frozen agent answers no DNS queries of its containers"), host.frozen_agent():
+                with host.frozen_agent():
                     time.sleep(seconds)
+                shop.wait_until_recovered()
     spread_replicas(shop)
 
 
@@ -195,8 +197,10 @@ def pauses_of_hosts(shop: Shop) -> None:
     """Each host is frozen for 1, 3, 5 and 10 s, also those of the database and of Redis."""
     with shop.in_place():
         for host in shop.hosts():
+            has_database = host is shop.host_of("db")
+            reason = "the database is frozen with its host" if has_database else OPEN_REQUEST
             for seconds in PAUSE_SECONDS:
-                with shop.outage("a frozen host answers no requests, and may have the database"), host.frozen():
+                with shop.outage(reason, per_node=math.inf if has_database else 1), host.frozen():
                     time.sleep(seconds)
     spread_replicas(shop)
 

@@ -33,7 +33,7 @@ pub struct Revoked {
 }
 
 impl Revoked {
-    /// What the user has to know, if a node lacks the change.
+    /// The warning for the user, if a node lacks the change.
     #[must_use]
     pub fn warning(&self) -> Option<String> {
         (!self.unconfirmed.is_empty()).then(|| {

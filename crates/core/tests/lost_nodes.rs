@@ -1,4 +1,4 @@
-//! What moves when a node falls silent, and what happens when it returns.
+//! Tasks of a node that falls silent, and of one that returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

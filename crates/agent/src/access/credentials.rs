@@ -67,7 +67,10 @@ pub(super) async fn revoke(
         return not_found("token", &id);
     }
     let revoke = |_: &Directory| Ok(vec![(format!("{CREDENTIAL}{id}"), None)]);
-    let revoked = manager.context.revoke_access("token revoke", revoke).await;
+    let revoked = manager
+        .context
+        .change_access_confirmed("token revoke", revoke)
+        .await;
     reply(revoked.map(|revoked| query.unconfirmed.then_some(revoked)))
 }
 

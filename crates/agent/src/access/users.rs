@@ -95,7 +95,10 @@ pub(super) async fn remove(
         return not_found("user", &name);
     }
     let remove = |directory: &Directory| Ok(directory.without_user(&name));
-    let revoked = manager.context.revoke_access("user rm", remove).await;
+    let revoked = manager
+        .context
+        .change_access_confirmed("user rm", remove)
+        .await;
     reply(revoked.map(|revoked| query.unconfirmed.then_some(revoked)))
 }
 

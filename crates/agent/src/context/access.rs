@@ -99,11 +99,11 @@ impl Context {
         note: &'static str,
         decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
     ) -> Result<(), Failure> {
-        self.revoke_access(note, decide).await.map(drop)
+        self.change_access_confirmed(note, decide).await.map(drop)
     }
 
-    /// The same for changes that take rights away. Returns the nodes that have not confirmed them.
-    pub(crate) async fn revoke_access(
+    /// The same, and returns the nodes that have not confirmed the changes.
+    pub(crate) async fn change_access_confirmed(
         &self,
         note: &'static str,
         decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,

@@ -30,7 +30,7 @@ type Reported = (Node, Option<Arc<Report>>);
 #[derive(Default)]
 pub(super) struct LastSnapshot(Mutex<Option<(Sources, Arc<ClusterSnapshot>)>>);
 
-/// What a snapshot depends on.
+/// The inputs of a snapshot.
 struct Sources {
     time: Millis,
     generation: u64,

@@ -145,8 +145,7 @@ impl JobManager {
         let puts = ledgers
             .iter()
             .map(|(key, ledger)| (Key::new(LEDGER, key), serde_json::to_value(ledger).ok()));
-        let records = self.context.put_all_at(puts.collect(), "job", time).await;
-        let records = records?;
+        let records = self.context.put_all_at(puts.collect(), "job", time).await?;
         let mut state = self.state();
         for (key, ledger) in ledgers {
             let notices = alarm::changes(&key, Ledger::of(&state.ledgers, &key), &ledger);

@@ -21,6 +21,7 @@ use wharfie_core::{Stack, State};
 
 use crate::context::{DirectorObjects, NetworkObjects, ServiceName, Sleeper, addressed};
 use crate::network::NetworkManager;
+use crate::network::reconciler::bridged_networks;
 
 /// The node label that names the node's zone.
 const ZONE_LABEL: &str = "zone";
@@ -186,14 +187,8 @@ impl NetworkManager {
         }
         let ingress = self.context.cache.ingress();
         state.with_snapshot(|snapshot| {
-            let networks = snapshot.networks.iter();
-            let bridged =
-                networks.filter(|(_, n)| state.bridges.contains(&network::bridge_name(n.vni)));
-            Interest::of(
-                snapshot,
-                bridged.map(|(name, _)| name.as_str()),
-                ingress.settings.as_ref(),
-            )
+            let bridged = bridged_networks(state).map(|(name, ..)| name.as_str());
+            Interest::of(snapshot, bridged, ingress.settings.as_ref())
         })
     }
 

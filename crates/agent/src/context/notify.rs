@@ -77,7 +77,7 @@ impl Notifications {
             changes.all += 1;
             match event {
                 WatchEvent::Container { what, .. } => {
-                    let ended = matches!(what, Change::Ended | Change::Unwell | Change::Stopped);
+                    let ended = matches!(what, Change::Ended | Change::Stopped);
                     changes.ends += u64::from(ended);
                 }
                 WatchEvent::InventoryChanged { image } => changes.images += u64::from(*image),

@@ -66,10 +66,10 @@ impl EventCache {
     }
 
     /// Applies the events to a report. `began` is the start of the observation that the report comes from.
-    /// None if there was no new observation.
-    pub(crate) fn apply(&mut self, report: &mut Report, began: Option<Instant>) {
+    /// None if there was no new observation. Returns whether the report had a container as running that has ended.
+    pub(crate) fn apply(&mut self, report: &mut Report, began: Option<Instant>) -> bool {
         self.ended
-            .retain(|_, since| since.elapsed() < ENDED_RETENTION);
+            .retain(|_, since| began.is_none_or(|began| began < *since + ENDED_RETENTION));
         self.stopping
             .retain(|_, since| since.elapsed() < STOPPING_RETENTION);
         self.inspected
@@ -84,12 +84,15 @@ impl EventCache {
                 (Err(_), None) => {}
             }
         }
+        let mut was_outdated = false;
         for container in containers {
             if self.ended.contains_key(&container.id) && container.is_running() {
                 container.state = State::Exited;
+                was_outdated = true;
             }
             container.dying = container.is_running() && self.stopping.contains_key(&container.id);
         }
+        was_outdated
     }
 }
 
@@ -169,11 +172,12 @@ mod tests {
             "b was started again"
         );
         let mut observed = report();
-        events.apply(&mut observed, Some(Instant::now()));
+        assert!(events.apply(&mut observed, Some(Instant::now())));
         assert_eq!(
             states(&observed),
             [(false, false), (true, false), (true, true)]
         );
+        assert!(!events.apply(&mut observed, Some(Instant::now())));
         events.add_events(vec![ended("c")]);
         let mut observed = report();
         events.apply(&mut observed, Some(Instant::now()));

@@ -24,7 +24,7 @@ const DEBOUNCE: Duration = Duration::from_millis(5);
 const REST_FACTOR: u32 = 8;
 /// Longest pause after an observation, so that the other nodes learn of changes in time.
 const MAX_REST: Duration = Duration::from_millis(300);
-/// An Engine reports the end of a container before its lists show it. Number of observations that follow such
+/// An Engine reports the end of a container before its lists show it. Most observations that follow such
 /// an event. The pause doubles each time.
 const END_RECHECKS: u32 = 6;
 const FIRST_RECHECK_PAUSE: Duration = Duration::from_millis(20);
@@ -206,7 +206,9 @@ async fn observe_loop(
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
         let mut recent = events.lock().unwrap_or_else(PoisonError::into_inner);
-        recent.apply(&mut new, Some(began));
+        if !recent.apply(&mut new, Some(began)) {
+            rechecks = 0;
+        }
         replace_report(report, new);
         drop(recent);
         earliest = Instant::now() + DEBOUNCE.max(began.elapsed() * REST_FACTOR).min(MAX_REST);

@@ -132,6 +132,7 @@ impl StackManager {
             return resync;
         }
         state.controller.interrupted |= worker.engine_was_away.swap(false, Ordering::SeqCst);
+        let ends = worker.unobserved_ends();
         let planned = self
             .plan_repairs(worker, state, (&stack, &local), &snapshot, backoff)
             .await;
@@ -149,14 +150,7 @@ impl StackManager {
                 return resync.min(BLOCKED_PAUSE);
             }
         };
-        worker.retain_events(
-            &prepared
-                .seen
-                .containers
-                .iter()
-                .map(|c| c.id.as_str())
-                .collect(),
-        );
+        worker.retain_events(&prepared.seen.containers, &ends);
         self.save_history(state).await;
         update_restart_policies(worker, state, &prepared).await;
         let repairs = match action {
@@ -305,8 +299,7 @@ impl StackManager {
                 let worker = self.lock().get(project).cloned();
                 worker.inspect(|worker| worker.happened(id, *what));
             }
-            // Several stacks may use the network or volume.
-            WatchEvent::Resource { .. } => self.context.notify.repair_stacks(),
+            WatchEvent::Resource { name } => self.resource_changed(name),
             WatchEvent::InventoryChanged { .. } => {}
         }
     }

@@ -48,6 +48,19 @@ impl StackManager {
         });
     }
 
+    /// Handles the removal of a network or a volume from the Engine, or of a container from a network.
+    pub(super) fn resource_changed(&self, name: &str) {
+        let workers = self.lock();
+        for (stack, entry) in self.context.cache.stacks().iter() {
+            let project = &entry.stack.project;
+            if project.networks.values().any(|n| n.name == name)
+                || project.volumes.values().any(|v| v.name == name)
+            {
+                workers.get(stack).inspect(|w| w.wake.notify_one());
+            }
+        }
+    }
+
     /// Handles a new report of a node.
     pub(super) fn report_changed(&self, old: Option<&Report>, new: &Report) {
         let notify = &self.context.notify;

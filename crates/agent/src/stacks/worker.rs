@@ -9,14 +9,14 @@ use tokio::sync::{Notify, watch};
 use wharfie_api::StackInfo;
 use wharfie_cluster::Stamp;
 use wharfie_core::heal::{EngineEvents, Millis, TaskHistory};
-use wharfie_core::{Intent, StackController};
+use wharfie_core::{Container, Intent, StackController};
 use wharfie_host::Change;
 
 use crate::context::{Busy, BusyStacks, now};
 
 /// A container that ends within this time after a signal counts as ended by it.
 const SIGNAL_LIFETIME_MS: Millis = 10 * 60 * 1000;
-/// Number of observations after a container ended. The Engine's lists may still show it as running at first.
+/// Most observations after a container ended. The Engine's lists may still show it as running at first.
 pub(super) const RECHECKS: u8 = 6;
 
 /// What the agent knows of a stack.
@@ -96,6 +96,8 @@ struct Events {
     changed: BTreeSet<String>,
     /// Ids of containers that the agent is updating itself.
     own_updates: BTreeSet<String>,
+    /// Ids of containers that have ended, until an observation shows that.
+    ended: BTreeSet<String>,
 }
 
 /// The state of a stack, locked.
@@ -167,11 +169,19 @@ impl StackWorker {
                 events.signalled.insert(id.to_owned(), now);
             }
             // Signals from before the start do not count.
-            Change::Started => drop(self.events().signalled.remove(id)),
+            Change::Started => {
+                let mut events = self.events();
+                events.signalled.remove(id);
+                events.ended.remove(id);
+            }
             Change::Updated if self.events().own_updates.remove(id) => {}
             Change::Updated => drop(self.events().changed.insert(id.to_owned())),
-            Change::Ended | Change::Unwell => self.rechecks.store(RECHECKS, Ordering::SeqCst),
-            Change::Other => {}
+            Change::Ended => {
+                self.events().ended.insert(id.to_owned());
+                self.rechecks.store(RECHECKS, Ordering::SeqCst);
+            }
+            // The Engine updates its lists before it sends these.
+            Change::Unwell | Change::Other => {}
         }
         if what != Change::Signalled {
             self.wake.notify_one();
@@ -200,9 +210,23 @@ impl StackWorker {
         }
     }
 
-    /// Forgets events of containers that are gone.
-    pub(super) fn retain_events(&self, ids: &BTreeSet<&str>) {
+    /// The containers whose end no observation has shown yet.
+    pub(super) fn unobserved_ends(&self) -> BTreeSet<String> {
+        self.events().ended.clone()
+    }
+
+    /// Forgets events of containers that are gone, and the ends that an observation shows. `ends` are those that were
+    /// known before it began.
+    pub(super) fn retain_events(&self, observed: &[Container], ends: &BTreeSet<String>) {
+        let ids: BTreeSet<&str> = observed.iter().map(|c| c.id.as_str()).collect();
+        let running = observed.iter().filter(|c| c.is_running());
+        let running: BTreeSet<&String> = running.map(|c| &c.id).collect();
         let mut events = self.events();
+        let is_unobserved = |id: &String| !ends.contains(id) || running.contains(id);
+        events.ended.retain(is_unobserved);
+        if events.ended.is_empty() {
+            self.rechecks.store(0, Ordering::SeqCst);
+        }
         events.signalled.retain(|id, _| ids.contains(id.as_str()));
         events.changed.retain(|id| ids.contains(id.as_str()));
     }
@@ -251,5 +275,32 @@ impl Drop for Requested {
         self.worker.requests.send_modify(|n| *n -= 1);
         // Let repairs continue.
         self.worker.wake.notify_one();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharfie_core::State;
+
+    use super::*;
+
+    #[test]
+    fn a_stack_is_observed_again_until_the_engine_lists_an_end() {
+        let worker = StackWorker::new("shop", StackState::default(), BusyStacks::default());
+        let observe = |state, ends: &BTreeSet<String>| {
+            let container = Container {
+                id: "a".to_owned(),
+                state,
+                ..Container::default()
+            };
+            worker.retain_events(&[container], ends);
+            worker.rechecks.load(Ordering::SeqCst)
+        };
+        let before = worker.unobserved_ends();
+        worker.happened("a", Change::Ended);
+        assert_eq!(observe(State::Created, &before), RECHECKS, "it is older");
+        let ends = worker.unobserved_ends();
+        assert_eq!(observe(State::Running, &ends), RECHECKS);
+        assert_eq!(observe(State::Exited, &ends), 0);
     }
 }

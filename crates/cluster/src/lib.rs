@@ -12,6 +12,7 @@ pub mod id;
 pub mod identity;
 pub mod join;
 pub mod mesh;
+pub mod patch;
 mod record;
 pub mod replica;
 pub mod roster;

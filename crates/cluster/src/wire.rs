@@ -10,6 +10,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::clock::Stamp;
 use crate::id::NodeId;
+use crate::patch::Patch;
 use crate::replica::{Key, Summary};
 use crate::swim::Life;
 
@@ -32,7 +33,7 @@ macro_rules! messages {
 
 messages! {
     1 Opening, 2 Hello, 3 Records, 4 Durable, 5 Report, 6 Compare, 7 Differences, 8 Missing,
-    9 JoinRequest, 10 JoinReply, 11 Opened, 12 MemberUpdates, 13 Time,
+    9 JoinRequest, 10 JoinReply, 11 Opened, 12 MemberUpdates, 13 Time, 14 ReportPatch,
 }
 
 /// First frame of a stream: names the service that it is for.
@@ -68,6 +69,9 @@ pub struct Hello {
     /// The members that the sender knows, as SWIM states. Empty in a large cluster, where the
     /// comparison that follows sends them only if they differ.
     pub known: Vec<foca::Member<Life>>,
+    /// Whether the sender reads [`ReportPatch`]. `false` from older nodes.
+    #[serde(deserialize_with = "read_added_field")]
+    pub reads_patches: bool,
 }
 
 /// Id of a cluster.
@@ -97,6 +101,17 @@ pub struct Report {
     pub version: (u64, u64),
     /// The report.
     pub body: Vec<u8>,
+}
+
+/// The sender's next [`Report`], by its differences from the one before.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportPatch {
+    /// The version that the patch applies to.
+    pub base: (u64, u64),
+    /// The version that results.
+    pub version: (u64, u64),
+    /// The differences of the bodies.
+    pub patch: Patch,
 }
 
 /// Starts a comparison.
@@ -412,13 +427,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn decoding_never_panics(bytes: Vec<u8>, kind in 0_u16..14) {
+        fn decoding_never_panics(bytes: Vec<u8>, kind in 0_u16..15) {
             let frame = Frame { kind, body: bytes.clone() };
             let _ = frame.read::<Opening>();
             let _ = frame.read::<Hello>();
             let _ = frame.read::<Records>();
             let _ = frame.read::<Durable>();
             let _ = frame.read::<Report>();
+            if let Ok(Some(ReportPatch { patch, .. })) = frame.read() {
+                let _ = patch.apply(&bytes, MAX_FRAME_BYTES);
+            }
             let _ = frame.read::<Compare>();
             let _ = frame.read::<Differences>();
             let _ = frame.read::<Missing>();

@@ -170,6 +170,31 @@ async fn reports_reach_all_nodes_even_later() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_small_change_of_a_large_report_causes_little_traffic() {
+    let many = Many::start(2);
+    let report = |first: u32| {
+        let lines = (first..100_000).map(|n| format!("line {n}\n"));
+        lines.collect::<String>().into_bytes()
+    };
+    let publish = async |first| {
+        let body = report(first);
+        many.nodes[0].publish(body.clone());
+        let knows = || many.nodes[1].report(id(0)).as_ref() == Some(&body);
+        eventually("1 knows", knows).await;
+    };
+    many.all_up().await;
+    publish(0).await;
+    let traffic = many.nodes[0].traffic();
+    let sent = || traffic.sent.load(std::sync::atomic::Ordering::Relaxed);
+    let before = sent();
+    for first in 1..=10 {
+        publish(first).await;
+    }
+    // A comparison that crosses a patch sends the whole report.
+    assert!(sent() - before < 5 * report(0).len() as u64);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_partition_heals_and_the_lost_edit_is_in_the_history() {
     let many = Many::start(4);
     many.all_up().await;
@@ -410,6 +435,7 @@ async fn greet(link: &dyn Link) {
         },
         time: now_millis(),
         stale: false,
+        reads_patches: false,
         known: Vec::new(),
     };
     wire::send(&mut stream, &hello).await.unwrap();

@@ -1,7 +1,7 @@
 //! Which stacks a change concerns. The others need no new decision, so the cost of a change does not grow with their
 //! number. Every stack is also checked once per `resync`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use crate::report::{Report, ReportedContainer};
 use crate::snapshot::StackEntry;
@@ -85,15 +85,19 @@ pub(crate) fn changed_containers<'a>(
     old: &'a Report,
     new: &'a Report,
 ) -> Vec<&'a ReportedContainer> {
-    let mut gone: BTreeMap<_, _> = old.containers.iter().map(|c| (&c.id, c)).collect();
+    // Both are sorted by id.
+    let mut before = old.containers.iter().peekable();
     let mut changed = Vec::new();
     for container in &new.containers {
-        let before = gone.remove(&container.id);
-        if before != Some(container) {
-            changed.extend(before.into_iter().chain([container]));
+        changed.extend(std::iter::from_fn(|| {
+            before.next_if(|c| c.id < container.id)
+        }));
+        let same_id = before.next_if(|c| c.id == container.id);
+        if same_id != Some(container) {
+            changed.extend(same_id.into_iter().chain([container]));
         }
     }
-    changed.extend(gone.into_values());
+    changed.extend(before);
     changed
 }
 

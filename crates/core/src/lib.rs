@@ -33,6 +33,7 @@ pub mod presence;
 pub mod reason;
 pub mod reconcile;
 pub mod report;
+pub mod report_text;
 pub mod rollout;
 pub mod schedule;
 pub mod scrape;

@@ -503,7 +503,8 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
         return place;
     };
     let is_task = |c: &&ReportedContainer| c.is_task() && stored.stacks.contains_key(&c.project);
-    let others = report.containers.iter().filter(|c| !is_task(c));
+    let with_ports = report.containers.iter().filter(|c| !c.ports.is_empty());
+    let others = with_ports.filter(|c| !is_task(c));
     let ports = others.filter(|c| c.is_running()).flat_map(|c| &c.ports);
     let ports = ports.filter_map(|p| Some(Port::new(&p.ip, p.public?, &p.protocol)));
     place.ports = ports.collect();

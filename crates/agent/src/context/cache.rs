@@ -50,6 +50,8 @@ struct Parsed {
     /// Grows with each change of what a snapshot contains.
     generation: u64,
     stacks: Arc<BTreeMap<String, StackEntry>>,
+    /// Those of them that [`is_extended`].
+    extended: Arc<BTreeMap<String, StackEntry>>,
     /// When stacks were removed.
     removed: BTreeMap<String, Millis>,
     drained: BTreeSet<String>,
@@ -95,6 +97,15 @@ impl StateCache {
                 parsed.removed.insert(name.to_owned(), now());
             }
         }
+        match parsed
+            .stacks
+            .get(name)
+            .filter(|e| is_extended(&e.stack))
+            .cloned()
+        {
+            Some(entry) => Arc::make_mut(&mut parsed.extended).insert(name.to_owned(), entry),
+            None => Arc::make_mut(&mut parsed.extended).remove(name),
+        };
         parsed.generation += 1;
         true
     }
@@ -112,6 +123,11 @@ impl StateCache {
     /// All stacks.
     pub(crate) fn stacks(&self) -> Arc<BTreeMap<String, StackEntry>> {
         Arc::clone(&self.lock().stacks)
+    }
+
+    /// The stacks that have jobs or settings under `x-wharfie`. Loops that every change wakes search only these.
+    pub(crate) fn extended_stacks(&self) -> Arc<BTreeMap<String, StackEntry>> {
+        Arc::clone(&self.lock().extended)
     }
 
     /// Where local volumes are.
@@ -213,6 +229,18 @@ impl StateCache {
         Arc::make_mut(&mut self.lock().networks).apply(&changes);
         Ok(())
     }
+}
+
+/// Whether a stack has jobs, or settings under `x-wharfie` at its top or in a service.
+fn is_extended(stack: &Stack) -> bool {
+    let project = &stack.project;
+    let services = project.services.values();
+    let mut services = services.chain(project.disabled_services.values());
+    !stack.job_versions.is_empty()
+        || project
+            .extensions
+            .contains_key(wharfie_core::extension::KEY)
+        || services.any(|s| s.extensions.contains_key(wharfie_core::extension::KEY))
 }
 
 /// The objects of the proxy.

@@ -203,7 +203,7 @@ impl Context {
     /// Settings of the proxy. `None` if no node has one.
     pub(crate) fn ingress_settings(&self) -> Option<ingress::Settings> {
         let objects = self.cache.ingress();
-        let stacks = self.cache.stacks();
+        let stacks = self.cache.extended_stacks();
         let stacks = stacks.values().map(|e| &*e.stack);
         let on = !objects.added.is_empty() || ingress::is_on(stacks, objects.settings.as_ref());
         on.then(|| objects.settings.clone().unwrap_or_default())
@@ -211,7 +211,7 @@ impl Context {
 
     /// The ambassadors of stacks, and those that users added.
     pub(crate) fn ambassadors(&self) -> BTreeMap<String, Ambassador> {
-        let stacks = self.cache.stacks();
+        let stacks = self.cache.extended_stacks();
         let stacks = stacks.values().map(|e| &*e.stack);
         ambassador::all(stacks, &self.cache.ingress().ambassadors)
     }

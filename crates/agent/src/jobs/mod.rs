@@ -189,7 +189,7 @@ impl JobManager {
 
     /// Reads the jobs of changed stacks. Returns the jobs that were removed.
     fn refresh_stacks(&self) -> Vec<String> {
-        let stacks = self.context.cache.stacks();
+        let stacks = self.context.cache.extended_stacks();
         let with_jobs = stacks
             .iter()
             .filter(|(_, e)| !e.stack.job_versions.is_empty());

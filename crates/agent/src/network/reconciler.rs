@@ -241,6 +241,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         if desired.firewalls.is_empty() {
             interest.send_replace(manager.interest(&desired.state));
         }
+        // The cache has to copy the objects for a change as long as this refers to them.
+        drop(desired);
         tokio::select! {
             () = manager.context.notify.networks.notified() => tokio::time::sleep(DEBOUNCE).await,
             () = pids.wait() => {}

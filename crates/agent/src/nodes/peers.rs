@@ -16,6 +16,7 @@ use wharfie_cluster::wire::{self, Opened};
 use wharfie_cluster::{Cluster, NodeId, Place, Record, Services, State};
 use wharfie_core::director::{DIRECTOR, RECORD};
 use wharfie_core::report::Report;
+use wharfie_core::report_text::{self, ParsedReport};
 use wharfie_host::BoxedStream;
 
 use super::{Nodes, Peers};
@@ -68,13 +69,13 @@ impl Services for IncomingConnections {
 }
 
 /// The version of a report, and the report.
-type ParsedReport = ((u64, u64), Arc<Report>);
+type KnownReport = ((u64, u64), ParsedReport);
 
 /// The nodes of a real cluster.
 pub(crate) struct ClusterPeers {
     cluster: Arc<Cluster>,
     /// Parsed reports. They are read more often than they change.
-    reports: Mutex<BTreeMap<NodeId, ParsedReport>>,
+    reports: Mutex<BTreeMap<NodeId, KnownReport>>,
 }
 
 impl ClusterPeers {
@@ -104,12 +105,12 @@ impl Peers for ClusterPeers {
         // Read first: a report that is newer than its version is only parsed once more.
         let version = self.cluster.report_version(id)?;
         let mut reports = self.reports.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, parsed)) = reports.get(&id).filter(|(of, _)| *of == version) {
-            return Some(Arc::clone(parsed));
+        let (known, parsed) = reports.entry(id).or_default();
+        if *known != version {
+            *parsed = parsed.next(self.cluster.report(id)?)?;
+            *known = version;
         }
-        let parsed = Arc::new(serde_json::from_slice(&self.cluster.report(id)?).ok()?);
-        reports.insert(id, (version, Arc::clone(&parsed)));
-        Some(parsed)
+        Some(Arc::clone(&parsed.report))
     }
 
     fn open<'a>(
@@ -155,7 +156,7 @@ impl Peers for ClusterPeers {
     }
 
     fn publish(&self, report: &Report) {
-        match serde_json::to_vec(report) {
+        match report_text::write(report) {
             Ok(body) => self.cluster.publish(body),
             Err(e) => error!("the report cannot be written: {e}"),
         }

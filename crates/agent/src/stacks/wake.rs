@@ -96,9 +96,9 @@ impl StackManager {
             }
         }
         // Of two networks that were given the same subnet, the one that has not changed may have to give way.
-        let has_conflicts =
-            || !network::conflicts(&self.context.cache.networks().networks).is_empty();
-        if keys.iter().any(|key| key.kind == NETWORK) && has_conflicts() {
+        let known = self.context.cache.networks();
+        let mut changed = keys.iter().filter(|key| key.kind == NETWORK);
+        if changed.any(|key| network::may_conflict(&key.name, &known.networks)) {
             self.context.notify.place_stacks();
         }
         let workers = self.lock();

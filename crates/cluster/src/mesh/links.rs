@@ -1,6 +1,6 @@
 //! Life cycle of the links to peers, from the handshake to the end.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -84,6 +84,7 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
     let (outbox, frames) = mpsc::channel(MAX_QUEUED_FRAMES);
     let greeted = Arc::new(watch::Sender::new(false));
     let epoch = Arc::<AtomicU64>::default();
+    let reads_patches = Arc::<AtomicBool>::default();
     let held = Arc::new(());
     let streams = Arc::downgrade(&held);
     {
@@ -109,6 +110,8 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
             used: Instant::now(),
             streams: held,
             greeted: greeted.subscribe(),
+            reads_patches: Arc::clone(&reads_patches),
+            reported: None,
         };
         links.insert(peer, peer_link);
         // The peer may have been removed since it was accepted. `update_members` checks only links
@@ -129,6 +132,7 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
         link,
         greeted,
         epoch,
+        reads_patches,
         streams,
     };
     mesh.spawn("link", run_link(context, frames));
@@ -164,6 +168,8 @@ struct LinkContext {
     greeted: Arc<watch::Sender<bool>>,
     /// See [`PeerLink::epoch`].
     epoch: Arc<AtomicU64>,
+    /// See [`PeerLink::reads_patches`].
+    reads_patches: Arc<AtomicBool>,
     /// Counts open streams, including those that the peer opens after another link has replaced
     /// this one.
     streams: Weak<()>,
@@ -301,6 +307,7 @@ async fn send_changes(
         time: now_millis(),
         stale: mesh.replica.is_stale(now_millis()) || mesh.replica.is_incomplete(),
         known,
+        reads_patches: true,
     };
     wire::send(&mut stream, &hello).await?;
     for record in mesh.own_lost_edits().await {
@@ -353,6 +360,8 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
         return Ok(());
     }
     context.epoch.store(hello.life.epoch, Ordering::SeqCst);
+    let reads_patches = &context.reads_patches;
+    reads_patches.store(hello.reads_patches, Ordering::SeqCst);
     mesh.note_greeting_time(peer, hello.time);
     info!(peer = peer.short(), version = hello.software, "connected");
     let known_up = mesh.presence().get(&peer).is_some_and(|known| {
@@ -391,6 +400,8 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
             wire::send(&mut write, &Durable(durable)).await?;
         } else if let Some(report) = frame.read::<Report>()? {
             mesh.store_report(report, Some(peer));
+        } else if let Some(patch) = frame.read()? {
+            mesh.patch_report(peer, &patch);
         } else if let Some(MemberUpdates(lives)) = frame.read()? {
             mesh.notify_detector(Input::MemberUpdates(lives));
         }

@@ -6,6 +6,7 @@ mod detect;
 mod dial;
 mod links;
 mod push;
+mod reports;
 mod ring;
 mod silence;
 mod skew;
@@ -14,7 +15,7 @@ mod tasks;
 mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -165,6 +166,10 @@ struct PeerLink {
     streams: Arc<()>,
     /// Whether the peer has confirmed its cluster, so that streams may be opened.
     greeted: watch::Receiver<bool>,
+    /// Whether the peer's greeting says that it reads patches of reports.
+    reads_patches: Arc<AtomicBool>,
+    /// The version of this node's report that was last queued on the link.
+    reported: Option<(u64, u64)>,
 }
 
 /// The node's connections to all others.

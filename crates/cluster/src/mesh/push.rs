@@ -7,13 +7,13 @@ use std::time::Duration;
 use rand::seq::IteratorRandom;
 use tokio::sync::watch;
 
-use super::{Event, FANOUT, Mesh, now_millis};
+use super::{FANOUT, Mesh, now_millis};
 use crate::clock::Stamp;
 use crate::compiled_here;
 use crate::id::NodeId;
 use crate::replica::{Key, Record};
 use crate::swim::Liveness;
-use crate::wire::{self, Records, Report};
+use crate::wire::{self, Records};
 
 /// Pause before a version is sent again to the nodes that have not confirmed it.
 const RESEND_DELAY: Duration = Duration::from_millis(500);
@@ -86,43 +86,6 @@ impl Mesh {
             let bytes = Records(crate::replica::encode(&records));
             self.broadcast(&bytes, Some(from));
         }
-    }
-
-    /// Sets this node's report and sends it to the peers.
-    pub fn publish(&self, body: Vec<u8>) {
-        let report = {
-            let mut reports = self.reports();
-            let before = reports.get(&self.me).map_or(0, |r| r.version.1);
-            let report = Report {
-                node: self.me,
-                version: (self.life.epoch, before + 1),
-                body,
-            };
-            reports.insert(self.me, report.clone());
-            report
-        };
-        self.broadcast(&report, None);
-        self.emit(Event::Report(self.me));
-    }
-
-    /// Stores another node's report if it is newer than the known one.
-    pub(super) fn store_report(&self, report: Report, from: Option<NodeId>) {
-        let node = report.node;
-        if node == self.me || !self.membership.roster().members.contains_key(&node) {
-            return;
-        }
-        {
-            let mut reports = self.reports();
-            let known = reports.get(&node).map(|r| r.version);
-            if known.is_some_and(|v| v >= report.version) {
-                return;
-            }
-            reports.insert(node, report.clone());
-        }
-        if self.is_large() {
-            self.broadcast(&report, from);
-        }
-        self.emit(Event::Report(node));
     }
 
     /// Records that a peer has versions on disk.

@@ -103,6 +103,19 @@ fn overlapping<'a>(subnets: &BTreeMap<IpNet, &'a str>, subnet: &IpNet) -> Option
         .map(|(_, name)| *name)
 }
 
+/// Whether a network may be part of one of the [`conflicts`]. Much quicker than finding them all.
+#[must_use]
+pub fn may_conflict(name: &str, networks: &Networks) -> bool {
+    let Some(network) = networks.get(name) else {
+        return false;
+    };
+    let overlaps = |subnet: &IpNet| network.pools().any(|p| p.subnet.overlaps(subnet));
+    let mut others = networks
+        .values()
+        .filter(|other| !std::ptr::eq(*other, network));
+    others.any(|other| other.vni == network.vni || other.pools().any(|p| overlaps(&p.subnet)))
+}
+
 /// Resolves [`conflicts`] and returns the networks that change. The coordinator of each stack
 /// writes those of its stack. Containers on them get new addresses. A network for which nothing is
 /// free stays as it is.

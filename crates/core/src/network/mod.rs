@@ -47,7 +47,7 @@ pub mod vip;
 
 pub use allocate::{NetworkRequest, Refusal, Route, Settings, allocate_network, spans_nodes};
 pub use cidr::{IpNetExt, parse_cidr};
-pub use conflict::{Clash, Conflict, conflicts, renumber, route_overlaps};
+pub use conflict::{Clash, Conflict, conflicts, may_conflict, renumber, route_overlaps};
 pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
 pub use local::{BRIDGE_NAME_OPTION, BRIDGE_PREFIX, bridge_name, localize, single_host_networks};

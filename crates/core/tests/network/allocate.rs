@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use wharfie_compose::model::{IpamPool, Network as Definition};
 use wharfie_core::network::{
     Clash, IpNetExt as _, Network, NetworkRequest, Networks, Refusal, Route, Settings,
-    allocate_network, conflicts, renumber, route_overlaps,
+    allocate_network, conflicts, may_conflict, renumber, route_overlaps,
 };
 
 use super::fixture::network;
@@ -222,6 +222,8 @@ fn any_overlap_is_a_conflict() {
             matches!(&found[..], [c] if c.stays == "z" && c.other == "a"),
             "{found:?}"
         );
+        let may = ["a", "z", "m", "gone"].map(|name| may_conflict(name, &networks));
+        assert_eq!(may, [true, true, false, false]);
         let mut after = networks.clone();
         after.extend(renumber(&networks, &[], &Settings::default(), 9));
         assert_eq!(conflicts(&after), []);
@@ -291,6 +293,9 @@ proptest! {
         networks.extend(renumber(&merged, &[], &settings, 30));
         prop_assert_eq!(conflicts(&networks), []);
         prop_assert!(renumber(&networks, &[], &settings, 40).is_empty());
+        for conflict in conflicts(&merged) {
+            prop_assert!(may_conflict(&conflict.stays, &merged) && may_conflict(&conflict.other, &merged));
+        }
         // Networks without a conflict keep everything.
         let losers: BTreeSet<_> = conflicts(&merged).into_iter().map(|c| c.other).collect();
         for (name, network) in &networks {

@@ -19,18 +19,9 @@ pub(super) enum Kind {
     User,
 }
 
-fn find_link(rtnetlink: &mut Rtnetlink, name: &str) -> Result<Option<LinkMessage>, Error> {
-    let matches = |link: &LinkMessage| {
-        let has_name =
-            |a: &LinkAttribute| matches!(a, LinkAttribute::IfName(value) if value == name);
-        link.attributes.iter().any(has_name)
-    };
-    Ok(rtnetlink.links()?.into_iter().find(matches))
-}
-
 /// What provides our device, or `None` if it does not exist.
 pub(super) fn find(rtnetlink: &mut Rtnetlink, name: &str) -> Result<Option<Kind>, Error> {
-    let Some(link) = find_link(rtnetlink, name)? else {
+    let Some(link) = rtnetlink.link(name)? else {
         return Ok(None);
     };
     let infos = link.attributes.iter().find_map(|a| match a {
@@ -72,7 +63,7 @@ pub(super) fn configure(
     kind: Kind,
     mtu: u32,
 ) -> Result<u32, Error> {
-    let Some(link) = find_link(rtnetlink, name)? else {
+    let Some(link) = rtnetlink.link(name)? else {
         return Err(Error::System {
             doing: format!("find the device {name}"),
             reason: "it was removed right after it was created".into(),
@@ -115,7 +106,7 @@ pub(super) fn configure(
 
 /// Removes the device if it exists.
 pub(super) fn remove(rtnetlink: &mut Rtnetlink, name: &str) -> Result<(), Error> {
-    let Some(link) = find_link(rtnetlink, name)? else {
+    let Some(link) = rtnetlink.link(name)? else {
         return Ok(());
     };
     let mut message = LinkMessage::default();

@@ -19,7 +19,7 @@ pub enum Interest {
     All,
     /// Only these do.
     Only {
-        /// Networks that the node takes part in, or has a bridge of.
+        /// Networks that the node takes part in or has a bridge of, and all internal ones.
         networks: BTreeSet<String>,
         /// Stacks with ports, routes or ambassadors, which every node serves.
         stacks: BTreeSet<String>,
@@ -46,7 +46,9 @@ impl Interest {
         bridged: impl Iterator<Item = &'a str>,
         settings: Option<&ingress::Settings>,
     ) -> Self {
+        let internal = snapshot.networks.iter().filter(|(_, n)| n.internal);
         let networks = networks_here(snapshot).into_iter().chain(bridged);
+        let networks = networks.chain(internal.map(|(name, _)| name.as_str()));
         let served = snapshot
             .stacks
             .iter()
@@ -79,7 +81,7 @@ impl Interest {
     #[must_use]
     pub fn includes_network(&self, name: &str, networks: &Networks) -> bool {
         // The rules of an internal network exist before its first container.
-        self.has_network(name) || networks.get(name).is_none_or(|n| n.internal)
+        self.has_network(name) || networks.get(name).is_some_and(|n| n.internal)
     }
 
     /// Whether a stack with these assignments concerns the node `me`. Ask for the versions before and after a change.
@@ -102,8 +104,9 @@ impl Interest {
     #[must_use]
     pub fn includes_report(&self, old: &Report, new: &Report) -> bool {
         let mut own = old.own.keys().chain(new.own.keys());
+        let has_moved = |name| self.has_network(name) && old.own.get(name) != new.own.get(name);
         (old.underlay, old.mtu, &old.encryption) != (new.underlay, new.mtu, &new.encryption)
-            || own.any(|name| self.has_network(name) && old.own.get(name) != new.own.get(name))
+            || (old.own != new.own && own.any(|name| has_moved(name.as_str())))
             || changed_containers(old, new).iter().any(|c| {
                 self.has_stack(&c.project)
                     || c.attachments.keys().any(|name| self.has_network(name))
@@ -151,6 +154,12 @@ mod tests {
             ..Report::default()
         };
         assert!(interest().includes_report(&empty, &moved));
+    }
+
+    #[test]
+    fn addresses_that_arrive_before_their_network_concern_no_other_node() {
+        assert!(!interest().includes_network("there", &Networks::new()));
+        assert!(interest().includes_network("here", &Networks::new()));
     }
 
     #[test]

@@ -14,6 +14,7 @@ mod maintenance;
 mod needs;
 mod placement;
 mod plan;
+mod recent;
 mod reconcile;
 mod remote;
 mod request;

@@ -10,11 +10,12 @@ use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
 use wharfie_core::heal::{self, Backoff, Millis, TaskHistory};
-use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, rollout};
 use wharfie_host::{Error, Progress, WatchEvent};
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
 use super::needs::{hold_back, update_restart_policies, with_waits};
+use super::recent::{Basis, RecentObservation};
 use super::worker::{RECHECKS, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{now, with_replica};
@@ -194,6 +195,11 @@ impl StackManager {
         let (mut project, mut local) = (stack.project.clone(), local.clone());
         state.waits = hold_back(&mut project, &mut local, needs::all);
         let local = &local;
+        let basis = Basis::now(&self.context, &project);
+        let is_settled = !state.controller.interrupted && worker.unobserved_ends().is_empty();
+        let recent = state.recent.take().filter(|_| is_settled);
+        let recent = recent.filter(|recent| recent.holds_for(&basis));
+        let (basis, seen) = recent.map_or((basis, None), |r| (r.basis, Some(r.seen)));
         let target = Target {
             stack: &worker.name,
             project: Some(project),
@@ -220,7 +226,12 @@ impl StackManager {
             Action::Execute(repairs) => repairs.iter().any(|r| r.healing.plan.makes_containers()),
             _ => false,
         };
-        self.prepare(target, None, None, plan, creates).await
+        let (prepared, action) = self.prepare(target, seen, None, plan, creates).await?;
+        if !rollout::target_revisions(&state.controller.assignments).is_empty() {
+            let seen = prepared.seen.clone();
+            state.recent = Some(RecentObservation { basis, seen });
+        }
+        Ok((prepared, action))
     }
 
     /// Executes one repair. Returns the pause until the next check.
@@ -373,7 +384,7 @@ impl StackManager {
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
             self.context.notify.revisions.send_replace(());
         }
-        let troubles = |info: Option<&StackInfo>| info.map(|i| i.troubles.clone());
+        let troubles = |info: Option<&StackInfo>| info.map_or(Vec::new(), |i| i.troubles.clone());
         if troubles(worker.shown().as_ref()) != troubles(info.as_ref()) {
             // The node's report contains the troubles.
             self.context.notify.report();

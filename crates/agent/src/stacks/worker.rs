@@ -12,6 +12,7 @@ use wharfie_core::heal::{EngineEvents, Millis, TaskHistory};
 use wharfie_core::{Container, Intent, StackController};
 use wharfie_host::Change;
 
+use super::recent::RecentObservation;
 use crate::context::{Busy, BusyStacks, now};
 
 /// A container that ends within this time after a signal counts as ended by it.
@@ -40,6 +41,8 @@ pub(crate) struct StackState {
     pub(crate) self_restarting: BTreeMap<String, bool>,
     /// Since when overlay networks of the stack are missing.
     pub(crate) lacks_networks: Option<Millis>,
+    /// The last observation, during a rollout.
+    pub(crate) recent: Option<RecentObservation>,
 }
 
 impl StackState {

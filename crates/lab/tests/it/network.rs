@@ -79,9 +79,18 @@ fn a_one_way_fault_lets_the_other_direction_pass() -> Result<()> {
         Ok(socket)
     };
     let (at_host, at_client) = (bind(host)?, bind(&client)?);
+    // Datagrams are numbered: one that waited for an address to be resolved arrives after its attempt has ended.
+    let sent = std::cell::Cell::new(0_u32);
     let arrives = |from: &std::net::UdpSocket, to: &std::net::UdpSocket| -> Result<bool> {
-        from.send_to(b"x", to.local_addr()?)?;
-        Ok(to.recv(&mut [0]).is_ok())
+        let number = sent.replace(sent.get() + 1).to_be_bytes();
+        from.send_to(&number, to.local_addr()?)?;
+        let mut received = [0; 4];
+        while to.recv(&mut received).is_ok() {
+            if received == number {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     };
     // The addresses are resolved in both directions now. From here on, only the fault decides.
     eventually(SOON, || {

@@ -142,6 +142,7 @@ def drain(shop: Shop) -> None:
     host = shop.host_of("db")
     with shop.untouched("db"):
         host.wharfie("node", "drain", host.name)
+        eventually(lambda: expect("db is still on" in host.wharfie("status"), "`status` does not name the database"))
         eventually(lambda: expect([c.service for c in host.containers()] == ["db"], f"{host.containers()} stay"))
 
 
@@ -334,3 +335,26 @@ def data_path_cut(shop: Shop) -> None:
         third.wharfie(*trace, code=1)
         one.run("nft", "delete", "table", "ip", "cut")
     third.wharfie(*trace)
+
+
+@step
+def replace_dead_host(shop: Shop) -> None:
+    """The database's host is gone for good: "Replacing a host that died" in docs/operations.md."""
+    keeper = shop.lab.hosts["h3"]
+    if shop.host_of("db") is keeper:
+        # The dumps must survive.
+        with shop.outage("the database is stopped while its volume is copied", answer=NO_DATABASE):
+            keeper.wharfie("volume", "move", "shop_data", "h1")
+    dead = shop.host_of("db")
+    with shop.losing_orders("orders after the last dump were only on the dead host"):
+        keeper.wharfie("job", "run", "dump")
+        shop.traffic.stop(dead)
+        with shop.outage("there is no database until its dump is restored"):
+            dead.power_off()
+            shop.wait_until_reported("db waits", dead.name, "shop_data")
+            keeper.wharfie("node", "rm", dead.name, code=1)
+            keeper.wharfie("volume", "rm", "--force", "shop_data")
+            eventually(lambda: expect(any(c.healthy for c in shop.containers("db")), "no database runs"))
+            keeper.wharfie("job", "run", "restore")
+            keeper.wharfie("node", "rm", dead.name)
+            del shop.lab.hosts[dead.name]

@@ -9,10 +9,10 @@ use wharfie_compose::model::{
 };
 
 /// Attributes of a service that stay within its containers, or that [`Findings::service`] looks into.
-const CONFINED: &str = "attach build cap_drop command configs container_name cpu_count cpu_percent cpu_period cpu_quota \
+const CONFINED: &str = "attach build cap_drop cgroup command configs container_name cpu_count cpu_percent cpu_period cpu_quota \
     cpu_shares cpus cpuset depends_on deploy develop dns dns_opt dns_search domainname entrypoint env_file environment \
     expose extra_hosts group_add healthcheck hostname image init ipc label_file labels links logging mac_address mem_limit \
-    mem_reservation mem_swappiness memswap_limit name network_mode networks pid pids_limit platform ports post_start \
+    mem_reservation mem_swappiness memswap_limit name network_mode networks oom_score_adj pid pids_limit platform ports post_start \
     pre_start pre_stop profiles pull_policy read_only restart scale secrets security_opt shm_size stdin_open \
     stop_grace_period stop_signal sysctls tmpfs tty ulimits user volumes volumes_from working_dir";
 /// Keys of `x-wharfie` that make an agent run, read or connect to nothing on its host.
@@ -226,11 +226,17 @@ impl Findings<'_> {
             self.name(&at("container_name"), &service.container_name);
         }
         for (attribute, mode, own) in [
-            ("network_mode", &service.network_mode, ["none"].as_slice()),
+            (
+                "network_mode",
+                &service.network_mode,
+                ["none", "bridge", "default"].as_slice(),
+            ),
+            ("cgroup", &service.cgroup, &["private"]),
             ("ipc", &service.ipc, &["none", "private", "shareable"]),
             ("pid", &service.pid, &[]),
         ] {
-            if !mode.is_empty() && !mode.starts_with("service:") && !own.contains(&mode.as_str()) {
+            let is_of_stack = attribute != "cgroup" && mode.starts_with("service:");
+            if !mode.is_empty() && !is_of_stack && !own.contains(&mode.as_str()) {
                 self.host(
                     at(attribute),
                     "shares a namespace with the host or with other containers",
@@ -243,6 +249,12 @@ impl Findings<'_> {
             .any(|from| from.starts_with("container:"))
         {
             self.host(at("volumes_from"), "mounts the volumes of any container");
+        }
+        if service.oom_score_adj < 0 {
+            self.host(
+                at("oom_score_adj"),
+                "makes the kernel kill other processes first",
+            );
         }
         let only_restricts = |option: &String| {
             matches!(

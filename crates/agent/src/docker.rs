@@ -18,8 +18,7 @@ use wharfie_api::failure::Failure;
 use wharfie_api::nodes::ENGINE;
 use wharfie_api::settings::Settings;
 use wharfie_api::{FetchImage, Fetching};
-use wharfie_compose::model::MountKind;
-use wharfie_core::{names, schedule};
+use wharfie_core::schedule;
 use wharfie_docker::{Cluster, Connection, Node, OnNode, StackImage};
 
 use crate::context::Context;
@@ -137,35 +136,16 @@ impl Cluster for Backend {
     }
 
     fn stack_images(&self) -> Vec<StackImage> {
-        // An image of such a name is started as root. Operators own no stack without a name.
-        let dom0 = self.0.settings.borrow().boot.dom0.clone();
-        let dom0 = dom0.into_iter().chain(["dom0".to_owned()]);
-        let image = |stack: &str, name, is_built| StackImage {
-            stack: stack.to_owned(),
-            name,
-            is_built,
-        };
-        let mut images: Vec<_> = dom0.map(|name| image("", name, true)).collect();
-        for (stack, entry) in self.0.cache.stacks().iter() {
-            let project = &entry.stack.project;
-            for service in project
-                .services
-                .values()
-                .chain(project.disabled_services.values())
-            {
-                images.push(image(
-                    stack,
-                    names::image(project, service),
-                    service.build.is_some(),
-                ));
-                let mounted = service
-                    .volumes
-                    .iter()
-                    .filter(|mount| mount.kind == MountKind::Image);
-                images.extend(mounted.map(|mount| image(stack, mount.source.clone(), false)));
-            }
-        }
-        images
+        self.0.stack_images()
+    }
+
+    fn volume_node(&self, volume: &str) -> Option<String> {
+        let ties = self.0.cache.volumes();
+        ties.get(volume).map(|place| place.node.clone())
+    }
+
+    fn is_prepared(&self, who: &Principal, node: &Node, path: &str) -> bool {
+        self.0.access.prepared.has(&who.name, &node.id, path)
     }
 
     fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied> {

@@ -17,7 +17,7 @@ use crate::nodes::proxy::{FORWARDED_BY, forward_request};
 /// The node that a request is for.
 #[derive(Debug, Deserialize)]
 pub(crate) struct TargetNode {
-    on: Option<String>,
+    pub(crate) on: Option<String>,
 }
 
 /// Reads the body of a request. If the request is for another node, forwards it and returns that node's

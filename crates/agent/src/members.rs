@@ -93,7 +93,7 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
         let token = token.map_err(bad)?;
         // State of a cluster that this node was removed from must not reach another one.
         if agent.context.nodes.count() == 1 {
-            let left = agent.stacks.leave_cluster().await;
+            let left = agent.stacks.leave_cluster(false).await;
             left.map_err(|f| (StatusCode::INTERNAL_SERVER_ERROR, f))?;
         }
         let former_id = agent.context.nodes.id();

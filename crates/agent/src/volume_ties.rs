@@ -1,10 +1,13 @@
 //! Ties of local volumes: the objects that say which node has a volume.
 
+use std::collections::BTreeSet;
+
 use tracing::warn;
 use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Record};
 use wharfie_compose::model::Project;
-use wharfie_core::Intent;
+use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
+use wharfie_core::{Intent, labels};
 
 use crate::context::Context;
 use crate::context::cache::{VOLUME, VolumePlace};
@@ -12,7 +15,10 @@ use crate::context::cache::{VOLUME, VolumePlace};
 /// Id of the node that has a volume, if that is known.
 pub(crate) fn tied_to(context: &Context, volume: &str) -> Option<String> {
     let volumes = context.cache.volumes();
-    volumes.get(volume).map(|v| v.node.clone())
+    volumes
+        .get(volume)
+        .map(|v| v.node.clone())
+        .filter(|node| node != GIVEN_UP)
 }
 
 /// Writes which nodes have volumes. Without a place, the tie is deleted.
@@ -47,17 +53,92 @@ pub(crate) async fn untie(
     Ok(())
 }
 
-/// Deletes the ties of the volumes that a `down -v` has removed.
-pub(crate) async fn untie_removed(context: &Context, intent: &Intent, project: Option<&Project>) {
-    let (Intent::Down { options, .. }, Some(project)) = (intent, project) else {
-        return;
+/// Whether a volume is one that `down -v` of a stack is about.
+fn is_of_stack(
+    volume: &str,
+    owner: Option<&String>,
+    stack: &str,
+    project: Option<&Project>,
+) -> bool {
+    let defined = project.and_then(|p| p.volumes.values().find(|v| v.name == volume));
+    defined.map_or(owner.is_some_and(|owner| owner == stack), |v| !v.external)
+}
+
+/// The copies of its volumes that a stack has used. `home` is the node for those without a tie.
+pub(crate) fn used_volumes(
+    context: &Context,
+    stack: &str,
+    project: Option<&Project>,
+    home: String,
+) -> UsedVolumes {
+    let ties = context.cache.volumes();
+    let own = ties
+        .iter()
+        .filter(|(name, tie)| is_of_stack(name, Some(&tie.stack), stack, project));
+    let own = own.map(|(name, tie)| (name.clone(), tie.node.clone()));
+    UsedVolumes::new(project, own.collect(), home)
+}
+
+/// Deletes the ties of the volumes that a `down -v` has removed. Returns a warning for each volume that is left.
+pub(crate) async fn untie_removed(
+    context: &Context,
+    stack: &str,
+    intent: &Intent,
+    project: Option<&Project>,
+) -> Vec<String> {
+    if !matches!(intent, Intent::Down { options, .. } if options.volumes && options.services.is_empty())
+    {
+        return Vec::new();
+    }
+    let mut ties = (*context.cache.volumes()).clone();
+    ties.retain(|name, tie| is_of_stack(name, Some(&tie.stack), stack, project));
+    let mut warnings = Vec::new();
+    let nodes = match context.is_alone() {
+        true => Vec::new(),
+        false => context.list_volumes().await,
     };
-    if !options.volumes || !options.services.is_empty() {
-        return;
+    for (node, volumes) in nodes {
+        let (at, is_tied) = (&node.name, |tie: &VolumePlace| tie.node == node.id);
+        let Some(volumes) = volumes else {
+            let tied = ties
+                .extract_if(.., |_, tie| is_tied(tie))
+                .map(|(name, _)| name);
+            let mut names: BTreeSet<String> = tied.collect();
+            let report = context.nodes.report_of(&node).unwrap_or_default();
+            let reported = report.volumes.iter().flat_map(|all| all.iter());
+            names.extend(
+                reported
+                    .filter(|name| is_of_stack(name, None, stack, project))
+                    .cloned(),
+            );
+            warnings.extend(names.iter().map(|name| format!(
+                "volume {name} stays on {at}, which does not answer, also when that is back: then run `wharfie volume rm --node {at} {name}`"
+            )));
+            if report
+                .containers
+                .iter()
+                .any(|c| c.project == stack && c.anonymous.is_some())
+            {
+                warnings.push(format!(
+                    "the anonymous volumes of {stack} stay on {at}, which does not answer"
+                ));
+            }
+            continue;
+        };
+        for volume in volumes {
+            let name = &volume.name;
+            if is_of_stack(name, volume.labels.get(labels::PROJECT), stack, project) {
+                warnings.push(match ties.get(name).is_some_and(is_tied) && ties.remove(name).is_some() {
+                    true => format!("volume {name} stays on {at}, since the stack has not created it"),
+                    false => format!(
+                        "volume {name} stays on {at}, where the stack has not used it. The next `up` would: `wharfie volume rm --node {at} {name}` removes it"
+                    ),
+                });
+            }
+        }
     }
-    let own = project.volumes.values().filter(|v| !v.external);
-    let names = own.map(|v| v.name.clone()).collect();
-    if let Err(e) = untie(context, names, "down").await {
-        warn!(stack = project.name, "{}", e.text());
+    if let Err(e) = untie(context, ties.into_keys().collect(), "down").await {
+        warn!(stack, "{}", e.text());
     }
+    warnings
 }

@@ -299,8 +299,8 @@ impl Client {
             while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
                 match serde_json::from_slice(&line).map_err(|e| failed(invalid_answer(&e)))? {
-                    Message::Done { revision, durable } => {
-                        on_message(Message::Done { revision, durable });
+                    done @ Message::Done { revision, .. } => {
+                        on_message(done);
                         return Ok(revision);
                     }
                     Message::Failed { failures } => return Err(failures),

@@ -16,6 +16,54 @@ pub struct IngressStatus {
     pub routes: Vec<IngressLine>,
     /// Settings without an effect, with the reason.
     pub notes: Vec<String>,
+    /// Closed routes, and routes for host names of other owners.
+    #[serde(default)]
+    pub findings: Vec<RouteFinding>,
+}
+
+/// Something that the owner of a stack has to know about its routes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct RouteFinding {
+    /// The stack.
+    pub stack: String,
+    /// Description in one line.
+    pub text: String,
+    /// The next step, if requests are refused. Otherwise it is no problem.
+    pub fix: Option<String>,
+}
+
+/// One item in the answer to `POST /v1/stacks/{name}/routes`: a label or variable that is not followed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct LabelNote {
+    /// The service. Empty if the note is about the whole stack.
+    pub service: String,
+    /// The label or variable.
+    pub what: String,
+    /// The reason, and the effect.
+    pub why: String,
+}
+
+/// `POST /v1/ingress/hosts`: changes who may have routes for a host name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct AllowHost {
+    /// The host name.
+    pub host: String,
+    /// A stack of another owner.
+    pub stack: String,
+    /// Whether the stack may have routes for it.
+    pub allowed: bool,
+}
+
+/// What to do about the protection that is set on the proxy which Wharfie replaces.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum OldProxyChoice {
+    /// Take it over from the proxy's containers, and refuse if a part cannot be read.
+    Read,
+    /// The same, but do without such parts.
+    Accept,
+    /// Take nothing over, and forget what was.
+    Ignore,
 }
 
 /// A route.
@@ -46,6 +94,9 @@ pub struct SetIngress {
     /// Check the settings without storing them.
     #[serde(default)]
     pub dry_run: bool,
+    /// By default the old proxy is read when its labels are switched on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub old_proxy: Option<OldProxyChoice>,
 }
 
 /// Query of `GET /v1/ingress/explain`.

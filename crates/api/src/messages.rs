@@ -359,6 +359,9 @@ pub enum Message {
         /// Replication of the change, in a cluster with several nodes.
         #[serde(default)]
         durable: Option<Durable>,
+        /// What the request has left undone, and will not do later.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        warnings: Vec<String>,
     },
     /// A node does not answer. It carries out its part of the change when it is back.
     Noted {

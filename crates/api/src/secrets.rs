@@ -61,6 +61,9 @@ pub struct PutReply {
 pub struct RemoveSecrets {
     /// Names.
     pub names: Vec<String>,
+    /// Also remove Wharfie's own, such as the cluster's certificate authority.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
 }
 
 /// One version of a secret or config, in the answer to `POST /v1/secrets/{kind}/history`. The body is its name.

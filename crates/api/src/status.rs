@@ -4,6 +4,7 @@ use wharfie_core::desired::service_of;
 use wharfie_core::report::NetworkFault;
 
 use crate::failure::Failure;
+use crate::ingress::{IngressStatus, RouteFinding};
 use crate::{Client, Node, NodeState, StackInfo};
 
 /// The answers from which the status is derived.
@@ -16,6 +17,7 @@ pub struct Status {
     overwritten: Vec<String>,
     job_alarms: Vec<String>,
     agent_notes: Vec<String>,
+    routes: Vec<RouteFinding>,
 }
 
 /// Something that is wrong.
@@ -56,6 +58,11 @@ impl Status {
             overwritten: agent.get("/v1/lost").await?,
             // Older agents have no jobs.
             job_alarms: agent.get("/v1/job-alarms").await.unwrap_or_default(),
+            routes: agent
+                .get::<IngressStatus>("/v1/ingress")
+                .await
+                .unwrap_or_default()
+                .findings,
             agent_notes: agent
                 .info()
                 .await?
@@ -138,12 +145,24 @@ impl Status {
             let fix = "`wharfie job ls` lists the jobs, and `wharfie job logs JOB` has the output of the last run";
             add(Subject::Job, text.clone(), fix.to_owned());
         }
+        for RouteFinding { stack, text, fix } in &self.routes {
+            if let Some(fix) = fix {
+                add(
+                    Subject::Stack(stack.clone()),
+                    format!("stack {stack}: {text}"),
+                    fix.clone(),
+                );
+            }
+        }
         let mut tasks = Vec::new();
         for stack in &self.stacks {
             let name = &stack.name;
             if let Some(trouble) = &stack.trouble {
                 let fix = match trouble.contains("`x-wharfie.move-after`") {
                     true => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
+                    false if trouble.contains("which has its volume") => {
+                        "bring the node back. If it is gone for good, `wharfie volume rm --force VOLUME` starts the service with an empty volume".to_owned()
+                    }
                     false => format!(
                         "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"
                     ),
@@ -220,6 +239,8 @@ impl Status {
             let texts = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
             notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));
         }
+        let routes = self.routes.iter().filter(|finding| finding.fix.is_none());
+        notes.extend(routes.map(|finding| format!("stack {}: {}", finding.stack, finding.text)));
         notes.extend(self.boot().notes);
         notes.extend(self.agent_notes.iter().cloned());
         notes

@@ -59,3 +59,10 @@ pub struct RemoveVolume {
     /// Name of the volume.
     pub name: String,
 }
+
+/// Query of `POST /v1/stacks/{name}/data`, whose answer is the id of the node with the local data of a service.
+#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+pub struct DataOf {
+    /// The service.
+    pub service: String,
+}

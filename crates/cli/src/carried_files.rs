@@ -1,9 +1,10 @@
 //! Files of secrets and configs for a cluster on other machines, whose agents cannot read them.
 
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use wharfie_compose::model::Project;
-use wharfie_core::secrets::{MAX_CONTENT_BYTES, used_slots};
+use wharfie_compose::model::{FileMode, Project};
+use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES, used_slots};
 
 use crate::input;
 use crate::output::warn;
@@ -28,9 +29,21 @@ pub(crate) fn include(project: &mut Project) {
             ));
             continue;
         };
+        let is_program = path
+            .metadata()
+            .is_ok_and(|file| file.permissions().mode() & 0o100 != 0);
         let variable = format!("WHARFIE_{}_{key}", kind.word());
         object.file.clear();
         object.environment.clone_from(&variable);
         project.environment.insert(variable, content);
+        for service in project.services.values_mut().filter(|_| is_program) {
+            let references = match kind {
+                Kind::Secret => &mut service.secrets,
+                Kind::Config => &mut service.configs,
+            };
+            for reference in references.iter_mut().filter(|r| r.source == key) {
+                reference.mode.get_or_insert(FileMode(0o555));
+            }
+        }
     }
 }

@@ -108,3 +108,8 @@ pub(crate) fn ask_confirmation() -> io::Result<bool> {
         "y" | "yes"
     ))
 }
+
+/// The same, but without a terminal the answer is no at once: standard input may be a compose file, or belong to a script.
+pub(crate) fn ask_on_terminal() -> io::Result<bool> {
+    Ok(io::IsTerminal::is_terminal(&io::stdin()) && ask_confirmation()?)
+}

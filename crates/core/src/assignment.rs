@@ -23,6 +23,9 @@ pub struct Assignment {
     /// container while the entry exists; see [`crate::displaced`].
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub displaced: BTreeSet<(u32, String)>,
+    /// Tasks that have written to an anonymous volume. They stay on their nodes.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub anchored: BTreeSet<u32>,
     /// The current rollout, or the last one if it failed or was paused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rollout: Option<Rollout>,
@@ -48,6 +51,7 @@ pub fn changes(
     let without_rollout = |a: &Assignment| Assignment {
         tasks: a.tasks.clone(),
         displaced: a.displaced.clone(),
+        anchored: a.anchored.clone(),
         rollout: None,
     };
     let placed = new.map(without_rollout);

@@ -33,6 +33,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         unwritable,
         engine_away,
         containers: _,
+        volumes,
         troubles,
         routes,
         taken,
@@ -69,7 +70,10 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         && *engine_away == old.engine_away;
     let is_same_lan =
         (routes, taken, vacant, devices) == (&old.routes, &old.taken, &old.vacant, &old.devices);
-    if !is_same_host || (has_lan && !is_same_lan) {
+    // A task waits while two nodes have its volume.
+    let loses_volume = volumes.as_ref().zip(old.volumes.as_ref());
+    let loses_volume = loses_volume.is_some_and(|(new, old)| new != old && !old.is_subset(new));
+    if !is_same_host || loses_volume || (has_lan && !is_same_lan) {
         return Concerned::All;
     }
     let changed = changed_containers(old, new).into_iter();

@@ -99,6 +99,18 @@ pub struct Decision {
 }
 
 impl Intent {
+    /// An observation of a node without the volumes that this request must not remove there.
+    #[must_use]
+    pub fn confine<'a>(&self, seen: &'a Observed, node: &str) -> std::borrow::Cow<'a, Observed> {
+        let mut seen = std::borrow::Cow::Borrowed(seen);
+        if let Self::Down { options, .. } = self
+            && let Some(used) = &options.used_volumes
+        {
+            used.confine(seen.to_mut(), node);
+        }
+        seen
+    }
+
     /// Name of the change in the history.
     #[must_use]
     pub fn word(&self) -> &'static str {

@@ -42,6 +42,7 @@ pub mod share;
 pub mod shared;
 pub mod snapshot;
 pub mod unused_resources;
+pub mod volumes;
 
 pub use controller::StackController;
 pub use desired::Stack;

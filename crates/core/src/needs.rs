@@ -90,6 +90,21 @@ pub fn is_started_by_agent(project: &Project, service: &Service) -> bool {
         || firewall::is_started_by_agent(project, service)
 }
 
+/// Whether the Engine keeps the restart policy of a service. If no agent starts at boot, it has to start those too that only
+/// wait for other services, in any order as with docker compose.
+#[must_use]
+pub fn is_started_by_engine(
+    project: &Project,
+    service: &Service,
+    agent_starts_at_boot: bool,
+) -> bool {
+    let survives_boot = matches!(service.restart.as_str(), "always" | "unless-stopped");
+    let has_only_dependencies =
+        all(project, service).is_empty() && !firewall::is_started_by_agent(project, service);
+    !is_started_by_agent(project, service)
+        || (!agent_starts_at_boot && survives_boot && has_only_dependencies)
+}
+
 /// The mount points in a table with the format of fstab(5), each with its options.
 pub fn mount_points(table: &str) -> impl Iterator<Item = (String, &str)> {
     table

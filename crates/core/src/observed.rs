@@ -112,6 +112,12 @@ impl Container {
         !self.oneoff && (self.number > 0 || !self.config_hash.is_empty())
     }
 
+    /// Names of its anonymous volumes.
+    pub fn anonymous_volumes(&self) -> impl Iterator<Item = &String> {
+        let sources = self.mounts.iter().map(|(source, _)| source);
+        sources.filter(|source| crate::volumes::is_anonymous(source))
+    }
+
     /// Whether its main process runs. A paused container counts as running.
     #[must_use]
     pub fn is_running(&self) -> bool {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
@@ -62,6 +63,9 @@ pub struct Report {
     pub containers: Vec<ReportedContainer>,
     /// All images that have a name, sorted by id.
     pub images: Vec<ReportedImage>,
+    /// Names of the Engine's local volumes, without anonymous ones. `None` from older versions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volumes: Option<Arc<BTreeSet<String>>>,
     /// Routes of the host, except those to cluster networks: destination and device.
     #[serde(
         skip_serializing_if = "Vec::is_empty",
@@ -312,6 +316,19 @@ pub struct ReportedContainer {
     /// Its labels for the index page, if it has any.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub listing: Option<Box<Listing>>,
+    /// The state of its anonymous volumes, if it has any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub anonymous: Option<AnonymousVolumes>,
+}
+
+/// The state of a container's anonymous volumes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum AnonymousVolumes {
+    /// As far as is known, they have only the files of the image.
+    Unwritten,
+    /// A container has written a file to one of them.
+    Written,
 }
 
 impl From<Container> for ReportedContainer {
@@ -321,6 +338,10 @@ impl From<Container> for ReportedContainer {
         let address = label(director::ADDRESS_LABEL);
         let scrape = Scrape::of(&c).map(Box::new);
         let listing = Listing::of(&c.labels).map(Box::new);
+        let anonymous = c
+            .anonymous_volumes()
+            .next()
+            .map(|_| AnonymousVolumes::Unwritten);
         let mut ports = c.ports;
         // The Engine lists ports in any order.
         ports.sort();
@@ -344,6 +365,7 @@ impl From<Container> for ReportedContainer {
             dying: false,
             scrape,
             listing,
+            anonymous,
         }
     }
 }

@@ -108,6 +108,23 @@ pub fn scope_of(kind: Kind, stack: &str, key: &str, object: &FileObject) -> Opti
     })
 }
 
+/// Whether an object is one of Wharfie's own. Their names have a colon, which [`check_name`] refuses.
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
+    name.contains(':')
+}
+
+/// Mode and owner of the file that a content comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FileAccess {
+    /// Permission bits.
+    pub mode: u32,
+    /// Owner.
+    pub uid: u32,
+    /// Group.
+    pub gid: u32,
+}
+
 /// Checks the name of an object, with or without a stack. Docker has the same rules.
 ///
 /// # Errors

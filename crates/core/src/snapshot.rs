@@ -14,7 +14,7 @@ use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
 use crate::schedule::{self, Cluster, Port, Readiness, Tasks};
 use crate::share::LocalTasks;
-use crate::{extension, pod, shared};
+use crate::{extension, pod, shared, volumes};
 
 /// A stack as the store has it.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +45,10 @@ pub struct NodeSnapshot {
 }
 
 impl NodeSnapshot {
-    fn containers<'a>(&'a self, stack: &'a str) -> impl Iterator<Item = &'a ReportedContainer> {
+    pub(crate) fn containers<'a>(
+        &'a self,
+        stack: &'a str,
+    ) -> impl Iterator<Item = &'a ReportedContainer> {
         let all = self.report.iter().flat_map(|r| &r.containers);
         all.filter(move |c| c.project == stack && (c.oneoff || c.is_task()))
     }
@@ -180,6 +183,7 @@ impl ClusterSnapshot {
         let mut cluster = Cluster::new(&self.places, &self.stored.volumes);
         for entry in self.stored.stacks.values() {
             cluster.add(&entry.stack, &tasks(&entry.assignments));
+            cluster.anchor(&entry.stack.project.name, &entry.assignments);
         }
         cluster
     }
@@ -245,6 +249,7 @@ impl ClusterSnapshot {
         }
         let name = &stack.project.name;
         let mut cluster = self.cluster();
+        cluster.anchor(name, current);
         let running = self.running(name);
         let mut returns = displaced::returns(self, stack, current);
         let placed = loop {
@@ -275,6 +280,7 @@ impl ClusterSnapshot {
             },
         };
         displaced::update(self, stack, current, &mut placement.assignments);
+        volumes::anchor(self, stack, current, &mut placement.assignments);
         placement
     }
 
@@ -302,7 +308,9 @@ impl ClusterSnapshot {
             // The former cluster runs the stack without this node.
             return current.clone();
         }
-        let services = stack.active.iter().map(|service| {
+        let held = volumes::held_services(self, stack);
+        let services = stack.active.iter().filter(|s| !held.contains_key(*s));
+        let services = services.map(|service| {
             let tasks = (1..=stack.count(service)).map(|n| (n, me.to_owned()));
             let rollout = current.get(service).and_then(|a| a.rollout.clone());
             let assignment = Assignment {
@@ -347,6 +355,11 @@ impl ClusterSnapshot {
         };
         let mut local =
             assignment::share(stack, assignments, self.me(), &own, &self.reported(name));
+        // Until the node has reported its containers, it may have some of these.
+        for service in volumes::held_services(self, stack).into_keys() {
+            let all = (1..=stack.count(&service)).collect();
+            local.aside.insert(service, all);
+        }
         if self.partition != Partition::Majority {
             let stays = |service: &String| assignment::runs_isolated(stack, service);
             local.here.retain(|service, _| stays(service));
@@ -514,6 +527,7 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
     place.cpus = u64::from(report.cpus) * 1_000;
     place.memory = report.memory;
     place.generic.clone_from(&report.generic);
+    place.volumes.clone_from(&report.volumes);
     place.images = report.images.iter().flat_map(|i| i.tags.clone()).collect();
     place
 }

@@ -18,6 +18,7 @@ mod reconcile;
 mod rollout;
 mod rollout_model;
 mod rollout_rules;
+mod routes;
 mod rules;
 mod schedule;
 mod share;

@@ -262,13 +262,22 @@ impl Call<'_> {
 
     /// Reads a JSON body. Of users other than admins, only the fields of the shape are kept.
     pub(crate) async fn json(&self, shape: Shape) -> Result<JsonBody> {
+        self.json_without(shape, |_| {}).await
+    }
+
+    /// The same. `take` first removes what the caller may send although the shape does not allow it.
+    pub(crate) async fn json_without(
+        &self,
+        shape: Shape,
+        take: impl FnOnce(&mut Value),
+    ) -> Result<JsonBody> {
         let bytes = self.bytes().await?;
         let value = match bytes.is_empty() {
             true => Value::Null,
             false => serde_json::from_slice(&bytes)
                 .map_err(|e| Error::invalid(format!("invalid JSON: {e}")))?,
         };
-        let value = match value {
+        let mut value = match value {
             Value::Null => serde_json::json!({}),
             Value::Object(_) => value,
             _ => return Err(Error::invalid("invalid JSON: the body is not an object")),
@@ -279,6 +288,7 @@ impl Call<'_> {
                 original: Some(bytes),
             });
         }
+        take(&mut value);
         let value = shape::clean(&value, shape).map_err(|why| Error::admins_only(&why))?;
         Ok(JsonBody {
             value,

@@ -70,6 +70,12 @@ pub trait Cluster: Send + Sync + 'static {
     /// The images that stacks name.
     fn stack_images(&self) -> Vec<StackImage>;
 
+    /// Id of the node that has the copy of a volume that stacks use. Empty if the volume was given up with its node.
+    fn volume_node(&self, volume: &str) -> Option<String>;
+
+    /// Whether an agent has just prepared a file with a secret for a user.
+    fn is_prepared(&self, who: &Principal, node: &Node, path: &str) -> bool;
+
     /// Checks that a user may change a stack. Owning it is not enough if it has access to a host.
     fn may_change_stack(&self, who: &Principal, stack: &str) -> Result<(), Denied>;
 

@@ -33,6 +33,7 @@ mod tests;
 mod upstream;
 
 pub use check::host_access;
+pub use check::image_name::replaces as replaces_image;
 pub use cluster::{Cluster, Connection, Node, OnNode, StackImage};
 pub use gateway::router;
 

@@ -13,6 +13,8 @@ pub(crate) struct Candidate {
     pub(crate) containers: usize,
     /// Ports that its containers publish.
     pub(crate) ports: Vec<Port>,
+    /// Whether it has containers of the same compose project.
+    pub(crate) has_project: bool,
     /// Whether it has another image under the name than the newest one.
     pub(crate) has_old_image: bool,
     /// Whether it serves the request.
@@ -35,8 +37,10 @@ pub(crate) struct Wishes {
     pub(crate) node: String,
     pub(crate) constraints: String,
     pub(crate) ties: Vec<Tie>,
-    /// Whether it mounts paths of the host. They mean the host on which the client runs.
-    pub(crate) has_host_paths: bool,
+    /// Its compose project, whose containers stay together. Empty if it has none.
+    pub(crate) project: String,
+    /// Whether it mounts paths of the host or publishes a free port. Clients mean the host that they are connected to.
+    pub(crate) is_for_this_host: bool,
     pub(crate) ports: Vec<Port>,
     /// Limits: bytes, and thousandths of processors.
     pub(crate) memory: u64,
@@ -88,7 +92,8 @@ pub(crate) fn choose<'a>(candidates: &'a [Candidate], wishes: &Wishes) -> Result
             .iter()
             .any(|port| c.ports.iter().any(|used| used.clashes(port)));
         (
-            wishes.has_host_paths && !c.me,
+            !c.has_project,
+            (wishes.is_for_this_host || !wishes.project.is_empty()) && !c.me,
             is_small,
             is_taken,
             c.has_old_image,
@@ -151,7 +156,8 @@ mod tests {
     fn the_emptiest_node_that_fits_is_chosen() {
         assert_eq!(chosen(|_| {}), "c");
         assert_eq!(chosen(|w| w.ports = vec![Port::new("", 80, "tcp")]), "b");
-        assert_eq!(chosen(|w| w.has_host_paths = true), "a");
+        assert_eq!(chosen(|w| w.is_for_this_host = true), "a");
+        assert_eq!(chosen(|w| w.project = "shop".into()), "a");
         assert_eq!(
             chosen(|w| w.constraints = "node.labels.zone != c, node.hostname != b".into()),
             "a"

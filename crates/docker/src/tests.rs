@@ -31,6 +31,14 @@ struct Imitation {
 }
 
 impl Cluster for Imitation {
+    fn volume_node(&self, _: &str) -> Option<String> {
+        None
+    }
+
+    fn is_prepared(&self, _: &Principal, _: &Node, _: &str) -> bool {
+        false
+    }
+
     fn nodes(&self) -> Vec<Node> {
         let node = |name: &str| {
             let container = ReportedContainer {

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::fs;
 use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
 use wharfie_core::identity::Grant;
 use wharfie_core::labels;
-use wharfie_core::secrets::Slot;
+use wharfie_core::secrets::{FileAccess, Slot};
 use zeroize::Zeroizing;
 
 use crate::secrets::StoredFiles;
@@ -45,6 +45,8 @@ pub struct StoredFile {
     pub object: String,
     /// Id of the content.
     pub version: String,
+    /// Mode and owner of the original, if the file is to have them.
+    pub access: Option<FileAccess>,
 }
 
 impl fmt::Debug for StoredFile {
@@ -113,6 +115,9 @@ pub(crate) struct Manifest {
 struct FollowedObject {
     object: String,
     version: String,
+    /// Whether it has the mode and the owner of the original.
+    #[serde(default)]
+    follows_access: bool,
 }
 
 impl Manifest {
@@ -131,6 +136,7 @@ impl Manifest {
             let followed = FollowedObject {
                 object: stored.object.clone(),
                 version: stored.version.clone(),
+                follows_access: stored.access.is_some(),
             };
             self.files.insert(number.to_string(), followed);
         }
@@ -180,9 +186,30 @@ pub struct FollowedFile {
     pub service: String,
     dir: PathBuf,
     name: String,
+    follows_access: bool,
 }
 
 impl FollowedFile {
+    /// Gives the file the mode and the owner of the original, unless its service names others.
+    ///
+    /// # Errors
+    /// They cannot be changed. It is no error if the container is gone.
+    pub fn set_access(&self, FileAccess { mode, uid, gid }: FileAccess) -> Result<(), Error> {
+        let path = self.dir.join(&self.name);
+        let differs = |m: fs::Metadata| (m.mode() & 0o777, m.uid(), m.gid()) != (mode, uid, gid);
+        if !self.follows_access || !path.metadata().is_ok_and(differs) {
+            return Ok(());
+        }
+        chown(&path, Some(uid), Some(gid))
+            .and_then(|()| fs::set_permissions(&path, fs::Permissions::from_mode(mode)))
+            .map_err(|e| {
+                Error::Local(format!(
+                    "cannot set the mode of a file of {}: {e}",
+                    self.container
+                ))
+            })
+    }
+
     /// Reads the content that the container sees.
     ///
     /// # Errors
@@ -255,6 +282,7 @@ impl Engine {
             files.into_iter().map(move |(name, followed)| FollowedFile {
                 object: followed.object,
                 version: followed.version,
+                follows_access: followed.follows_access,
                 container: owner.container.clone(),
                 stack: owner.stack.clone(),
                 service: owner.service.clone(),

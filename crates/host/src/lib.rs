@@ -42,6 +42,7 @@ mod replaced;
 mod secrets;
 mod selinux;
 mod session;
+mod small_files;
 mod stats;
 mod streams;
 pub mod support;

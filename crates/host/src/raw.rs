@@ -13,6 +13,31 @@ use crate::{Engine, Error};
 const MAX_RESPONSE_BYTES: u64 = 64 << 20;
 
 impl Engine {
+    /// The body of `POST /containers/create` for a task of a service, without its references to other containers.
+    #[must_use]
+    pub fn describe_task(
+        &self,
+        project: &wharfie_compose::model::Project,
+        service: &wharfie_compose::model::Service,
+    ) -> Value {
+        use std::collections::BTreeMap;
+        let spec = crate::translate::ContainerSpec {
+            project,
+            service,
+            number: 1,
+            oneoff: false,
+            image: wharfie_core::Image::default(),
+            others: &BTreeMap::new(),
+            inherited: BTreeMap::new(),
+            socket: self.socket(),
+            given: BTreeMap::new(),
+            contents: None,
+            linked_ports: crate::links::LinkedPorts::new(),
+        };
+        let request = crate::translate::request(&spec, &service.name, self.api());
+        serde_json::to_value(request.body).unwrap_or_default()
+    }
+
     /// The Engine's full description of a container (`GET /containers/{id}/json`). With `size` it
     /// includes the container's disk usage, which takes the Engine a while.
     ///

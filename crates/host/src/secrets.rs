@@ -12,10 +12,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bollard::models::{Mount, MountType};
-use bollard::query_parameters::{
-    DownloadFromContainerOptionsBuilder, ListContainersOptionsBuilder,
-};
-use futures_util::StreamExt;
+use bollard::query_parameters::ListContainersOptionsBuilder;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::mount::{MountFlags, mount};
@@ -33,8 +30,6 @@ const RAMFS: i64 = 0x8584_58f6;
 /// Number of directory names to try for a container. A name is skipped if a cleanup could not
 /// remove an earlier directory.
 const MAX_DIRS_PER_CONTAINER: u32 = 1000;
-/// Largest list of a container's users that is read.
-const MAX_ACCOUNTS_BYTES: usize = 4 << 20;
 /// Pause between attempts to take a lock, and the number of attempts.
 const LOCK_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 const LOCK_ATTEMPTS: u32 = 500;
@@ -259,21 +254,8 @@ impl Engine {
 
     /// Reads a text file of a container. `None` if it does not exist.
     async fn small_file(&self, container: &str, path: &str) -> Option<String> {
-        let options = DownloadFromContainerOptionsBuilder::default()
-            .path(path)
-            .build();
-        let mut chunks = self
-            .docker
-            .download_from_container(container, Some(options));
-        let mut archive = Vec::new();
-        while let Some(chunk) = chunks.next().await {
-            archive.extend_from_slice(&chunk.ok()?);
-            if archive.len() > MAX_ACCOUNTS_BYTES {
-                return None;
-            }
-        }
-        let mut archive = tar::Archive::new(archive.as_slice());
-        std::io::read_to_string(archive.entries().ok()?.next()?.ok()?).ok()
+        let files = self.read_files(container, path).await.ok()?;
+        String::from_utf8(files.into_values().next()?).ok()
     }
 
     /// Whether users in containers are mapped to other users of the host (`GET /info`).

@@ -12,6 +12,13 @@ use crate::{Engine, Error};
 /// An event of an Engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WatchEvent {
+    /// A volume was created or removed.
+    Volume {
+        /// Its name.
+        name: String,
+        /// Whether it was removed.
+        is_removed: bool,
+    },
     /// A container changed.
     Container {
         /// Its project; empty if it is of none.
@@ -114,6 +121,10 @@ impl Engine {
             let action = event.action.unwrap_or_default();
             if event.typ == Some(EventMessageTypeEnum::IMAGE) {
                 return Some(Ok(WatchEvent::InventoryChanged { image: true }));
+            }
+            if event.typ == Some(EventMessageTypeEnum::VOLUME) {
+                let (name, is_removed) = (actor.id?, action == "destroy");
+                return Some(Ok(WatchEvent::Volume { name, is_removed }));
             }
             if matches!(action.as_str(), "create" | "pause" | "connect") {
                 return Some(Ok(WatchEvent::InventoryChanged { image: false }));

@@ -7,6 +7,7 @@ use std::path::Path;
 use serde_json::Value;
 use wharfie_compose::model::{MountKind, Project, Service};
 use wharfie_core::labels;
+use wharfie_core::volumes::is_anonymous;
 
 use crate::json::{entries, list, text, texts};
 
@@ -17,6 +18,8 @@ pub struct Inspected {
     pub container: Value,
     /// `GET /images/{id}/json`.
     pub image: Value,
+    /// The body of `POST /containers/create` for a container of its service. Null if it has none.
+    pub desired: Value,
 }
 
 impl Inspected {
@@ -38,7 +41,11 @@ impl Inspected {
 /// Names the attributes in which a container differs from its service. Values of variables are never named, since they
 /// may be passwords.
 pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected) -> Vec<String> {
-    let Inspected { container, image } = seen;
+    let Inspected {
+        container,
+        image,
+        desired,
+    } = seen;
     let inherited = |own: &str, pointer: &str| {
         let desired = Some(own).filter(|own| !own.is_empty());
         let desired = desired.unwrap_or_else(|| text(image, pointer));
@@ -65,6 +72,8 @@ pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected
     ];
     let failed = checks.into_iter().filter(|(_, is_same)| !is_same);
     let mut all: Vec<String> = failed.map(|(name, _)| name.to_owned()).collect();
+    all.extend(crate::settings::differences(desired, container, image));
+    all.extend(addresses(project, service, container));
     all.extend(variables(service, seen).map(|name| format!("variable {name}")));
     let labels = service.labels.iter();
     let labels = labels.filter(|(key, value)| container["Config"]["Labels"][key] != **value);
@@ -214,11 +223,27 @@ fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String
         }
     }
     // A new container takes over anonymous volumes.
-    let is_anonymous = |name: &str| name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
     actual.retain(|_, (source, _)| !is_anonymous(source) && service.volumes_from.is_empty());
     let extra = actual.keys();
     differences.extend(extra.map(|path| format!("mount {} (not in the files)", path.display())));
     differences
+}
+
+/// Networks on which the container has other fixed addresses, or lacks an alias.
+fn addresses(project: &Project, service: &Service, container: &Value) -> Vec<String> {
+    let differing = service.networks.iter().filter_map(|(key, wanted)| {
+        let (name, wanted) = (&project.networks.get(key)?.name, wanted.as_ref()?);
+        let actual = container["NetworkSettings"]["Networks"].get(name)?;
+        let aliases = texts(actual, "/Aliases");
+        let is_same = wanted.ipv4_address == text(actual, "/IPAMConfig/IPv4Address")
+            && wanted.ipv6_address == text(actual, "/IPAMConfig/IPv6Address")
+            && wanted
+                .aliases
+                .iter()
+                .all(|alias| aliases.contains(&alias.as_str()));
+        (!is_same).then(|| format!("addresses or aliases on network {name}"))
+    });
+    differing.collect()
 }
 
 /// Networks that the container has joined in another way, and that a new container would not be on.

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use wharfie_compose::model::Project;
+use wharfie_compose::model::{Project, Service};
 use wharfie_core::adoption::Adopted;
 use wharfie_core::heal::{self, EngineEvents, TaskHistory};
 use wharfie_core::reconcile::{UpOptions, up};
+use wharfie_core::secrets::Kind;
 use wharfie_core::{Container, Image, Observed, Operation, Stack, labels, names, shared};
 
 use crate::compare::{Inspected, differences, later_changes};
@@ -192,4 +193,43 @@ fn changes(project: &Project, seen: &Observed, options: &UpOptions) -> Result<Ve
         .map(|step| format!("Wharfie would {}", step.operation))
         .collect();
     Ok(lines.into_iter().collect())
+}
+
+/// A secret or config that docker compose has copied into a container, since it does not come from a file.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct CopiedFile<'a> {
+    /// As in `secret db_password`.
+    pub name: String,
+    /// Its path in the container.
+    pub path: String,
+    /// The content that a new container would get.
+    pub content: &'a str,
+    /// The variable that it comes from; empty if the compose file has the content.
+    pub variable: &'a str,
+}
+
+/// The secrets and configs that docker compose copies into the containers of a service.
+#[must_use]
+pub fn copied_files<'a>(project: &'a Project, service: &'a Service) -> Vec<CopiedFile<'a>> {
+    let mut files = Vec::new();
+    for (kind, directory) in [(Kind::Secret, "/run/secrets"), (Kind::Config, "/")] {
+        for reference in kind.references(service) {
+            let object = kind.objects(project).get(&reference.source);
+            let Some(object) = object.filter(|o| o.file.is_empty() && !o.external) else {
+                continue;
+            };
+            let target = Some(&reference.target).filter(|target| !target.is_empty());
+            let path = Path::new(directory).join(target.unwrap_or(&reference.source));
+            let of_variable = project.environment.get(&object.environment);
+            files.push(CopiedFile {
+                name: format!("{} {}", kind.word(), reference.source),
+                path: path.to_string_lossy().into_owned(),
+                content: of_variable
+                    .filter(|_| object.content.is_empty())
+                    .unwrap_or(&object.content),
+                variable: &object.environment,
+            });
+        }
+    }
+    files
 }

@@ -7,6 +7,7 @@ mod compare;
 pub mod compose;
 mod json;
 pub mod portainer;
+mod settings;
 pub mod swarm;
 pub mod uncloud;
 

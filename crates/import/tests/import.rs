@@ -84,6 +84,7 @@ fn obstacles(change: impl FnOnce(&mut Value, &mut Container)) -> Vec<String> {
         ..Observed::default()
     };
     let inspected = Inspected {
+        desired: serde_json::Value::Null,
         container: described,
         image: json!({"Config": {"Entrypoint": ["/entry"], "Cmd": ["other"], "WorkingDir": "/srv/", "Env": ["PATH=/bin"]}}),
     };
@@ -176,7 +177,14 @@ fn a_container_that_the_agent_would_replace_is_not_adopted() {
 #[test]
 fn an_image_cannot_name_the_files_of_a_project() {
     let described = |hash: &str| json!({"Config": {"Labels": {labels::CONFIG_FILES: "/a.yml", labels::CONFIG_HASH: hash}}});
-    let is_inherited = |container, image| Inspected { container, image }.has_inherited_origin();
+    let is_inherited = |container, image| {
+        Inspected {
+            desired: serde_json::Value::Null,
+            container,
+            image,
+        }
+        .has_inherited_origin()
+    };
     assert!(is_inherited(described("1"), described("1")));
     assert!(!is_inherited(described("2"), described("1")));
     assert!(!is_inherited(

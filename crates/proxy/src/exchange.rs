@@ -235,6 +235,7 @@ async fn route<'s, B: Body, R: Responder>(
 ) -> (Ended, u16, u64) {
     let (path, query) = head.target.split_once('?').unwrap_or((&head.target, ""));
     let path = &*merge_slashes(path);
+    let path = &*path::canonical(path);
     let view = RequestView {
         host: host_of(&head.authority),
         path,

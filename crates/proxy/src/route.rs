@@ -357,10 +357,12 @@ impl ActiveRoute {
 
 /// The host without its port.
 pub(crate) fn host_of(authority: &str) -> &str {
-    match authority.rsplit_once(':') {
+    let host = match authority.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|b| b.is_ascii_digit()) => host,
         _ => authority,
-    }
+    };
+    // A name with the root's dot is the same name, and must not get past its routes.
+    host.strip_suffix('.').unwrap_or(host)
 }
 
 #[cfg(test)]

@@ -28,6 +28,8 @@ pub(crate) struct Access {
     pub(crate) directory: watch::Sender<Arc<Directory>>,
     /// The audit trail of this node.
     pub(crate) log: Arc<AuditLog>,
+    /// Files that users may mount.
+    pub(crate) prepared: super::prepared::PreparedPaths,
     /// The objects as last read from the store, by name.
     stored: std::sync::Mutex<BTreeMap<String, Value>>,
     /// Held from the read of an object to its write.
@@ -39,6 +41,7 @@ impl Access {
         Self {
             directory: watch::Sender::default(),
             log: Arc::new(log),
+            prepared: super::prepared::PreparedPaths::default(),
             stored: std::sync::Mutex::default(),
             writing: Mutex::default(),
         }
@@ -114,6 +117,8 @@ impl Context {
         let records = self.put_all(puts.collect(), note).await?;
         self.access.reread(&self.replica)?;
         drop(writing);
+        // Routes depend on the owners of their stacks.
+        self.notify.ingress.notify_one();
         let (up, _) = self.nodes.count_up();
         let confirmed = self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
         let others = self.nodes.remaining().into_iter().filter(|node| !node.me);
@@ -222,10 +227,7 @@ impl Context {
             .iter()
             .filter(|n| n.me || n.may_answer())
             .map(|node| async {
-                let engine = match node.me {
-                    true => self.engine()?,
-                    false => self.nodes.engine_of(node).await?,
-                };
+                let engine = self.engine_on(node).await?;
                 Ok::<_, Failure>(engine.volume_details("").await?)
             });
         let stack_of =

@@ -11,6 +11,8 @@ use wharfie_core::Stack;
 use wharfie_core::assignment::{ASSIGNMENT, Assignments, ROLLOUT};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador};
+use wharfie_core::ingress::hosts::{Claim, HOST};
+use wharfie_core::ingress::old_proxy::{OLD_PROXY, OldProxy};
 use wharfie_core::ingress::sleep::SLEEP;
 use wharfie_core::ingress::{self, INGRESS, Route};
 use wharfie_core::presence::Presence;
@@ -31,7 +33,7 @@ pub(crate) struct DesiredNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct VolumePlace {
-    /// Id of the node.
+    /// Id of the node. Empty if the volume was given up with its node.
     pub(crate) node: String,
     /// The stack that it was created for.
     pub(crate) stack: String,
@@ -252,24 +254,36 @@ pub(crate) struct IngressObjects {
     pub(crate) added: BTreeMap<String, Route>,
     /// Forwarded ports, by name.
     pub(crate) ambassadors: BTreeMap<String, Ambassador>,
+    /// Claims to host names, by name.
+    pub(crate) claims: BTreeMap<String, Claim>,
+    /// Protection that was set on the old proxy.
+    pub(crate) old_proxy: OldProxy,
 }
 
 impl IngressObjects {
     fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {
-        let settings = replica.get(INGRESS, ingress::SETTINGS)?;
-        let settings = settings.and_then(|r| serde_json::from_value(r.value?).ok());
-        let added = read_all::<Route>(replica, INGRESS)?.into_iter();
-        let added = added.filter_map(|(name, route)| {
-            Some((name.strip_prefix(ingress::ADDED)?.to_owned(), route))
-        });
-        let ambassadors = read_all::<Ambassador>(replica, INGRESS)?.into_iter();
-        let ambassadors = ambassadors
-            .filter_map(|(name, one)| Some((name.strip_prefix(AMBASSADOR)?.to_owned(), one)));
-        Ok(Self {
-            settings,
-            added: added.collect(),
-            ambassadors: ambassadors.collect(),
-        })
+        use serde_json::from_value;
+        let mut objects = Self::default();
+        for (name, value) in read_all::<serde_json::Value>(replica, INGRESS)? {
+            if name == ingress::SETTINGS {
+                objects.settings = from_value(value).ok();
+            } else if name == OLD_PROXY {
+                objects.old_proxy = from_value(value).unwrap_or_default();
+            } else if let Some(name) = name.strip_prefix(ingress::ADDED) {
+                objects
+                    .added
+                    .extend(from_value(value).map(|one| (name.to_owned(), one)));
+            } else if let Some(name) = name.strip_prefix(AMBASSADOR) {
+                objects
+                    .ambassadors
+                    .extend(from_value(value).map(|one| (name.to_owned(), one)));
+            } else if let Some(name) = name.strip_prefix(HOST) {
+                objects
+                    .claims
+                    .extend(from_value(value).map(|one| (name.to_owned(), one)));
+            }
+        }
+        Ok(objects)
     }
 }
 

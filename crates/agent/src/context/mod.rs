@@ -6,12 +6,15 @@ mod audit;
 pub(crate) mod cache;
 mod director;
 mod drain;
+mod images;
 mod networks;
 pub(crate) mod notify;
 mod ports;
+mod prepared;
 mod reached;
 mod sleep;
 mod snapshot;
+mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -171,6 +174,22 @@ impl Context {
             names.any(|name| interest.includes_network(&name, &objects.networks))
         });
         Ok(())
+    }
+
+    /// What the routes depend on, besides the stacks and the settings.
+    pub(crate) fn route_surroundings(&self) -> ingress::Surroundings {
+        let (objects, owners) = (self.cache.ingress(), self.access.owners());
+        let owners = owners.0.iter().filter(|(_, o)| !o.owner.is_empty());
+        ingress::Surroundings {
+            added: objects.added.values().cloned().collect(),
+            hosts: ingress::hosts::Hosts {
+                claims: objects.claims.clone(),
+                owners: owners
+                    .map(|(stack, o)| (stack.clone(), o.owner.clone()))
+                    .collect(),
+            },
+            old_proxy: objects.old_proxy.clone(),
+        }
     }
 
     /// Writes objects of which only the latest version matters, and returns their records.

@@ -46,6 +46,8 @@ pub(crate) struct ReportChanges {
     pub(crate) ends: u64,
     /// Changes of images.
     pub(crate) images: u64,
+    /// Changes of volumes.
+    pub(crate) volumes: u64,
 }
 
 /// Counts the reasons to check all stacks.
@@ -81,6 +83,7 @@ impl Notifications {
                     changes.ends += u64::from(ended);
                 }
                 WatchEvent::InventoryChanged { image } => changes.images += u64::from(*image),
+                WatchEvent::Volume { .. } => changes.volumes += 1,
                 WatchEvent::Resource { .. } => {}
             }
         });

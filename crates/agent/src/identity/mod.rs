@@ -141,6 +141,7 @@ impl IdentityManager {
         move |grant| {
             manager.has_new_tokens.store(true, Ordering::SeqCst);
             Ok(StoredFile {
+                access: None,
                 content: manager.sign(grant, &manager.issuer())?,
                 object: OBJECT.to_owned(),
                 version: serde_json::to_string(grant).map_err(|e| e.to_string())?,

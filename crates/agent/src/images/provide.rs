@@ -19,7 +19,8 @@ struct Wanted<'a> {
     name: &'a str,
     build: &'a ImageBuild,
     service: &'a Service,
-    /// Whether the stack has this build now. Earlier builds do not take the name.
+    /// Whether the stack has this build now. Earlier builds do not take the name, nor do those of an operator
+    /// who shares it with other owners.
     is_current: bool,
 }
 
@@ -53,7 +54,8 @@ impl ImageManager {
                 name,
                 build,
                 service,
-                is_current: current.is_none_or(|c| c.id == build.id || c.since < build.since),
+                is_current: current.is_none_or(|c| c.id == build.id || c.since < build.since)
+                    && !self.context.shares_image_name(&project.name, name),
             };
             self.provide_build(wanted).await.err()
         };

@@ -3,7 +3,9 @@
 mod certificates;
 mod config;
 mod connect;
+mod findings;
 mod lookups;
+mod old_proxy;
 mod ports;
 mod process;
 mod relay;
@@ -62,6 +64,7 @@ pub(crate) struct IngressManager {
 struct TableSources {
     stacks: Vec<Arc<Stack>>,
     objects: Arc<IngressObjects>,
+    owners: Arc<wharfie_access::Owners>,
     settings: Settings,
 }
 
@@ -71,6 +74,7 @@ impl TableSources {
         self.stacks.len() == other.stacks.len()
             && pairs().all(|(a, b)| Arc::ptr_eq(a, b))
             && Arc::ptr_eq(&self.objects, &other.objects)
+            && Arc::ptr_eq(&self.owners, &other.owners)
             && self.settings == other.settings
     }
 }
@@ -115,6 +119,7 @@ impl IngressManager {
         let sources = TableSources {
             stacks: stacks.values().map(|e| Arc::clone(&e.stack)).collect(),
             objects: self.context.cache.ingress(),
+            owners: self.context.access.owners(),
             settings: settings.clone(),
         };
         let mut last = self.table.lock().unwrap_or_else(PoisonError::into_inner);
@@ -123,9 +128,9 @@ impl IngressManager {
         {
             return Arc::clone(table);
         }
-        let stacks = sources.stacks.iter().map(|s| &**s);
-        let added = sources.objects.added.values().cloned();
-        let table = Arc::new(ingress::table(stacks, added, settings));
+        let stacks: Vec<&Stack> = sources.stacks.iter().map(|s| &**s).collect();
+        let surroundings = self.context.route_surroundings();
+        let table = Arc::new(ingress::table(&stacks, &surroundings, settings));
         *last = Some((sources, Arc::clone(&table)));
         table
     }

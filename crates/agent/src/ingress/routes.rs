@@ -10,14 +10,17 @@ use axum::response::Response;
 use axum::routing::{get, post, put};
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{
-    CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine, IngressStatus,
-    SetIngress,
+    AllowHost, CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine,
+    IngressStatus, LabelNote, SetIngress,
 };
 use wharfie_cluster::Key;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
+use wharfie_core::ingress::hosts::HOST;
+use wharfie_core::ingress::old_proxy::OLD_PROXY;
 use wharfie_core::ingress::{
     self, ADDED, INGRESS, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
 };
+use wharfie_core::{Stack, desired::Definition};
 
 use super::certificates::Wanted;
 use super::{IngressManager, connect, ports, sleep};
@@ -33,6 +36,8 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
     Router::new()
         .route("/v1/ingress", get(show).put(set).delete(release))
         .route("/v1/ingress/explain", get(explain_url))
+        .route("/v1/ingress/hosts", post(allow))
+        .route("/v1/stacks/{name}/routes", post(check_labels))
         .route("/v1/ingress/root", get(root))
         .route("/v1/ingress/renew", post(renew))
         .route(
@@ -60,6 +65,25 @@ async fn set(
     Json(request): Json<SetIngress>,
 ) -> Response {
     reply(manager.set(request).await)
+}
+
+async fn allow(
+    State(manager): State<Arc<IngressManager>>,
+    Json(request): Json<AllowHost>,
+) -> Response {
+    reply(manager.allow(request).await)
+}
+
+async fn check_labels(
+    State(manager): State<Arc<IngressManager>>,
+    Json(definition): Json<Definition>,
+) -> Json<Vec<LabelNote>> {
+    let mut stack = Stack {
+        project: definition.into(),
+        ..Stack::default()
+    };
+    stack.active = stack.project.services.keys().cloned().collect();
+    Json(manager.label_notes(&stack))
 }
 
 async fn release(State(manager): State<Arc<IngressManager>>) -> Response {
@@ -180,7 +204,12 @@ impl IngressManager {
         self.certificates
             .claim_files(&mut new.certificate_files)
             .await?;
+        let old_proxy = self.read_old_proxy(new, request.old_proxy).await?;
         if !request.dry_run {
+            // The protection comes before the routes.
+            if let Some(old) = &old_proxy {
+                self.write(OLD_PROXY, Some(old), "ingress init").await?;
+            }
             self.write(SETTINGS, Some(&*new), "ingress init").await?;
             self.certificates
                 .remove_files_from(new.certificate_files.len())
@@ -202,17 +231,66 @@ impl IngressManager {
             ..route
         };
         let stacks = self.context.cache.stacks();
-        let stacks = stacks.values().map(|e| &*e.stack);
-        let added = self.context.cache.ingress().added.clone();
-        let others = added.into_iter().filter(|(n, _)| n != name);
-        let all = others.map(|(_, r)| r).chain([route.clone()]);
-        let table = ingress::table(stacks, all, &settings);
+        let stacks: Vec<&Stack> = stacks.values().map(|e| &*e.stack).collect();
+        let mut surroundings = self.context.route_surroundings();
+        surroundings.added.retain(|other| other.name != name);
+        surroundings.added.push(route.clone());
+        let table = ingress::table(&stacks, &surroundings, &settings);
         let own = |c: &&ingress::table::Clash| c.route == name || c.holder == name;
         if let Some(clash) = table.clashes.iter().find(own) {
             return Err(Failure::failed(clash.to_string()));
         }
         self.context.check_proxy_ports(&settings).await?;
         self.write(&format!("{ADDED}{name}"), Some(&route), "ingress add")
+            .await
+    }
+
+    /// Lets a stack have routes for a host name of another owner, or ends that.
+    async fn allow(&self, request: AllowHost) -> Result<(), Failure> {
+        let AllowHost {
+            host,
+            stack,
+            allowed,
+        } = request;
+        let host = host.to_ascii_lowercase();
+        if !wharfie_access::confine::is_plain_name(&stack) {
+            return Err(Failure::usage(format!(
+                "{stack:?} is not the name of a stack"
+            )));
+        }
+        let mut hosts = self.context.route_surroundings().hosts;
+        let table = self.table(&self.context.ingress_settings().unwrap_or_default());
+        let claim = hosts.claims.get(&host).cloned();
+        let claim = claim.or_else(|| hosts.existing_claims(&table.routes).remove(&host));
+        let mut claim = claim.ok_or_else(|| {
+            Failure::failed(format!(
+                "no stack has used the host name {host}, so any may"
+            ))
+            .help("`wharfie ingress ls` lists the routes")
+        })?;
+        let uses = |route: &Route| route.rule.hosts().is_some_and(|all| all.contains(&*host));
+        let mut routes = table.routes.iter();
+        let is_released = !allowed && claim.stack == stack;
+        if is_released && routes.any(|route| route.stack() == stack && uses(route)) {
+            return Err(
+                Failure::failed(format!("stack {stack} has a route for {host}"))
+                    .help("remove that route first"),
+            );
+        }
+        if allowed {
+            claim.allowed.insert(stack);
+        } else if !claim.allowed.remove(&stack) && !is_released {
+            let owner = hosts
+                .owners
+                .remove(&claim.stack)
+                .unwrap_or("the admins".to_owned());
+            return Err(Failure::failed(format!(
+                "stack {stack} has no permission for {host}, which belongs to stack {} of {owner}",
+                claim.stack
+            )));
+        }
+        let claim = (!is_released).then_some(&claim);
+        self.write(&format!("{HOST}{host}"), claim, "ingress allow")
             .await
     }
 
@@ -311,7 +389,11 @@ impl IngressManager {
                 .iter()
                 .map(|r| self.line(r, &services))
                 .collect(),
-            notes: clashes.chain(ignored).collect(),
+            notes: clashes
+                .chain(ignored)
+                .chain(table.old_proxy.describe(&settings.labels))
+                .collect(),
+            findings: self.findings(&table),
             settings: Some(settings),
         }
     }

@@ -272,6 +272,15 @@ impl MetricsManager {
             status.routes.retain(|counts| is_seen(&counts.route));
             write_routes(text, &status.routes);
         }
+        let mut family = text.gauge(
+            "wharfie_proxy_closed_routes",
+            "Routes that answer 503 because their labels are not supported.",
+        );
+        for (stack, count) in self.ingress.count_closed_routes() {
+            if view.sees_stack(&stack) {
+                family.add(&[("stack", &stack)], count);
+            }
+        }
         let name = "wharfie_certificate_expiry_timestamp_seconds";
         let mut family = text.gauge(name, "When the certificate for a name expires.");
         for (name, until) in expiries.unwrap_or_default() {

@@ -1,5 +1,6 @@
 //! Observes this node: the Engine's events, and the report that all nodes read.
 
+mod anonymous;
 mod engine;
 mod event_cache;
 mod report;

@@ -9,10 +9,11 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
 use wharfie_core::displaced::DISPLACED_LEVEL;
-use wharfie_core::report::{Report, ReportedContainer, ReportedImage};
+use wharfie_core::report::{Report, ReportedImage};
 use wharfie_host::Engine;
 
 use super::Observer;
+use super::anonymous::AnonymousWatch;
 use super::event_cache::{EventCache, apply_events};
 use super::shutdown::host_shuts_down;
 use crate::context::{Context, ReportChanges, now};
@@ -28,6 +29,9 @@ const MAX_REST: Duration = Duration::from_millis(300);
 /// an event. The pause doubles each time.
 const END_RECHECKS: u32 = 6;
 const FIRST_RECHECK_PAUSE: Duration = Duration::from_millis(20);
+
+/// Time in which the Engine has to list its volumes.
+const VOLUME_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Interval of the check for changed routes of the host, for which there are no events.
 const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -69,6 +73,8 @@ struct EngineCache {
     /// Its host.
     host: Option<Report>,
     images: Option<Vec<ReportedImage>>,
+    volumes: Option<Arc<BTreeSet<String>>>,
+    anonymous: AnonymousWatch,
     /// Devices of routes, with the Engine's network if the device is its bridge.
     devices: BTreeMap<String, Option<String>>,
 }
@@ -149,6 +155,11 @@ async fn observe_loop(
                 next = next.min((Instant::now() + DEBOUNCE).max(earliest));
             }
             () = routes_changed(context, report) => next = next.min(Instant::now().max(earliest)),
+            () = cache.anonymous.due() => {
+                if cache.anonymous.search().await {
+                    next = next.min(Instant::now().max(earliest));
+                }
+            }
             () = tokio::time::sleep_until(next) => {}
         }
         if Instant::now() < next {
@@ -156,8 +167,8 @@ async fn observe_loop(
         }
         let resync = Duration::from_millis(context.settings.borrow().resync);
         if Instant::now() >= next_resync {
-            // An event may have been missed, so the images are listed again.
-            cache.images = None;
+            // An event may have been missed, so images and volumes are listed again.
+            (cache.images, cache.volumes) = (None, None);
             next_resync = Instant::now() + resync;
         }
         let Some(engine) = engines.borrow_and_update().clone() else {
@@ -168,6 +179,9 @@ async fn observe_loop(
         let before = std::mem::replace(&mut handled, *changes.borrow_and_update());
         if handled.images != before.images {
             cache.images = None;
+        }
+        if handled.volumes != before.volumes {
+            cache.volumes = None;
         }
         if handled.ends != before.ends {
             rechecks = END_RECHECKS;
@@ -279,6 +293,11 @@ async fn read_engine(
         Some(images) => images.clone(),
         None => engine.all_images().await?,
     };
+    if cache.volumes.is_none() {
+        // A plugin that hangs must not keep the node from reporting its containers.
+        let listed = tokio::time::timeout(VOLUME_TIMEOUT, engine.local_volume_names()).await;
+        cache.volumes = listed.ok().and_then(Result::ok).map(Arc::new);
+    }
     cache.host = Some(host.clone());
     cache.images = Some(images.clone());
     let mut containers = engine.all_containers(false).await?;
@@ -287,10 +306,8 @@ async fn read_engine(
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: DISPLACED_LEVEL,
-        containers: containers
-            .into_iter()
-            .map(ReportedContainer::from)
-            .collect(),
+        containers: cache.anonymous.report(engine, containers).await,
+        volumes: cache.volumes.clone(),
         images,
         ..host
     })
@@ -298,6 +315,8 @@ async fn read_engine(
 
 #[cfg(test)]
 mod tests {
+    use wharfie_core::report::ReportedContainer;
+
     use super::*;
 
     #[test]

@@ -1,6 +1,6 @@
 //! Decides whether a caller meets the [`Need`] of a route.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use axum::extract::Query;
@@ -11,13 +11,15 @@ use wharfie_access::{Action, Denied, Object, Principal, Role, confine};
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::ingress::ConnectTo;
 use wharfie_api::nodes::ENGINE;
-use wharfie_api::{Change, Request, RolloutChange, What};
+use wharfie_api::secrets::FilesForContainer;
+use wharfie_api::{Change, FetchImage, Request, RolloutChange, What};
 use wharfie_compose::model::Project;
 use wharfie_core::desired::Definition;
 use wharfie_core::ingress::ambassador::read_target;
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Intent, Stack};
+use wharfie_docker::replaces_image as replaces;
 
 use super::Rest;
 use super::gate::Call;
@@ -119,6 +121,12 @@ impl Rest {
                 }
             }
             Need::Secrets => self.authorize_secrets(call).await,
+            Need::OneOff => {
+                let project = Project::from(parse::<FilesForContainer>(call)?.project);
+                may_change(&project.name)?;
+                self.check_project(who, &project.name, &project)
+            }
+            Need::Fetch => self.check_fetch(who, &parse::<FetchImage>(call)?.image),
             Need::Connect => {
                 let Query(ConnectTo { to }) =
                     Query::try_from_uri(&call.head.uri).map_err(invalid)?;
@@ -138,7 +146,14 @@ impl Rest {
         self.context
             .may_create_in_stack(who, stack)
             .await
-            .map_err(of_stack(stack))?;
+            .map_err(|denied| match denied {
+                Denied::Hidden if who.stacks.is_none() => Refusal(
+                    StatusCode::NOT_FOUND,
+                    Failure::failed(format!("the stack name {stack} belongs to another user"))
+                        .help("choose another one with -p, or ask its owner to share it with your team"),
+                ),
+                denied => of_stack(stack)(denied),
+            })?;
         let request: Request = match payload {
             Payload::Definition => {
                 return self.check_project(who, stack, &parse::<Definition>(call)?.into());
@@ -275,6 +290,51 @@ impl Rest {
             if here.is_none_or(|image| image.id != *id) {
                 return Err(forbidden(format!(
                     "no node has the image {id} under the name {name}: run the command again if it was just built"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// A copy replaces the image that has its name on the node, or makes it the newest of that name.
+    fn check_fetch(&self, who: &Principal, image: &str) -> Result<(), Refusal> {
+        let nodes = &self.context.nodes;
+        let reports = nodes
+            .remaining()
+            .into_iter()
+            .filter_map(|n| nodes.report_of(&n));
+        let reports: Vec<_> = reports.collect();
+        let copies = reports.iter().filter_map(|report| report.image(image));
+        let names: BTreeSet<&String> = copies.flat_map(|copy| &copy.tags).collect();
+        let owners = self.context.access.owners();
+        let is_foreign = |stack: &str| {
+            owners
+                .check(who, Action::Change, Object::Stack(stack))
+                .is_err()
+        };
+        let images = self.context.stack_images();
+        // A copy by id may bring all names.
+        let is_name = names.iter().any(|name| replaces(image, name));
+        for name in names
+            .into_iter()
+            .filter(|name| !is_name || replaces(image, name))
+        {
+            let copies = reports.iter().filter_map(|report| report.image(name));
+            let builds = copies.map(|c| {
+                if c.fingerprint.is_empty() {
+                    &c.id
+                } else {
+                    &c.fingerprint
+                }
+            });
+            let mut containers = reports.iter().flat_map(|report| &report.containers);
+            let is_used = images
+                .iter()
+                .any(|i| replaces(name, &i.name) && is_foreign(&i.stack))
+                || containers.any(|c| replaces(name, &c.image) && is_foreign(&c.project));
+            if is_used && builds.collect::<BTreeSet<_>>().len() > 1 {
+                return Err(forbidden(format!(
+                    "only admins may copy {name}: other owners use it, and the nodes have different builds under that name"
                 )));
             }
         }

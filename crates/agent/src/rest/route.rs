@@ -32,6 +32,10 @@ pub(super) enum Need {
     Rollout,
     /// Operators who own the stacks of the secrets in the body.
     Secrets,
+    /// Operators who own the stack of the project in the body, if that is confined.
+    OneOff,
+    /// Every operator, unless the copy changes which build an image of other owners is.
+    Fetch,
     /// Operators who own the stack of the service in the query.
     Connect,
     /// Every user for the Engine, which is then behind the checks of Docker's API.

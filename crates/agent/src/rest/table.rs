@@ -11,7 +11,8 @@ use wharfie_api::access::*;
 use wharfie_api::director::{DirectorTable, SetDirector};
 use wharfie_api::dns::*;
 use wharfie_api::ingress::{
-    CertifiedName, ConnectTo, ExplainUrl, ImportedCertificate, IngressStatus, SetIngress,
+    AllowHost, CertifiedName, ConnectTo, ExplainUrl, ImportedCertificate, IngressStatus, LabelNote,
+    SetIngress,
 };
 use wharfie_api::jobs::*;
 use wharfie_api::network::*;
@@ -161,6 +162,10 @@ fn of_stacks() -> Vec<Route> {
             .needs(Deploy(Payload::Stack)).read_only().body::<Option<Object>>().answers::<Vec<Explained>>(),
         post("/v1/stacks/{name}/secrets", "stack encrypt", "Encrypts the secrets of a project")
             .needs(Deploy(Payload::Definition)).read_only().body::<Definition>().answers::<ProtectedProject>(),
+        post("/v1/stacks/{name}/routes", "stack routes", "Labels of a project that have no effect, or close a route")
+            .needs(Deploy(Payload::Definition)).read_only().body::<Definition>().answers::<Vec<LabelNote>>(),
+        post("/v1/stacks/{name}/data", "stack data", "The node with the local data of a service")
+            .needs(Deploy(Payload::Definition)).read_only().query::<DataOf>().body::<Definition>().answers::<Option<String>>(),
         get("/v1/stacks/{name}/history", "stack history", "Versions of a stack, the latest first")
             .needs(See).lists::<Version>(),
         get("/v1/stacks/{name}/definition", "stack definition", "The desired state, with the values of variables")
@@ -204,7 +209,7 @@ fn of_data() -> Vec<Route> {
         post("/v1/secrets/{kind}/rollback", "secret rollback", "Restores an earlier version")
             .needs(Secrets).body::<RollBackSecret>().answers::<Value>(),
         post("/v1/secrets/run", "secret prepare", "Prepares the files for a one-off container")
-            .query::<OnNode>().body::<FilesForContainer>().answers::<Vec<PreparedFile>>(),
+            .needs(Need::OneOff).query::<OnNode>().body::<FilesForContainer>().answers::<Vec<PreparedFile>>(),
         post("/v1/secrets/recovery-key", "secret recovery-key", "Creates the recovery key")
             .body::<CreateRecoveryKey>().answers::<RecoveryKey>(),
         post("/v1/secrets/recover", "secret recover", "Recovers secrets with the recovery key")
@@ -212,7 +217,7 @@ fn of_data() -> Vec<Route> {
         post("/v1/secrets/rotate", "secret rotate-keys", "Encrypts secrets and configs with new keys")
             .body::<RotateKeys>().answers::<Rotated>(),
         post("/v1/images/fetch", "image fetch", "Copies an image from other nodes")
-            .needs(Operator).query::<OnNode>().body::<FetchImage>().lines::<Fetching>(),
+            .needs(Need::Fetch).query::<OnNode>().body::<FetchImage>().lines::<Fetching>(),
         post("/v1/images/look", "image refresh", "Makes a node report its images now")
             .needs(Operator).read_only().query::<OnNode>().body::<()>(),
         post("/v1/images/remove", "image rm", "Removes an image from a node")
@@ -283,6 +288,8 @@ fn of_networks() -> Vec<Route> {
             .versioned(INGRESS, ingress::SETTINGS),
         get("/v1/ingress/explain", "ingress explain", "Which route serves a URL")
             .query::<ExplainUrl>().answers::<wharfie_api::ingress::Explained>(),
+        post("/v1/ingress/hosts", "ingress allow", "Lets a stack use a host name of another owner, or ends that")
+            .body::<AllowHost>(),
         get("/v1/ingress/root", "ingress ca", "Root certificate of the cluster's own authority")
             .needs(Login).answers::<String>(),
         post("/v1/ingress/renew", "ingress renew", "Orders new certificates for these names")

@@ -124,6 +124,7 @@ pub(super) fn director(answer: &mut Value, viewer: &Viewer<'_>) {
 /// Filters have hashes of passwords and values of headers.
 pub(super) fn ingress(answer: &mut Value, viewer: &Viewer<'_>) {
     answer["notes"] = json!([]);
+    viewer.retain(answer.get_mut("findings"), "/stack");
     if let Some(Value::Array(routes)) = answer.get_mut("routes") {
         routes.retain(|route| {
             route["name"]

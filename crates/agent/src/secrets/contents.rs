@@ -60,9 +60,9 @@ impl SecretManager {
         contents
     }
 
-    /// Whether containers mount the file on this node's disk, as docker compose does: this node has the original, or a
-    /// file of its own at a path outside of the project. If services want to know of changes, they get the content from
-    /// the agent instead.
+    /// Whether containers mount the file on this node's disk: another node has the original, and this one a file of its own
+    /// at the same path outside of the project. The original itself is not mounted, since a mount does not follow a file that
+    /// is replaced.
     fn is_on_disk(
         &self,
         project: &Project,
@@ -75,7 +75,7 @@ impl SecretManager {
         }
         let path = Path::new(&object.file);
         let is_original = stored.node == self.context.nodes.id();
-        path.exists() && (is_original || !path.starts_with(&project.working_dir))
+        !is_original && !path.starts_with(&project.working_dir) && path.exists()
     }
 
     /// Decrypts the content of a secret or config. Asks another node for access if necessary.
@@ -86,10 +86,13 @@ impl SecretManager {
         object: &FileObject,
     ) -> Result<StoredFile, String> {
         let word = kind.word();
-        let (scope, content, followed) = match &object.stored {
-            Some(StoredContent::Sealed(sealed)) => {
-                (scope(kind, &own_name(stack, key)), sealed.clone(), false)
-            }
+        let (scope, content, followed, access) = match &object.stored {
+            Some(StoredContent::Sealed(sealed)) => (
+                scope(kind, &own_name(stack, key)),
+                sealed.clone(),
+                false,
+                None,
+            ),
             Some(StoredContent::Object(stored)) => {
                 let content = self.arrival(kind, &stored.name).await;
                 let content = content.ok_or_else(|| {
@@ -98,7 +101,8 @@ impl SecretManager {
                         stored.name
                     )
                 })?;
-                (scope(kind, &stored.name), content, true)
+                let access = self.object(kind, &stored.name).and_then(|o| o.access);
+                (scope(kind, &stored.name), content, true, access)
             }
             None => {
                 return Err(format!(
@@ -114,10 +118,11 @@ impl SecretManager {
             content: plain,
             object: if followed { scope } else { String::new() },
             version: content.id,
+            access,
         })
     }
 
-    /// The contents of all secrets whose names begin with a text, by name. Those that this node cannot decrypt now are
+    /// The contents of all secrets of no stack whose names begin with a text, by name. Those that this node cannot decrypt now are
     /// left out, with a warning. The second value is whether there are none of these.
     pub(crate) async fn all_with_prefix(
         self: &Arc<Self>,
@@ -125,6 +130,8 @@ impl SecretManager {
     ) -> (BTreeMap<String, zeroize::Zeroizing<Vec<u8>>>, bool) {
         let keys = self.context.replica.keys().into_iter();
         let keys = keys.filter(|k| k.kind == Kind::Secret.word() && k.name.starts_with(prefix));
+        // Operators write the secrets of stacks.
+        let keys = keys.filter(|k| !k.name.contains('/'));
         let (mut contents, mut is_complete) = (BTreeMap::new(), true);
         for key in keys {
             let Some(object) = self.object(Kind::Secret, &key.name) else {

@@ -10,6 +10,7 @@ use wharfie_core::secrets::Kind;
 use wharfie_host::{Engine, ExecOptions, FollowedFile};
 
 use super::SecretManager;
+use super::objects::SecretObject;
 
 impl SecretManager {
     /// Updates the files of this node's containers. Returns whether some could not be updated, and it has to be tried
@@ -25,14 +26,21 @@ impl SecretManager {
         let mut is_incomplete = false;
         let mut updated: BTreeMap<String, Vec<FollowedFile>> = BTreeMap::new();
         for (scope, mut files) in outdated {
-            let object = scope.split_once(' ').and_then(|(kind, name)| {
-                let object = self.object(Kind::named(kind)?, name)?;
-                Some(object.content)
-            });
+            let name = scope.split_once(' ');
+            let object = name.and_then(|(kind, name)| self.object(Kind::named(kind)?, name));
             // Containers keep the last content of an object that was removed.
-            let Some(content) = object else {
+            let Some(SecretObject {
+                content, access, ..
+            }) = object
+            else {
                 continue;
             };
+            for (file, access) in files.iter().filter_map(|file| Some((file, access?))) {
+                if let Err(e) = file.set_access(access) {
+                    warn!("{e}");
+                    is_incomplete = true;
+                }
+            }
             files.retain(|file| file.version != content.id);
             if files.is_empty() {
                 continue;

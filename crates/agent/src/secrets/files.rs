@@ -1,6 +1,7 @@
 //! Secrets and configs that come from files of this node: their contents are objects, which follow the files.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -9,11 +10,14 @@ use tokio::sync::Notify;
 use tracing::{debug, warn};
 use wharfie_api::failure::Failure;
 use wharfie_compose::model::{Project, StoredContent};
-use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope};
+use wharfie_core::secrets::{self, FileAccess, Kind, MAX_CONTENT_BYTES, scope};
 use zeroize::Zeroizing;
 
 use super::SecretManager;
 use super::objects::SecretObject;
+
+/// Links that are followed on the way to a file, as in the kernel.
+const MAX_LINKS: usize = 40;
 
 /// Watches the directories of followed files.
 #[derive(Default)]
@@ -65,6 +69,33 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, String> {
         true => Err(format!("{} is larger than 512 KiB", path.display())),
         false => Ok(content),
     }
+}
+
+/// Mode and owner of a file, or of the file that a link leads to.
+fn access_of(path: &Path) -> Option<FileAccess> {
+    let file = path.metadata().ok()?;
+    Some(FileAccess {
+        mode: file.mode() & 0o777,
+        uid: file.uid(),
+        gid: file.gid(),
+    })
+}
+
+/// The directories in which a change gives a path another content: those of all links on the way, and that of the file.
+fn directories_of(path: &Path) -> BTreeSet<PathBuf> {
+    let mut directories = BTreeSet::new();
+    let (mut paths, mut links) = (vec![path.to_owned()], 0);
+    while let Some(path) = paths.pop().filter(|_| links < MAX_LINKS) {
+        directories.extend(path.parent().and_then(|dir| dir.canonicalize().ok()));
+        for link in path.ancestors() {
+            if let (Ok(target), Some(dir)) = (link.read_link(), link.parent()) {
+                directories.extend(dir.canonicalize());
+                paths.push(dir.join(target));
+                links += 1;
+            }
+        }
+    }
+    directories
 }
 
 impl SecretManager {
@@ -119,9 +150,15 @@ impl SecretManager {
             }
             (Err(why), _) => return Err(Failure::failed(why)),
         };
-        if let Some(object) = stored
+        let access = access_of(Path::new(file));
+        if let Some(mut object) = stored
             && self.is_same(&scope, &object.content, &content).await
         {
+            // The id stays, so that no service restarts.
+            if access.is_some() && std::mem::replace(&mut object.access, access) != access {
+                self.write_object(kind, name, Some(&object), "file".to_owned())
+                    .await?;
+            }
             return Ok(object.content.id);
         }
         let mut readers = self.readers_of(&scope);
@@ -132,6 +169,7 @@ impl SecretManager {
             size: content.len() as u64,
             labels: BTreeMap::new(),
             file: Some(source),
+            access,
         };
         let written = self.write_object(kind, name, Some(&object), "file".to_owned());
         written.await?;
@@ -156,19 +194,37 @@ impl SecretManager {
                 }
             }
         }
-        let directory = |file: &String| Path::new(file).parent().map(Path::to_owned);
         // Watch first, so that no change is missed.
-        watch.set(
-            files
-                .iter()
-                .filter_map(|(_, _, file)| directory(file))
-                .collect(),
-        );
+        let paths = files.iter().map(|(_, _, file)| Path::new(file));
+        watch.set(paths.flat_map(directories_of).collect());
         for (kind, name, file) in files {
             // While a file is being replaced it may not exist.
             if let Err(e) = self.store_file(kind, &name, &file).await {
                 debug!("{} {name} stays as it is: {}", kind.word(), e.text());
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn every_link_on_the_way_to_a_file_is_watched() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        for dir in ["project", "etc/v1", "archive"] {
+            std::fs::create_dir_all(root.join(dir)).unwrap();
+        }
+        symlink("../etc/live/key", root.join("project/key")).unwrap();
+        symlink("v1", root.join("etc/live")).unwrap();
+        symlink("../../archive/key1", root.join("etc/v1/key")).unwrap();
+        symlink("loop", root.join("project/loop")).unwrap();
+        let expected = ["archive", "etc", "etc/v1", "project"].map(|dir| root.join(dir));
+        assert_eq!(directories_of(&root.join("project/key")), expected.into());
+        assert_eq!(directories_of(&root.join("project/loop")).len(), 1);
     }
 }

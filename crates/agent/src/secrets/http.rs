@@ -69,7 +69,7 @@ async fn remove(
     Json(request): Json<RemoveSecrets>,
 ) -> Response {
     match kind(&word) {
-        Ok(kind) => reply(manager.remove(kind, &request.names).await),
+        Ok(kind) => reply(manager.remove(kind, &request).await),
         Err(failure) => reply::<()>(Err(failure)),
     }
 }

@@ -7,10 +7,13 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use wharfie_api::failure::Failure;
-use wharfie_api::secrets::{PutReply, PutSecret, RollBackSecret, SecretInfo, SecretVersion};
+use wharfie_api::secrets::{
+    PutReply, PutSecret, RemoveSecrets, RollBackSecret, SecretInfo, SecretVersion,
+};
 use wharfie_cluster::{Key, Options, Record};
 use wharfie_compose::model::SealedContent;
-use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
+use wharfie_core::ingress::certificates::purpose;
+use wharfie_core::secrets::{self, FileAccess, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 
 use super::SecretManager;
 use crate::context::{now, with_replica};
@@ -33,6 +36,9 @@ pub(super) struct SecretObject {
     /// The file that the content comes from: id of the node, and path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) file: Option<(String, String)>,
+    /// Mode and owner of that file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) access: Option<FileAccess>,
 }
 
 /// Reads an object from its record. `None` if it was removed.
@@ -82,6 +88,16 @@ impl SecretManager {
     pub(super) async fn put(&self, kind: Kind, request: PutSecret) -> Result<PutReply, Failure> {
         let (word, name) = (kind.word(), request.name.as_str());
         secrets::check_name(name).map_err(|why| Failure::usage(format!("{word}: {why}")))?;
+        if let Some((stack, _)) = name
+            .split_once('/')
+            .filter(|(stack, _)| stack.contains('.'))
+            && self.object(kind, name).is_none()
+        {
+            return Err(Failure::usage(format!(
+                "{word} {name}: {stack} is not the name of a stack"
+            ))
+            .help("names of stacks have only small letters, digits, `-` and `_`"));
+        }
         let plain = STANDARD.decode(&request.content);
         let plain = plain.map_err(|e| Failure::usage(format!("the content is invalid: {e}")))?;
         let plain = zeroize::Zeroizing::new(plain);
@@ -117,6 +133,7 @@ impl SecretManager {
             size: plain.len() as u64,
             labels: before.map_or(request.labels, |b| b.labels),
             file: None,
+            access: None,
         };
         let action = if request.change { "set" } else { "create" };
         let command = format!("{word} {action}");
@@ -143,6 +160,7 @@ impl SecretManager {
                     size: plain.len() as u64,
                     labels: BTreeMap::new(),
                     file: None,
+                    access: None,
                 })
             }
         };
@@ -176,11 +194,17 @@ impl SecretManager {
     }
 
     /// Removes secrets or configs that no stack uses: all of them or none.
-    pub(super) async fn remove(&self, kind: Kind, names: &[String]) -> Result<(), Failure> {
-        let users = self.users();
+    pub(super) async fn remove(&self, kind: Kind, request: &RemoveSecrets) -> Result<(), Failure> {
+        let (users, names) = (self.users(), &request.names);
         for name in names {
             if self.object(kind, name).is_none() {
                 return Err(missing(kind, name));
+            }
+            if secrets::is_reserved(name) && !request.force {
+                let (word, user) = (kind.word(), purpose(name).unwrap_or("Wharfie"));
+                return Err(Failure::failed(format!("{word} {name} is Wharfie's own, for {user}")).help(
+                    "--force removes it anyway. Wharfie then makes a new one, and clients that trust an old CA cannot connect",
+                ));
             }
             if let Some(users) = users.get(&scope(kind, name)) {
                 let word = kind.word();
@@ -251,6 +275,9 @@ impl SecretManager {
             let reads = |id: &String| object.content.keys.contains_key(id) || more.contains_key(id);
             let nodes = members.iter().filter(|m| reads(&m.id));
             let users = users.get(&scope(kind, &name));
+            let own_use = purpose(&name)
+                .filter(|_| kind == Kind::Secret)
+                .map(str::to_owned);
             let file = object.file.as_ref();
             let file = file.map(|(node, path)| format!("{}:{path}", self.context.name_of(node)));
             Some(SecretInfo {
@@ -259,7 +286,12 @@ impl SecretManager {
                 time,
                 size: object.size,
                 labels: object.labels.clone(),
-                used_by: users.into_iter().flatten().cloned().collect(),
+                used_by: users
+                    .into_iter()
+                    .flatten()
+                    .cloned()
+                    .chain(own_use)
+                    .collect(),
                 nodes: nodes.map(|m| m.name.clone()).collect(),
                 file,
                 name,

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::extract::{Query, Request, State};
 use axum::response::Response;
+use wharfie_access::{Caller, confine};
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::model::Project;
@@ -13,7 +14,7 @@ use wharfie_core::{Operation, Plan};
 
 use super::SecretManager;
 use crate::forward::{TargetNode, read_or_forward};
-use crate::handler::reply;
+use crate::handler::{read_json, reply};
 
 /// How long the files wait for their container.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
@@ -24,10 +25,31 @@ pub(super) async fn prepare(
     Query(target): Query<TargetNode>,
     request: Request,
 ) -> Response {
-    match read_or_forward(&manager.context, target, request).await {
+    let context = &manager.context;
+    let user = request
+        .extensions()
+        .get::<Caller>()
+        .map(|c| Arc::clone(&c.principal));
+    let node = target
+        .on
+        .as_deref()
+        .and_then(|on| context.nodes.find(on).ok());
+    let node = node.map_or_else(|| context.nodes.id(), |node| node.id);
+    let response = match read_or_forward(context, target, request).await {
         Ok(wanted) => reply(manager.prepare_files(wanted).await),
         Err(response) => response,
+    };
+    let Some(user) = user.filter(|user| !user.is_admin() && response.status().is_success()) else {
+        return response;
+    };
+    let files: Vec<PreparedFile> = match read_json(response.into_body()).await {
+        Ok(files) => files,
+        Err(response) => return response,
+    };
+    for file in &files {
+        context.access.prepared.add(&user.name, &node, &file.source);
     }
+    reply(Ok(files))
 }
 
 impl SecretManager {
@@ -36,6 +58,13 @@ impl SecretManager {
         self: &Arc<Self>,
         wanted: FilesForContainer,
     ) -> Result<Vec<PreparedFile>, Failure> {
+        // The name becomes a part of a path.
+        if !confine::is_plain_name(&wanted.container) {
+            return Err(Failure::usage(format!(
+                "{:?} is not a valid name for a container",
+                wanted.container
+            )));
+        }
         let project = Project::from(wanted.project);
         let mut plan = Plan::default();
         let create = Operation::CreateContainer {

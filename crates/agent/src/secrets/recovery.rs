@@ -21,8 +21,9 @@ use super::SecretManager;
 use super::keys::{KEY, MoreKeys, RECOVERY, RecoveryPublic, recovery_name, unlock};
 use super::objects::read_object;
 use super::share::unreadable;
+use crate::context::cache::VolumePlace;
 use crate::context::{Puts, now, with_replica};
-use crate::kinds::{STACK, TEMPLATE};
+use crate::kinds::{STACK, TEMPLATE, VOLUME};
 
 /// First line of a backup. The next one has the public key that the rest is encrypted with.
 const HEADER: &str = "wharfie backup 1";
@@ -340,9 +341,8 @@ impl SecretManager {
             ))
             .help("`--replace` overwrites them"));
         }
-        let me = self.context.nodes.id();
         let mut restored = Restored::default();
-        let mut puts = Puts::new();
+        let (mut puts, mut ties) = (Puts::new(), Puts::new());
         let mut contents = Vec::new();
         for BackupObject {
             kind,
@@ -351,9 +351,10 @@ impl SecretManager {
         } in backup.objects
         {
             if kind == STACK {
-                value["home"] = me.as_str().into();
+                value["home"] = self.home_of(&name, value["home"].as_str()).into();
                 if let Ok(stack) = serde_json::from_value::<Stack>(value.clone()) {
                     contents.extend(sealed_in(&stack.project));
+                    ties.extend(self.find_ties(&stack).await?);
                 }
             } else if let Some(kind) = Kind::named(&kind)
                 && let Ok(content) = serde_json::from_value::<SealedContent>(value.clone())
@@ -370,6 +371,7 @@ impl SecretManager {
         let (keys, others): (Puts, Puts) = puts.into_iter().partition(|(key, _)| key.kind == KEY);
         let history = self.context.settings.borrow().history;
         let mut records = self.context.put_all(keys, "restore").await?;
+        records.extend(self.context.put_all(ties, "restore").await?);
         let access = self.unlock_with(&key, contents.iter())?;
         records.extend(self.context.put_all(access, "restore").await?);
         let written = with_replica(&self.context.replica, move |r| {
@@ -381,6 +383,51 @@ impl SecretManager {
         self.context.nodes.send_records(records);
         self.notify_changed();
         Ok(restored)
+    }
+
+    /// The node that has the files of a restored stack: the one in the backup, or else one with its containers.
+    fn home_of(&self, stack: &str, former: Option<&str>) -> String {
+        let nodes = &self.context.nodes;
+        let has_tasks = |node: &wharfie_api::Node| {
+            let report = nodes.report_of(node).unwrap_or_default();
+            report
+                .containers
+                .iter()
+                .any(|c| c.project == stack && c.is_task())
+        };
+        let node = former.and_then(|id| nodes.by_id(id));
+        let node = node.or_else(|| nodes.remaining().into_iter().find(has_tasks));
+        node.map_or_else(|| nodes.id(), |node| node.id)
+    }
+
+    /// Ties for those volumes of a restored stack that a node has. A backup has none, since its nodes may be gone.
+    async fn find_ties(&self, stack: &Stack) -> Result<Puts, Failure> {
+        let mut snapshot = self.context.snapshot();
+        self.context
+            .refresh_volumes(&mut snapshot, &stack.project)
+            .await;
+        let found = self
+            .context
+            .find_volumes(&snapshot, stack)
+            .await?
+            .into_iter();
+        let is_own = |name: &String| {
+            stack
+                .project
+                .volumes
+                .values()
+                .any(|v| v.name == *name && !v.external)
+        };
+        let new = found
+            .filter(|(name, node)| is_own(name) && snapshot.stored.volumes.get(name) != Some(node));
+        let put = |(name, node)| {
+            let stack = stack.project.name.clone();
+            (
+                Key::new(VOLUME, name),
+                serde_json::to_value(VolumePlace { node, stack }).ok(),
+            )
+        };
+        Ok(new.map(put).collect())
     }
 }
 

@@ -51,7 +51,7 @@ impl SecretManager {
     pub(super) fn readers_of(&self, of: &str) -> BTreeSet<String> {
         let snapshot = self.context.snapshot();
         let mut readers = BTreeSet::new();
-        if of.starts_with(&scope(Kind::Secret, CERTIFICATE)) {
+        if of.starts_with(&scope(Kind::Secret, CERTIFICATE)) && !of.contains('/') {
             let members = self.context.nodes.remaining();
             readers.extend(members.into_iter().map(|m| m.id));
         }

@@ -4,10 +4,14 @@ use std::sync::Arc;
 
 use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Request};
+use wharfie_cluster::Key;
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
-use wharfie_core::ingress::{self, ambassador};
+use wharfie_core::ingress::hosts::HOST;
+use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
+use wharfie_core::ingress::{self, INGRESS, ambassador};
 use wharfie_core::intent::Change;
+use wharfie_core::volumes::held_services;
 use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds};
 
 use super::StackManager;
@@ -15,6 +19,7 @@ use super::apply::{extent, observe};
 use super::request::one;
 use super::worker::StackState;
 use crate::context::{Puts, now};
+use crate::volume_ties::used_volumes;
 
 /// Result of [`StackManager::decide`].
 pub(super) struct Decided {
@@ -29,8 +34,10 @@ pub(super) struct Decided {
     /// The desired state after the request. `None` if the stack is removed.
     pub(super) after: Option<Stack>,
     pub(super) snapshot: Arc<ClusterSnapshot>,
-    /// Objects to write for the networks and LAN addresses that the stack needs.
+    /// Objects to write for the networks, LAN addresses and host names that the stack needs.
     pub(super) networks: Puts,
+    /// What the user has to know afterwards.
+    pub(super) warnings: Vec<String>,
 }
 
 impl StackManager {
@@ -67,6 +74,22 @@ impl StackManager {
         if let Some(before) = before.filter(|_| !spread) {
             self.networks.confine(&mut snapshot, before);
         }
+        let mut warnings = Vec::new();
+        if let Some(project) = project.as_ref().filter(|_| is_up) {
+            let unknown = self.context.refresh_volumes(&mut snapshot, project).await;
+            warnings.extend(unknown.iter().map(|node| {
+                format!("node {node} does not answer, so it is not known whether it has volumes of {name}")
+            }));
+        }
+        if let Intent::Down { options, .. } = &mut intent
+            && options.volumes
+            && !snapshot.is_alone()
+        {
+            let mut stack = Stack::default();
+            self.set_home(&mut stack, before, request.on.as_deref());
+            let used = used_volumes(&self.context, name, project.as_ref(), stack.home);
+            options.used_volumes = Some(Box::new(used));
+        }
         if intent.adopts() {
             let mut stack = Stack::default();
             self.set_home(&mut stack, before, request.on.as_deref());
@@ -92,15 +115,15 @@ impl StackManager {
             .request(&intent, of, &snapshot, adjust, now());
         let requested = requested.map_err(|refusal| vec![Fault::from(refusal)])?;
         let after = requested.desired(before).cloned();
-        let networks = match (&requested.change, &after) {
-            (Change::Put(_), Some(stack)) => {
-                if is_up {
-                    self.check_routes(stack).map_err(one)?;
-                }
-                self.allocate(stack, &requested, spread).map_err(one)?
+        let mut networks = Puts::new();
+        if let (Change::Put(_), Some(stack)) = (&requested.change, &after) {
+            if is_up {
+                self.check_data(&snapshot, stack).await.map_err(one)?;
+                networks = self.check_routes(stack).map_err(one)?;
             }
-            _ => Puts::new(),
-        };
+            networks.extend(self.allocate(stack, &requested, spread).map_err(one)?);
+        }
+        networks.extend(self.remember_old_proxy(before, after.as_ref()));
         if let Some(stack) = after.as_ref().filter(|_| is_up) {
             self.context
                 .check_stack_ports(stack, before)
@@ -116,20 +139,63 @@ impl StackManager {
             after,
             snapshot,
             networks,
+            warnings,
         })
     }
 
-    /// Checks that no other service has the requests or the ports that a stack asks for.
-    fn check_routes(&self, stack: &Stack) -> Result<(), Failure> {
+    /// Checks that it is clear where the data of a stack is. In a cluster, a task waits for a node that is away.
+    async fn check_data(&self, snapshot: &ClusterSnapshot, stack: &Stack) -> Result<(), Failure> {
+        if let Some((service, why)) = held_services(snapshot, stack).pop_first() {
+            return Err(Failure::failed(format!("{service} {why}")).help(
+                "`wharfie volume rm --force VOLUME` gives the volume up, and the service starts with an empty one",
+            ));
+        }
+        self.context.find_volumes(snapshot, stack).await.map(drop)
+    }
+
+    /// Checks that no other service has the requests or the ports that a stack asks for. Returns the new claims to host names.
+    fn check_routes(&self, stack: &Stack) -> Result<Puts, Failure> {
         let stacks = self.context.cache.stacks();
-        let others = stacks.values().map(|e| &*e.stack);
-        let others = others.filter(|s| s.project.name != stack.project.name);
+        let stacks: Vec<&Stack> = stacks.values().map(|e| &*e.stack).collect();
         let objects = self.context.cache.ingress();
-        let added = objects.added.values().cloned();
         let settings = objects.settings.as_ref();
-        let checked = ingress::check(stack, others.clone(), added, settings);
-        let ports = || ambassador::check(stack, others, &objects.ambassadors, settings);
-        checked.and_then(|()| ports()).map_err(Failure::failed)
+        let claims = ingress::check(stack, &stacks, &self.context.route_surroundings(), settings);
+        let claims = claims.map_err(Failure::failed)?.into_iter();
+        let others = stacks
+            .into_iter()
+            .filter(|s| s.project.name != stack.project.name);
+        ambassador::check(stack, others, &objects.ambassadors, settings)
+            .map_err(Failure::failed)?;
+        let put = |(host, claim)| {
+            (
+                Key::new(INGRESS, format!("{HOST}{host}")),
+                serde_json::to_value(claim).ok(),
+            )
+        };
+        Ok(claims.map(put).collect())
+    }
+
+    /// The object to write if a request removes a proxy that protects sites. Their routes keep that protection.
+    fn remember_old_proxy(&self, before: Option<&Stack>, after: Option<&Stack>) -> Puts {
+        let has_proxy = |stack: &&Stack| {
+            let mut services = stack
+                .active
+                .iter()
+                .filter_map(|s| stack.project.any_service(s));
+            services.any(|service| Candidate::from(service).tool().is_some())
+        };
+        let Some(before) = before
+            .filter(has_proxy)
+            .filter(|_| after.filter(has_proxy).is_none())
+        else {
+            return Puts::new();
+        };
+        let surroundings = self.context.route_surroundings();
+        let old = Some(surroundings.old_proxy_with(&[before]))
+            .filter(|old| *old != surroundings.old_proxy);
+        Vec::from_iter(
+            old.map(|old| (Key::new(INGRESS, OLD_PROXY), serde_json::to_value(old).ok())),
+        )
     }
 
     /// Allocates the networks and LAN addresses that a stack needs before it starts, and returns the objects to write.

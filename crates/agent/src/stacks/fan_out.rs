@@ -245,6 +245,7 @@ pub(crate) async fn share(
             Ok(()) => Message::Done {
                 revision: None,
                 durable: None,
+                warnings: Vec::new(),
             },
             Err(failures) => Message::Failed { failures },
         };

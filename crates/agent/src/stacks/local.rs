@@ -75,7 +75,8 @@ impl StackManager {
             images: images(intent),
         };
         let plan = |p: &Prepared| {
-            let mut plan = intent.plan(before, p.project.as_ref(), &p.seen, local)?;
+            let seen = intent.confine(&p.seen, &self.context.nodes.id());
+            let mut plan = intent.plan(before, p.project.as_ref(), &seen, local)?;
             if !waits.is_empty() {
                 let is_held = |operation: &Operation| {
                     operation
@@ -197,8 +198,13 @@ impl StackManager {
         }
         self.note_unfinished(state, None).await?;
         if state.controller.stack.is_none() {
-            crate::volume_ties::untie_removed(&self.context, &intent, prepared.project.as_ref())
-                .await;
+            crate::volume_ties::untie_removed(
+                &self.context,
+                &name,
+                &intent,
+                prepared.project.as_ref(),
+            )
+            .await;
             self.forget_history(state).await;
         }
         Ok(())

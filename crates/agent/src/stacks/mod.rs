@@ -9,6 +9,7 @@ mod builds;
 mod decide;
 mod fan_out;
 mod history;
+mod leave;
 mod local;
 mod maintenance;
 mod needs;

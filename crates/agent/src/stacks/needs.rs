@@ -102,6 +102,7 @@ pub(super) async fn update_restart_policies(
     worker: &StackWorker,
     state: &mut StackState,
     prepared: &Prepared,
+    starts_at_boot: bool,
 ) {
     let Prepared {
         engine,
@@ -117,7 +118,10 @@ pub(super) async fn update_restart_policies(
         let Some(service) = service.filter(|s| Policy::of(s).restarts()) else {
             continue;
         };
-        let (id, desired) = (&container.id, !needs::is_started_by_agent(project, service));
+        let (id, desired) = (
+            &container.id,
+            needs::is_started_by_engine(project, service, starts_at_boot),
+        );
         let update = async {
             if known.get(id) == Some(&desired) || engine.restarts_itself(id).await? == desired {
                 return Ok(());

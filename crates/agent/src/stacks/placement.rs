@@ -226,11 +226,19 @@ impl StackManager {
         waiting.into_iter().map(line).collect()
     }
 
-    /// Services that stay on one host because their files are there, one line each.
+    /// Services that stay on one host because their files are there, or on a drained one for any reason. One line each.
     pub(super) fn tied(&self, decisions: &[Decision]) -> Vec<String> {
         let tied = decisions.iter().filter_map(|d| {
             let on = match &d.verdict {
                 Verdict::Stays { on } | Verdict::Chosen { on, .. } => on,
+                Verdict::Waits { on: Some(on), why } if self.context.cache.is_drained(on) => {
+                    let node = self.context.name_of(on);
+                    return Some(format!(
+                        "{} is still on {node}: it {}",
+                        d.service,
+                        phrase_wait(why)
+                    ));
+                }
                 _ => return None,
             };
             let (file, node) = (d.host_path.as_ref()?, self.context.name_of(on));

@@ -123,10 +123,7 @@ impl StackManager {
         before: Option<&Stack>,
         objects: &NetworkObjects,
     ) -> Result<Plan, Fault> {
-        let engine = match node.me {
-            true => self.context.engine()?,
-            false => self.context.nodes.engine_of(node).await?,
-        };
+        let engine = self.context.engine_on(node).await?;
         let intent = &decided.intent;
         let snapshot = decided.snapshot.seen_from(&node.id);
         let assignments = &decided.requested.placement.assignments;
@@ -146,7 +143,8 @@ impl StackManager {
             objects,
         };
         let plan = |p: &Prepared| {
-            let plan = intent.plan(before, p.project.as_ref(), &p.seen, local.as_ref());
+            let seen = intent.confine(&p.seen, &node.id);
+            let plan = intent.plan(before, p.project.as_ref(), &seen, local.as_ref());
             plan.map_err(Fault::from)
         };
         let planned = self.prepare(target, None, Some(dry_run), plan, |_| false);

@@ -153,7 +153,9 @@ impl StackManager {
         };
         worker.retain_events(&prepared.seen.containers, &ends);
         self.save_history(state).await;
-        update_restart_policies(worker, state, &prepared).await;
+        // Commands start an agent with this setting if none is installed.
+        let starts_at_boot = self.context.settings.borrow().idle_exit.is_none();
+        update_restart_policies(worker, state, &prepared, starts_at_boot).await;
         let repairs = match action {
             Action::Execute(repairs) => repairs,
             Action::Refuse(refusal) => {
@@ -310,8 +312,12 @@ impl StackManager {
                 let worker = self.lock().get(project).cloned();
                 worker.inspect(|worker| worker.happened(id, *what));
             }
-            WatchEvent::Resource { name } => self.resource_changed(name),
-            WatchEvent::InventoryChanged { .. } => {}
+            WatchEvent::Resource { name }
+            | WatchEvent::Volume {
+                name,
+                is_removed: true,
+            } => self.resource_changed(name),
+            WatchEvent::InventoryChanged { .. } | WatchEvent::Volume { .. } => {}
         }
     }
 

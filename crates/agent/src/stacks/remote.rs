@@ -15,9 +15,10 @@ use wharfie_core::controller::remove_surplus;
 use wharfie_core::secrets::Kind;
 
 use super::StackManager;
+use super::leave::Contact;
 use super::worker::StackState;
 use crate::context::cache::{self, DECIDED, STACK, VOLUME, is_cached, stack_of};
-use crate::context::{is_of_director, with_replica};
+use crate::context::with_replica;
 use crate::secrets::{HISTORY, is_of_secrets};
 
 /// Follows the events of the cluster as long as the agent runs.
@@ -29,8 +30,13 @@ pub(crate) async fn follow(
     let (notify, nodes) = (&stacks.context.notify, &stacks.context.nodes);
     // The last report of each node that the stacks were told of.
     let mut reports = BTreeMap::new();
+    let mut contact = Contact::default();
     loop {
-        match events.recv().await {
+        let event = events.recv().await;
+        if matches!(event, Ok(Event::Liveness)) || contact.is_lost() {
+            contact.update(nodes);
+        }
+        match event {
             Ok(Event::Changed(keys)) => stacks.take_over(keys),
             Ok(Event::Lost(lost)) => lost
                 .into_iter()
@@ -40,9 +46,10 @@ pub(crate) async fn follow(
                 .filter(|lost| lost.key.kind != wharfie_core::jobs::LEDGER)
                 .for_each(|lost| stacks.edit_overwritten(&cluster, &lost)),
             Ok(Event::Expelled) => {
-                if let Err(e) = stacks.leave_cluster().await {
+                if let Err(e) = stacks.leave_cluster(contact.was_away()).await {
                     warn!("{}", e.text());
                 }
+                contact = Contact::left();
                 notify.repair_stacks();
             }
             Ok(Event::Roster) => {
@@ -200,37 +207,6 @@ impl StackManager {
         state.set_version(record.revision, record.stamp);
         self.cache(state);
         Ok(!same)
-    }
-
-    /// Deletes the stacks that involve other nodes, after this node was removed from the cluster. Otherwise this node
-    /// would bring them into another cluster, and they would conflict with the current versions if it joins the same
-    /// one again. The containers keep running.
-    pub(crate) async fn leave_cluster(self: &Arc<Self>) -> Result<(), Failure> {
-        let me = self.context.nodes.id();
-        for (name, stack) in self.stored().await? {
-            let of = name.clone();
-            let assigned = with_replica(&self.context.replica, move |r| cache::assignments(r, &of));
-            let assigned = assigned.await?;
-            let home = stack.home.is_empty() || stack.home == me;
-            let mut nodes = assigned.values().flat_map(|a| a.tasks.values());
-            // The cluster goes on running the jobs.
-            if home && stack.job_versions.is_empty() && nodes.all(|n| *n == me) {
-                continue;
-            }
-            let worker = self.worker(&name);
-            let _request = worker.request();
-            let mut state = worker.lock().await;
-            // Its containers run on, also after a restart of the agent.
-            self.forget_taken(&name).await?;
-            self.put_stack(&name, None, "node rm", None).await?;
-            *state = StackState::new(&name);
-            self.show(&worker, &state);
-        }
-        let decided = |kind: &str| DECIDED.contains(&kind) || is_of_director(kind);
-        let keys = self.context.replica.keys().into_iter();
-        let gone = keys.filter(|k| decided(&k.kind)).map(|k| (k, None));
-        let gone = self.context.put_all(gone.collect(), "node rm");
-        gone.await.map(drop)
     }
 
     /// Makes this node the home of a stack that has none, or whose home was this node under another id. Files of secrets

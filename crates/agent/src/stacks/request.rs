@@ -33,6 +33,7 @@ const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(300);
 pub(super) struct Done {
     revision: Option<u64>,
     durable: Option<Durable>,
+    warnings: Vec<String>,
     /// Revisions that the services are rolled out to.
     goals: BTreeMap<String, String>,
 }
@@ -150,8 +151,15 @@ impl StackManager {
         };
         let last = match followed {
             Ok(Done {
-                revision, durable, ..
-            }) => Message::Done { revision, durable },
+                revision,
+                durable,
+                warnings,
+                ..
+            }) => Message::Done {
+                revision,
+                durable,
+                warnings,
+            },
             Err(failures) => {
                 span.fail(failures.first().map_or("cancelled", |fault| &fault.what));
                 Message::Failed { failures }
@@ -320,7 +328,16 @@ impl StackManager {
         if !faults.is_empty() {
             return Err(faults);
         }
-        crate::volume_ties::untie_removed(&self.context, &decided.intent, project.as_ref()).await;
+        let mut warnings = decided.warnings;
+        warnings.extend(
+            crate::volume_ties::untie_removed(
+                &self.context,
+                name,
+                &decided.intent,
+                project.as_ref(),
+            )
+            .await,
+        );
         if matches!(decided.intent, Intent::Down { .. }) && state.controller.stack.is_none() {
             let mut gone = self.networks.release_networks(name);
             gone.extend(self.lan.release_stack_addresses(name));
@@ -335,6 +352,7 @@ impl StackManager {
         Ok(Done {
             revision: state.controller.stack.as_ref().map(|_| state.revision),
             durable,
+            warnings,
             goals: rollout::target_revisions(&state.controller.assignments),
         })
     }

@@ -130,7 +130,9 @@ fn describe(
             .decisions
         }
     };
-    let reasons = manager.waiting(&decisions, &running);
+    let mut reasons = manager.waiting(&decisions, &running);
+    let held = wharfie_core::volumes::held_services(snapshot, &entry.stack).into_iter();
+    reasons.extend(held.map(|(service, why)| format!("{service} {why}")));
     let revision = shown.as_ref().map_or(0, |s| s.revision);
     let trouble = shown.as_ref().and_then(|s| s.trouble.clone());
     let mut troubles = shown.map(|s| s.troubles).unwrap_or_default();

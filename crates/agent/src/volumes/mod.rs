@@ -5,6 +5,7 @@
 //! they were. After that, they belong to the target, even if some nodes learn of it later. [`source`] is the
 //! part of the node that sends the volume, and [`target`] the part of the node that receives it.
 
+mod locate;
 mod plan;
 mod protocol;
 mod source;
@@ -22,14 +23,16 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use wharfie_api::failure::Failure;
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
+use wharfie_core::volumes::GIVEN_UP;
 
+use crate::context::cache::VolumePlace;
 use crate::context::with_replica;
 use crate::forward::{TargetNode, read_or_forward};
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::json::Json;
 use crate::nodes::{ConnectionHandler, Nodes};
 use crate::stacks::StackManager;
-use crate::volume_ties::{tied_to, untie};
+use crate::volume_ties::{tie, tied_to, untie};
 
 /// Name of the service through which a node receives volumes.
 const VOLUME_SERVICE: &str = "volume";
@@ -160,6 +163,7 @@ pub(crate) fn routes(manager: &Arc<VolumeManager>) -> Router {
         .route("/v1/volumes", get(list))
         .route("/v1/volumes/move", post(move_volumes))
         .route("/v1/volumes/remove", post(remove))
+        .route("/v1/stacks/{name}/data", post(locate::locate))
         .route("/v1/volumes/forget", post(forget))
         .with_state(Arc::clone(manager))
 }
@@ -167,7 +171,8 @@ pub(crate) fn routes(manager: &Arc<VolumeManager>) -> Router {
 /// Lists the local volumes that are tied to a node.
 async fn list(State(manager): State<Arc<VolumeManager>>) -> Json<Vec<TiedVolume>> {
     let known = manager.stacks.context.cache.volumes();
-    let each = known.iter().map(|(name, place)| TiedVolume {
+    let tied = known.iter().filter(|(_, place)| place.node != GIVEN_UP);
+    let each = tied.map(|(name, place)| TiedVolume {
         name: name.clone(),
         node: place.node.clone(),
         stack: place.stack.clone(),
@@ -238,17 +243,32 @@ async fn remove(
     answer(work.await)
 }
 
-/// Deletes the tie of a volume whose node will not come back.
+/// Gives up a volume whose node will not come back, so that its tasks start on another one.
 async fn forget(
     State(manager): State<Arc<VolumeManager>>,
     Json(volume): Json<RemoveVolume>,
 ) -> Response {
     let context = &manager.stacks.context;
-    if tied_to(context, &volume.name).is_none() {
+    // External volumes have no tie.
+    let tied = context
+        .cache
+        .volumes()
+        .get(&volume.name)
+        .map(|place| place.stack.clone());
+    let user = || plan::stacks_using(context, std::slice::from_ref(&volume.name)).pop();
+    let Some(stack) = tied.or_else(user) else {
         let failure = Failure::failed(format!("no node is known to have volume {}", volume.name));
         return error_response(StatusCode::NOT_FOUND, failure);
-    }
-    answer(untie(context, vec![volume.name], "volume rm").await)
+    };
+    let node = GIVEN_UP.to_owned();
+    let written = tie(
+        context,
+        vec![(volume.name, Some(VolumePlace { node, stack }))],
+        "volume rm",
+    )
+    .await;
+    context.notify.repair_stacks();
+    answer(written.map(|records| context.nodes.send_records(records)))
 }
 
 fn answer(done: Result<(), Failure>) -> Response {

@@ -16,9 +16,8 @@ pub(crate) struct Create {
     /// Options of the plan.
     #[command(flatten)]
     shape: Shape,
-    /// Accepted for compatibility with docker compose; Wharfie never asks
+    /// Do not ask before deploying into a stack that belongs to another user
     #[arg(short = 'y', long)]
-    #[allow(dead_code)] // accepted for compatibility only
     yes: bool,
     /// Services to create, with their dependencies [default: all]
     #[arg(value_name = "SERVICE")]
@@ -36,7 +35,10 @@ impl Create {
         act(
             context,
             &loaded,
-            self.shape.place(),
+            super::shape::Place {
+                is_confirmed: self.yes,
+                ..self.shape.place()
+            },
             &options,
             &self.shape.images.execution(),
             None,

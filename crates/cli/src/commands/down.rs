@@ -59,6 +59,7 @@ impl Down {
             _ => control.observe_name(&target.name).await?,
         };
         let options = DownOptions {
+            used_volumes: None,
             services: self.services.clone(),
             volumes: self.volumes,
             images: self.rmi.map(|r| match r {

@@ -40,10 +40,51 @@ enum What {
     Explain(Explain),
     Add(Add),
     Rm(Rm),
+    Allow(Allow),
     Ca(Ca),
     Renew(Renew),
     Import(Import),
     Release(Release),
+}
+
+/// Lets a stack have routes for a host name that belongs to another owner.
+///
+/// A host name belongs to the owner of the stack that used it first, also after `down`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie ingress allow example.org blog\n  wharfie ingress allow --revoke example.org blog"
+)]
+struct Allow {
+    /// Host name
+    #[arg(value_name = "HOST")]
+    host: String,
+    /// Stack
+    #[arg(value_name = "STACK")]
+    stack: String,
+    /// Take the permission back; for the stack that used the name first, make the name free
+    #[arg(long)]
+    revoke: bool,
+}
+
+impl Allow {
+    async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (host, stack) = (&self.host, &self.stack);
+        let may = if self.revoke { "may no longer" } else { "may" };
+        let line = format!("stack {stack} {may} have routes for {host}");
+        if context.dry_run() {
+            return output::line(&format!("dry run, nothing was changed: {line}"));
+        }
+        let request = wharfie_api::ingress::AllowHost {
+            host: host.clone(),
+            stack: stack.clone(),
+            allowed: !self.revoke,
+        };
+        let () = context
+            .agent()
+            .post_json("/v1/ingress/hosts", &request)
+            .await?;
+        output::line(&line)
+    }
 }
 
 /// Lists the routes.
@@ -132,6 +173,7 @@ impl Ingress {
             What::Explain(explain) => explain.run(context).await,
             What::Add(add) => add.run(context).await,
             What::Rm(rm) => rm.run(context).await,
+            What::Allow(allow) => allow.run(context).await,
             What::Ca(_) => {
                 let root: String = context.agent().get("/v1/ingress/root").await?;
                 output::line(root.trim_end())
@@ -183,7 +225,10 @@ impl Ls {
             table.row([
                 route.requests.clone(),
                 schemes(route.tls).to_owned(),
-                route.targets.join(", "),
+                match route.filters.last() {
+                    Some(Filter::Text { status: 503, .. }) => "(closed)".to_owned(),
+                    _ => route.targets.join(", "),
+                },
                 route.tasks.to_string(),
                 route.name.clone(),
             ]);

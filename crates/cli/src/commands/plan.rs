@@ -44,6 +44,7 @@ impl Plan {
         let control =
             Control::connect_for(context, &loaded.project.name, self.up.shape.on.as_deref())
                 .await?;
+        control.confirm_owner(&loaded.project, true).await?;
         control.protect(&mut loaded).await?;
         let options = self.up.up_options(&self.services);
         let mut seen = control

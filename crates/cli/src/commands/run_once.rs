@@ -108,6 +108,10 @@ impl Run {
             )
         });
         let control = Control::connect_for(context, &loaded.project.name, None).await?;
+        control.confirm_owner(&loaded.project, false).await?;
+        let control = control
+            .use_node_with_data(&loaded.project, &service)
+            .await?;
         control.find_external(&mut loaded).await?;
         let mut interrupts = Interrupts::listen()?;
         let seen = tokio::select! {

@@ -106,6 +106,8 @@ pub(crate) struct Place<'a> {
     pub(crate) on: Option<&'a str>,
     /// Number of nodes that must have stored the change.
     pub(crate) replicated: Option<usize>,
+    /// Whether the stack may be one of another user.
+    pub(crate) is_confirmed: bool,
 }
 
 impl Shape {
@@ -114,6 +116,7 @@ impl Shape {
         Place {
             on: self.on.as_deref(),
             replicated: self.replicated,
+            is_confirmed: false,
         }
     }
 

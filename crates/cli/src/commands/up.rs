@@ -71,9 +71,8 @@ pub(crate) struct Up {
     /// Show the time of each line
     #[arg(long)]
     timestamps: bool,
-    /// Ignored, since `up` never prompts; accepted for scripts written for docker compose
+    /// Do not ask before deploying into a stack that belongs to another user
     #[arg(short = 'y', long)]
-    #[allow(dead_code)] // there is nothing to answer
     yes: bool,
     /// Watch source files, and apply the rules of "develop.watch" when they change
     #[arg(short, long, conflicts_with_all = ["detach", "wait", "no_start"])]
@@ -108,7 +107,10 @@ impl Up {
         options.wait = self.wait;
         let execution = self.up.shape.images.execution();
         if self.detach || self.wait || self.up.no_start || context.dry_run() {
-            let place = self.up.shape.place();
+            let place = Place {
+                is_confirmed: self.yes,
+                ..self.up.shape.place()
+            };
             return act(
                 context,
                 &loaded,
@@ -122,6 +124,7 @@ impl Up {
         let place = self.up.shape.place();
         let control = Control::acting_for(context, &loaded.project.name, place.on).await?;
         let control = control.replicated(place.replicated);
+        control.confirm_owner(&loaded.project, self.yes).await?;
         let mut loaded = loaded.clone();
         control.protect(&mut loaded).await?;
         let progress = context.progress();
@@ -228,6 +231,9 @@ pub(crate) async fn act(
 ) -> Result<(), Failure> {
     let control = Control::acting_for(context, &loaded.project.name, place.on).await?;
     let control = control.replicated(place.replicated);
+    control
+        .confirm_owner(&loaded.project, place.is_confirmed)
+        .await?;
     let mut loaded = loaded.clone();
     control.protect(&mut loaded).await?;
     let loaded = &loaded;

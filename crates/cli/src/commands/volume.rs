@@ -8,6 +8,7 @@ use wharfie_api::bytes;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
 use wharfie_api::{MoveVolumes, Moving, Node, RemoveVolume};
+use wharfie_core::report::AnonymousVolumes;
 
 use super::image::node_query;
 use super::volume_inventory::{VolumeInventory, rows};
@@ -246,6 +247,18 @@ impl Move {
         if context.dry_run() {
             return Ok(output::lines(said.iter().map(|s| format!("move {s}")))?);
         }
+        let stacks: BTreeSet<&String> = names
+            .iter()
+            .filter_map(|n| Some(&inventory.tied.get(*n)?.stack))
+            .collect();
+        for c in from.report.iter().flat_map(|report| &report.containers) {
+            if c.anonymous == Some(AnonymousVolumes::Written) && stacks.contains(&c.project) {
+                output::warn(&format!(
+                    "{} has data in an anonymous volume, which does not move with its task",
+                    c.name
+                ));
+            }
+        }
         let progress = context.progress();
         progress.title("Moving");
         let subject = said.join(", ");
@@ -316,6 +329,10 @@ impl Rm {
         let tied = inventory.tied.get(name).filter(|_| self.node.is_none());
         let tied = tied.map(|t| inventory.nodes.iter().find(|n| n.id == t.node));
         let away = tied.filter(|n| n.is_none_or(|n| !n.me && !n.may_answer()));
+        // An external volume has no tie, and its node may be lost too.
+        let is_missing = tied.is_none() && self.node.is_none() && !inventory.is_observed(name);
+        let lost = inventory.nodes.iter().find(|n| !n.me && !n.may_answer());
+        let away = away.or(is_missing.then_some(lost));
         if let Some(node) = away.filter(|_| self.force) {
             let of = node.map_or("a node that is no longer a member", |n| &n.name);
             if context.dry_run() {

@@ -53,6 +53,12 @@ impl VolumeInventory {
         node.map_or_else(|| id.chars().take(10).collect(), |n| n.name.clone())
     }
 
+    /// Whether a node that answers has a volume.
+    pub(super) fn is_observed(&self, name: &str) -> bool {
+        let mut volumes = self.observed.iter().flat_map(|(_, volumes)| volumes);
+        volumes.any(|volume| volume.name == name)
+    }
+
     /// The record that ties a volume to a node, if there is one for this node.
     fn tie(&self, volume: &str, node: &str) -> Option<&TiedVolume> {
         let tied = self.tied.get(volume);

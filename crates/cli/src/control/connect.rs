@@ -221,6 +221,40 @@ impl Control {
         Ok((self, nodes))
     }
 
+    /// Selects the Engine of the node that has the local data of a service, if one has.
+    pub(crate) async fn use_node_with_data(
+        mut self,
+        project: &wharfie_compose::model::Project,
+        service: &wharfie_compose::model::Service,
+    ) -> Result<Self, Failure> {
+        if self.direct || service.volumes.is_empty() {
+            return Ok(self);
+        }
+        // The options of `run` may add volumes. The agent needs no secrets for this.
+        let mut project = project.clone();
+        project.disabled_services.remove(&service.name);
+        project
+            .services
+            .insert(service.name.clone(), service.clone());
+        project.secrets.clear();
+        project.configs.clear();
+        let path = format!("/v1/stacks/{}/data?service={}", project.name, service.name);
+        let definition = wharfie_core::desired::Definition::from(&project);
+        let node: Option<String> = match self.agent.post_json(&path, &definition).await {
+            Err(Failure::NoAgent) => None,
+            // An older agent has no such route.
+            Err(failure) if failure.text().contains("no such route") => None,
+            node => node?,
+        };
+        if let Some(places) = self.places.clone()
+            && let Some(node) = places.nodes().iter().find(|n| Some(&n.id) == node.as_ref())
+        {
+            self.engine = places.engine(node).await?;
+            self.on = Some(node.id.clone());
+        }
+        Ok(self)
+    }
+
     /// Selects the Engine of a stack's main node.
     async fn use_main_node(mut self, stack: &str, on: Option<&str>) -> Result<Self, Failure> {
         let managed: Option<StackInfo> = match self.direct {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_api::ingress::IngressStatus;
+use wharfie_api::ingress::{IngressStatus, LabelNote};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::{Project, Service};
-use wharfie_core::Stack;
-use wharfie_core::ingress::{self, Ignored, LabelKind, Settings};
+use wharfie_core::desired::Definition;
+use wharfie_core::ingress::{self, LabelKind};
 
 use super::Control;
 use crate::output::warn;
@@ -34,22 +34,17 @@ fn path(service: &Service, what: &str) -> String {
     }
 }
 
-/// The labels of a project that have no effect.
-fn ignored(project: &Project, settings: &Settings) -> Vec<Ignored> {
-    let stack = Stack {
-        active: project.services.keys().cloned().collect(),
-        project: project.clone(),
-        ..Stack::default()
-    };
-    ingress::table([&stack], [], settings).ignored
-}
-
 impl Control {
-    /// Warns about labels that make no route. If `offers`, also says how the labels of a tool become routes.
+    /// Warns about labels that have no effect or close a route. If `offers`, also says how the labels of a tool become routes.
     pub(crate) async fn check_labels(&self, loaded: &Loaded, offers: bool) {
         let project = &loaded.project;
         let found = by_kind(project);
-        if found.is_empty() {
+        if found.is_empty()
+            && !project
+                .services
+                .values()
+                .any(|s| ingress::is_routed(s, None))
+        {
             return;
         }
         let status: Result<IngressStatus, _> = self.agent().get("/v1/ingress").await;
@@ -70,15 +65,18 @@ impl Control {
                 all.join(",")
             ));
         }
-        if !found.keys().any(read) {
-            return;
-        }
-        for unused in ignored(project, &settings) {
-            let (_, service) = unused.service.split_once('/').unwrap_or_default();
-            let service = project.any_service(service);
-            let place = service.and_then(|s| loaded.locate(&path(s, &unused.what)));
+        let path = format!("/v1/stacks/{}/routes", project.name);
+        // Without an agent there are no routes, and older agents list these notes in `ingress ls`.
+        let notes = self
+            .agent()
+            .post_json(&path, &Definition::from(project))
+            .await;
+        let notes: Vec<LabelNote> = notes.unwrap_or_default();
+        for LabelNote { service, what, why } in notes {
+            let service = project.any_service(&service);
+            let place = service.and_then(|s| loaded.locate(&self::path(s, &what)));
             let place = place.map(|l| format!("{l}: ")).unwrap_or_default();
-            warn(&format!("{place}{}: {}", unused.what, unused.why));
+            warn(&format!("{place}{what}: {why}"));
         }
     }
 }

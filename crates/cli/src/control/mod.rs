@@ -8,6 +8,7 @@ mod direct;
 mod dry_run;
 mod images;
 mod labels;
+mod owner;
 mod places;
 mod protect;
 mod report;
@@ -264,7 +265,14 @@ impl Control {
                 };
                 progress.update(&format!("Rollout {service}"), &status, state);
             }
-            Told::Done { durable: on, .. } => durable = on,
+            Told::Done {
+                durable: on,
+                warnings,
+                ..
+            } => {
+                durable = on;
+                warnings.iter().for_each(|text| warn(text));
+            }
             Told::Failed { .. } => {}
         });
         let outcome = progress.during(work).await;

@@ -29,6 +29,13 @@ pub(crate) const PROGRAMS_DIR: &str = "/usr/local/lib/wharfie";
 pub(crate) const UNIT: &str = "/etc/systemd/system/wharfie.service";
 /// Path of the unit that sets the host name and runs the boot hook.
 const BOOT_UNIT: &str = "/etc/systemd/system/wharfie-boot.service";
+
+/// Whether systemd has a unit for the agent on this host.
+pub(crate) fn has_unit() -> bool {
+    [UNIT, package::UNIT]
+        .iter()
+        .any(|unit| std::path::Path::new(unit).exists())
+}
 /// Default directory of stack files.
 pub(crate) const STACKS_DIR: &str = "/etc/wharfie/stacks";
 /// Symbolic link that makes systemd start the agent at boot.

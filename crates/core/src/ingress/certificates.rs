@@ -9,6 +9,20 @@ use crate::heal::Millis;
 
 /// Begins the names of the secrets with certificates from files.
 pub const FROM_FILES: &str = "certificate.file:";
+/// Secret with the cluster's own authority.
+pub const AUTHORITY: &str = "certificate.authority:";
+
+/// What Wharfie itself uses a secret for. Secrets of stacks have no such use, whatever their stack is called.
+#[must_use]
+pub fn purpose(secret: &str) -> Option<&'static str> {
+    match secret {
+        AUTHORITY => Some("the cluster's CA"),
+        _ if secret.starts_with(super::CERTIFICATE) && !secret.contains('/') => {
+            Some("the HTTP proxy")
+        }
+        _ => None,
+    }
+}
 
 const HOUR_MS: Millis = 3_600_000;
 const WEEK_MS: Millis = 7 * 24 * HOUR_MS;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use super::certificates::is_name;
 use super::definition::Definition;
-use super::{Ignored, Protocol, Route, Settings, Tls};
+use super::old_proxy::OldProxy;
+use super::{Ignored, LabelKind, Protocol, Route, Rule, Settings, Tls};
 
 /// Variables of nginx-proxy and its ACME companion that have no effect.
-const UNSUPPORTED: [&str; 9] = [
+const UNSUPPORTED: [&str; 8] = [
     "CERT_NAME",
     "HSTS",
     "LETSENCRYPT_EMAIL",
@@ -15,9 +16,13 @@ const UNSUPPORTED: [&str; 9] = [
     "LETSENCRYPT_SINGLE_DOMAIN_CERTS",
     "LETSENCRYPT_TEST",
     "SSL_POLICY",
-    "VIRTUAL_HOST_MULTIPORTS",
     "VIRTUAL_ROOT",
 ];
+
+/// Global options of Caddy. They stand in a block without an address, and protect no site.
+const CADDY_OPTIONS: &str = "acme_ca acme_ca_root acme_dns acme_eab admin auto_https cert_issuer debug default_sni \
+    dynamic_dns email grace_period http_port https_port key_type local_certs log metrics ocsp_stapling on_demand_tls order \
+    persist_config pki servers skip_install_trust storage";
 
 fn list(text: &str) -> Vec<String> {
     let parts = text.split([',', ' ']).map(str::trim);
@@ -30,45 +35,50 @@ pub fn nginx_proxy(
     service: &str,
     environment: &BTreeMap<String, Option<String>>,
     cluster: &Settings,
+    old: &OldProxy,
 ) -> (Vec<Route>, Vec<Ignored>) {
     let variable = |name: &str| environment.get(name)?.as_deref().filter(|v| !v.is_empty());
+    let multiports = "VIRTUAL_HOST_MULTIPORTS";
     let Some(hosts) = variable("VIRTUAL_HOST") else {
-        return Default::default();
+        let why = "it is not supported, so there is no route: use x-wharfie.ingress";
+        let ignored = variable(multiports).map(|_| Ignored::new(service, multiports, why));
+        return (Vec::new(), Vec::from_iter(ignored));
     };
     let mut ignored = Vec::new();
-    let mut ignore = |what: &str, why: &str| {
-        ignored.push(Ignored {
-            service: service.to_owned(),
-            what: what.to_owned(),
-            why: why.to_owned(),
-        });
-    };
+    let mut ignore = |what: &str, why: &str| ignored.push(Ignored::new(service, what, why));
+    // Variables without which more requests would be served, or by another port.
+    let mut closing = Vec::from_iter(
+        old.closing(LabelKind::NginxProxy)
+            .map(|why| ("VIRTUAL_HOST", why)),
+    );
+    let mut close = |what: &'static str, why: &str| closing.push((what, why.to_owned()));
+    if variable(multiports).is_some() {
+        close(multiports, "it is not supported, and replaces VIRTUAL_HOST");
+    }
     let (hosts, patterns): (Vec<String>, _) =
         list(hosts).into_iter().partition(|h| !h.starts_with('~'));
     if !patterns.is_empty() {
         ignore("VIRTUAL_HOST", "regular expressions are not supported");
     }
     if variable("NETWORK_ACCESS").is_some_and(|access| access != "external") {
-        ignore(
+        close(
             "NETWORK_ACCESS",
-            "it is not supported, so there is no route: use `allow` of x-wharfie.ingress",
+            "it is not supported (use `allow` of x-wharfie.ingress)",
         );
-        return (Vec::new(), ignored);
     }
     let protocol = variable("VIRTUAL_PROTO").unwrap_or("http");
     if !matches!(protocol, "http" | "grpc") {
-        ignore(
+        close(
             "VIRTUAL_PROTO",
             "the proxy supports only http and grpc to tasks",
         );
-        return (Vec::new(), ignored);
     }
     for name in UNSUPPORTED.into_iter().filter(|n| variable(n).is_some()) {
         ignore(name, "it is not supported");
     }
     let port = variable("VIRTUAL_PORT").map(|p| p.trim().parse::<u16>().ok());
     if port == Some(None) {
-        ignore("VIRTUAL_PORT", "it is not a port");
+        close("VIRTUAL_PORT", "it is not a port");
     }
     let certified = list(
         &variable("LETSENCRYPT_HOST")
@@ -91,12 +101,15 @@ pub fn nginx_proxy(
         Some("nohttp") => (Tls::Only, false),
         Some("nohttps") => (Tls::Never, false),
         Some(_) => {
-            ignore("HTTPS_METHOD", "its value is not valid");
+            close("HTTPS_METHOD", "its value is not valid");
             (Tls::Any, false)
         }
     };
     let is_asked = variable("HTTPS_METHOD").is_some();
     let path = variable("VIRTUAL_PATH").map(|p| p.trim_end_matches('/'));
+    if path.is_some_and(|p| !p.is_empty() && !p.starts_with('/')) {
+        close("VIRTUAL_PATH", "only paths that begin with / are supported");
+    }
     let destination = variable("VIRTUAL_DEST");
     let mut definition = Definition {
         // `.example.org` stands for the name itself and all below it.
@@ -108,7 +121,7 @@ pub fn nginx_proxy(
             })
             .collect(),
         path: path
-            .filter(|p| !p.is_empty())
+            .filter(|p| p.starts_with('/'))
             .map(str::to_owned)
             .into_iter()
             .collect(),
@@ -128,86 +141,171 @@ pub fn nginx_proxy(
         let is_secure = is_asked || certified.contains(&host.to_ascii_lowercase());
         let redirects = redirects && is_secure && cluster.https != 0;
         definition.redirect = redirects.then(|| "https".to_owned());
+        // nginx-proxy names the file as VIRTUAL_HOST does. That for one path ends with `_` and a digest of the path.
+        let is_for = |file: &str| match file.strip_prefix('.') {
+            Some(name) => host.strip_prefix("*.").unwrap_or(&host) == name,
+            None => file.eq_ignore_ascii_case(&host),
+        };
+        let mut files = old.users.iter();
+        let users = files.clone().find(|(file, _)| is_for(file));
+        let of_path = files.any(|(file, _)| file.rsplit_once('_').is_some_and(|(f, _)| is_for(f)));
+        let is_unclear = of_path || users.is_some_and(|(_, users)| users.is_empty());
+        if is_unclear {
+            let why = "its htpasswd file of the old nginx-proxy is empty or for one path (use `users` of x-wharfie.ingress)";
+            ignored.push(Ignored::closing(service, "VIRTUAL_HOST", why, &host));
+        }
+        definition.users = users.map(|(_, users)| users.clone()).unwrap_or_default();
         definition.host = vec![host];
-        routes.extend(definition.routes(service));
+        routes.extend(match is_unclear || !closing.is_empty() {
+            true => definition.closed_routes(service),
+            false => definition.routes(service),
+        });
     }
     if let Some(first) = routes.first_mut() {
         first.certified = certified;
     }
+    let closing = closing.iter();
+    ignored.extend(closing.map(|(what, why)| Ignored::closing(service, what, why, "the route")));
     (routes, ignored)
+}
+
+/// The block that a label of Caddy belongs to, such as `caddy_1`, and its directive. The label with the addresses has none.
+fn block_of(label: &str) -> Option<(&str, &str)> {
+    let (block, directive) = label.split_once('.').unwrap_or((label, ""));
+    let number = block.strip_prefix("caddy")?;
+    let number = number.strip_prefix('_').unwrap_or(number);
+    let is_block = number.bytes().all(|b| b.is_ascii_digit());
+    (is_block || !directive.is_empty()).then_some((block, directive))
 }
 
 /// The routes of a service with the labels `caddy` and `caddy.reverse_proxy`.
 #[must_use]
-pub fn caddy(service: &str, labels: &BTreeMap<String, String>) -> (Vec<Route>, Vec<Ignored>) {
+pub fn caddy(
+    service: &str,
+    labels: &BTreeMap<String, String>,
+    cluster: &Settings,
+) -> (Vec<Route>, Vec<Ignored>) {
     let (mut routes, mut ignored) = (Vec::new(), Vec::new());
-    let is_site = |label: &str| {
-        let number = label
-            .strip_prefix("caddy")
-            .map(|n| n.strip_prefix('_').unwrap_or(n));
-        number.is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
-    };
-    for (site, hosts) in labels.iter().filter(|(label, _)| is_site(label)) {
-        let prefix = format!("{site}.");
-        let mut upstream = None;
-        let mut is_known = true;
-        for (label, value) in labels.iter().filter(|(l, _)| l.starts_with(&prefix)) {
-            let why = match &label[prefix.len()..] {
-                "reverse_proxy" => {
+    let own = labels.iter().filter_map(|(label, value)| {
+        let (block, directive) = block_of(label)?;
+        Some((block, directive, label.as_str(), value.as_str()))
+    });
+    let own: Vec<_> = own.collect();
+    let sites = own
+        .iter()
+        .filter(|(_, directive, _, hosts)| directive.is_empty() && !hosts.is_empty());
+    let first_word =
+        |directive: &'_ str| directive.split('.').next().unwrap_or_default().to_owned();
+    // It may be meant for any site.
+    let stray = own.iter().find(|(block, directive, ..)| {
+        let is_option = CADDY_OPTIONS
+            .split_whitespace()
+            .any(|o| o == first_word(directive));
+        !directive.is_empty() && !is_option && !sites.clone().any(|(site, ..)| site == block)
+    });
+    if let Some((block, _, label, _)) = stray {
+        let why = format!("no label {block} has the address of its site");
+        ignored.push(Ignored::closing(
+            service,
+            label,
+            &why,
+            "every site of the service",
+        ));
+    }
+    for (site, _, _, hosts) in sites.clone() {
+        let (mut upstream, mut is_closed) = (None, stray.is_some());
+        let directives = own
+            .iter()
+            .filter(|(block, d, ..)| block == site && !d.is_empty());
+        for (_, directive, label, value) in directives {
+            let why = match (*directive, first_word(directive).as_str()) {
+                ("reverse_proxy", _) => {
                     upstream = port_of_upstream(value);
                     let unknown = "only {{upstreams}} and {{upstreams PORT}} are supported";
                     upstream.is_none().then_some(unknown)
                 }
-                "encode" | "log" => Some("it is not supported"),
-                // It might protect the service.
-                _ => {
-                    is_known = false;
-                    Some("it is not supported, so there is no route")
+                (_, "encode" | "log") => {
+                    ignored.push(Ignored::new(service, label, "it is not supported"));
+                    None
                 }
+                // It might protect the service.
+                _ => Some("it is not supported"),
             };
-            ignored.extend(why.map(|why| Ignored {
-                service: service.to_owned(),
-                what: label.clone(),
-                why: why.to_owned(),
-            }));
+            is_closed |= why.is_some();
+            ignored.extend(why.map(|why| Ignored::closing(service, label, why, "the site")));
         }
-        if is_known && !labels.contains_key(&format!("{prefix}reverse_proxy")) {
-            ignored.push(Ignored {
-                service: service.to_owned(),
-                what: site.clone(),
-                why: format!("there is no route without {prefix}reverse_proxy"),
-            });
-        }
-        let Some(port) = upstream.filter(|_| is_known) else {
+        if upstream.is_none() && !is_closed {
+            let why = format!("there is no route without {site}.reverse_proxy");
+            ignored.push(Ignored::new(service, site, &why));
             continue;
-        };
-        for host in list(hosts) {
-            let (tls, host) = match host.split_once("://") {
-                Some(("http", host)) => (Tls::Never, host),
-                Some((_, host)) => (Tls::Only, host),
-                None => (Tls::Any, host.as_str()),
-            };
-            let (host, path) = host.split_once('/').unwrap_or((host, ""));
-            let path = path.trim_end_matches(['*', '/']);
-            let definition = Definition {
-                host: Some(host)
-                    .filter(|h| !h.is_empty())
-                    .map(str::to_owned)
-                    .into_iter()
-                    .collect(),
-                path: Some(path)
-                    .filter(|p| !p.is_empty())
-                    .map(|p| format!("/{p}"))
-                    .into_iter()
-                    .collect(),
-                port,
-                tls,
-                ..Definition::default()
-            };
-            routes.extend(definition.routes(service));
+        }
+        // A snippet is no site. Sites that import it are closed.
+        for address in list(hosts).iter().filter(|a| !a.starts_with('(')) {
+            match site_definition(address, upstream.flatten(), cluster) {
+                Err(why) => ignored.push(Ignored::new(service, site, &why)),
+                Ok((definition, _)) if is_closed => {
+                    routes.extend(definition.closed_routes(service))
+                }
+                Ok((definition, is_exact)) => {
+                    let mut new = definition.routes(service);
+                    new.iter_mut().filter(|_| is_exact).for_each(only_its_path);
+                    routes.extend(new);
+                }
+            }
         }
     }
     (routes, ignored)
+}
+
+/// The route for an address of a site, and whether its path is meant exactly.
+fn site_definition(
+    address: &str,
+    port: Option<u16>,
+    cluster: &Settings,
+) -> Result<(Definition, bool), String> {
+    let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
+    let (host, path) = rest.split_once('/').unwrap_or((rest, ""));
+    let (host, listener) = host.rsplit_once(':').unwrap_or((host, ""));
+    let is_plain = match (scheme, listener) {
+        ("http", "" | "80") | ("", "80") => true,
+        ("" | "https", "" | "443") => false,
+        _ => {
+            return Err(format!(
+                "{address} has no route: only ports 80 and 443 are supported"
+            ));
+        }
+    };
+    let some = |text: &str| Vec::from_iter((!text.is_empty()).then(|| text.to_owned()));
+    let below = some(path.trim_end_matches(['*', '/']));
+    let definition = Definition {
+        host: some(host),
+        path: below.iter().map(|path| format!("/{path}")).collect(),
+        port,
+        tls: match () {
+            () if is_plain => Tls::Never,
+            () if cluster.https == 0 && scheme == "https" => Tls::Only,
+            () => Tls::Any,
+        },
+        // Without a port for HTTPS, a load balancer in front has it.
+        redirect: (!is_plain && cluster.https != 0).then(|| "https".to_owned()),
+        ..Definition::default()
+    };
+    Ok((definition, !below.is_empty() && !path.ends_with('*')))
+}
+
+fn only_its_path(route: &mut Route) {
+    let rules = match &mut route.rule {
+        Rule::All(rules) => rules.as_mut_slice(),
+        rule => std::slice::from_mut(rule),
+    };
+    if let Some(rule) = rules.last_mut()
+        && let Rule::PathBelow(path) = rule
+    {
+        *rule = Rule::Any(vec![
+            Rule::Path(format!("{path}/")),
+            Rule::Path(path.clone()),
+        ]);
+    }
 }
 
 /// The port in `{{upstreams 80}}`; unset in `{{upstreams}}`.
@@ -238,7 +336,7 @@ mod tests {
                 acme: Some(super::super::Acme::default()),
                 ..Settings::default()
             };
-            nginx_proxy("shop/web", &set.collect(), &cluster)
+            nginx_proxy("shop/web", &set.collect(), &cluster, &OldProxy::default())
         };
         let (routes, _) = read(&[
             ("VIRTUAL_HOST", "a.org, .b.org"),
@@ -270,7 +368,7 @@ mod tests {
         assert_eq!(redirects.collect::<Vec<_>>(), [true, false]);
         assert_eq!(ignored[0].what, "LETSENCRYPT_EMAIL");
         let internal = read(&[("VIRTUAL_HOST", "a.org"), ("NETWORK_ACCESS", "internal")]);
-        assert_eq!((internal.0.len(), internal.1.len()), (0, 1));
+        assert!(internal.0[0].is_closed() && internal.1[0].closes);
     }
 
     #[test]
@@ -281,6 +379,7 @@ mod tests {
                 "shop/web",
                 &set.map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
                     .collect(),
+                &Settings::default(),
             )
         };
         let (routes, ignored) = read(&[
@@ -290,7 +389,10 @@ mod tests {
             ("caddy_1", "c.org"),
             ("caddy_1.reverse_proxy", "other:80"),
         ]);
-        assert_eq!(routes.len(), 2);
+        assert_eq!(
+            routes.iter().map(Route::is_closed).collect::<Vec<_>>(),
+            [false, false, true]
+        );
         assert_eq!(
             (routes[0].targets[0].port, routes[1].tls),
             (Some(80), Tls::Never)
@@ -302,6 +404,6 @@ mod tests {
             ("caddy.reverse_proxy", "{{upstreams 80}}"),
             ("caddy.basicauth.ann", "$2a$14$x"),
         ]);
-        assert!(routes.is_empty(), "it must not be open to everybody");
+        assert!(routes[0].is_closed(), "it must not be open to everybody");
     }
 }

@@ -10,17 +10,21 @@ use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
 
 use super::filter::{BasicAuth, Compress, ErrorPages, Filter, StatusRange};
-use super::rule::Rule;
+use super::rule::{Rule, encode_path};
 use super::{Protocol, ProxyProtocol, Route, Sticky, Target, Tls};
 use crate::extension::KEY;
 
 /// Name of the cookie for sticky sessions.
 const COOKIE: &str = "wharfie_task";
-/// Routes with a host take precedence over those of labels, and these over routes without a host.
+/// Routes with a host take precedence over those of Traefik's labels, and these over routes without a host.
+/// [`super::order`] has the exceptions.
 const HOST_PRIORITY: i64 = 3_000_000_000;
-const WILDCARD_PRIORITY: i64 = 2_000_000_000;
+pub(super) const WILDCARD_PRIORITY: i64 = 2_000_000_000;
 /// Priority that is added to that of labels.
 pub(super) const LABEL_PRIORITY: i64 = 1_000_000_000;
+
+/// Paths of this many bytes and more have the same priority.
+const LONGEST_PATH: i64 = 5_000;
 
 /// One route in a compose file. The schema of [`wharfie_compose`] checks the types.
 #[derive(Debug, Default, Deserialize)]
@@ -130,7 +134,7 @@ fn priority(host: Option<&str>, path: &str, conditions: usize) -> i64 {
         Some(host) if host.starts_with("*.") => WILDCARD_PRIORITY + number(host.len()) * 1_000_000,
         Some(_) => HOST_PRIORITY,
     };
-    of_host + number(path.len().min(5_000)) * 100 + number(conditions.min(99))
+    of_host + number(path.len()).min(LONGEST_PATH - 1) * 100 + number(conditions.min(99))
 }
 
 /// A route to a server outside of the cluster, for `host`, `host/path` or `/path`.
@@ -183,7 +187,24 @@ impl Definition {
             .collect()
     }
 
+    /// Closes all requests that the routes are for, also those of routes with longer paths.
+    pub(super) fn closed_routes(&self, service: &str) -> Vec<Route> {
+        let each = self.routes(service).into_iter().map(|mut route| {
+            if let Rule::All(rules) = &mut route.rule
+                && let Some(Rule::PathBelow(path)) = rules.last()
+            {
+                // Other proxies take a path as a prefix.
+                let prefix = Rule::PathPrefix(path.clone());
+                rules.pop();
+                rules.push(prefix);
+            }
+            Route::closed(route.name, route.rule, route.priority + LONGEST_PATH * 100)
+        });
+        each.collect()
+    }
+
     fn route(&self, service: &str, host: Option<&str>, path: &str) -> Route {
+        let path = &encode_path(path);
         let mut rules = Vec::new();
         rules.extend(host.map(|h| Rule::Host(h.to_ascii_lowercase())));
         if path != "/" {

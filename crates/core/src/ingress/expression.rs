@@ -2,7 +2,7 @@
 
 use super::definition::range;
 use super::pattern::Pattern;
-use super::rule::Rule;
+use super::rule::{Rule, encode_path};
 
 /// Nesting of brackets and negations.
 const MAX_DEPTH: usize = 32;
@@ -12,9 +12,20 @@ const MAX_DEPTH: usize = 32;
 /// # Errors
 /// A part of the rule is not understood.
 pub fn parse(text: &str) -> Result<Rule, String> {
+    read(text, false)
+}
+
+/// A rule for at least the requests that a text means, whatever its unsupported conditions say. `None` if the syntax is wrong.
+#[must_use]
+pub fn widen(text: &str) -> Option<Rule> {
+    read(text, true).ok()
+}
+
+fn read(text: &str, widens: bool) -> Result<Rule, String> {
     let mut parser = Parser {
         rest: text.trim(),
         depth: 0,
+        unknown: widens.then_some(true),
     };
     let rule = parser.any()?;
     match parser.rest.is_empty() {
@@ -27,6 +38,8 @@ struct Parser<'t> {
     /// The unread rest, without leading white space.
     rest: &'t str,
     depth: usize,
+    /// Whether an unsupported condition holds at this place. Unset if it is an error.
+    unknown: Option<bool>,
 }
 
 impl<'t> Parser<'t> {
@@ -75,7 +88,11 @@ impl<'t> Parser<'t> {
             return Err("it has too many brackets".to_owned());
         }
         let rule = if self.take("!") {
-            Rule::Not(Box::new(self.one()?))
+            let outer = self.unknown;
+            self.unknown = outer.map(|holds| !holds);
+            let negated = self.one()?;
+            self.unknown = outer;
+            Rule::Not(Box::new(negated))
         } else if self.take("(") {
             let rule = self.any()?;
             self.expect(")")?;
@@ -103,7 +120,11 @@ impl<'t> Parser<'t> {
             }
         }
         self.expect(")")?;
-        matcher(name, &arguments)
+        matcher(name, &arguments).or_else(|why| match self.unknown {
+            Some(true) => Ok(Rule::All(Vec::new())),
+            Some(false) => Ok(Rule::Any(Vec::new())),
+            None => Err(why),
+        })
     }
 
     fn text(&mut self) -> Result<&'t str, String> {
@@ -127,18 +148,26 @@ fn matcher(name: &str, arguments: &[&str]) -> Result<Rule, String> {
         [name, value] => Ok(((*name).to_owned(), *value)),
         _ => Err(format!("{name} takes a name and a value")),
     };
-    let path = |text: &str, rule: fn(String) -> Rule| match text {
-        text if text.contains('{') => Err(format!(
-            "{name}(`{text}`): placeholders are not supported; use PathRegexp"
-        )),
-        text if text.starts_with('/') => Ok(rule(text.to_owned())),
-        text => Err(format!("{name}(`{text}`): a path begins with /")),
+    let path = |text: &str, rule: fn(String) -> Rule, end: &str| match text {
+        text if !text.starts_with('/') => Err(format!("{name}(`{text}`): a path begins with /")),
+        text if text.contains('{') => {
+            let pattern = path_pattern(text).ok_or_else(|| {
+                format!("{name}(`{text}`): a placeholder lacks its closing bracket")
+            })?;
+            Ok(Rule::PathPattern(Pattern::new(&format!(
+                "^{pattern}{end}"
+            ))?))
+        }
+        text => Ok(rule(encode_path(text))),
     };
     match name.to_ascii_lowercase().as_str() {
-        "host" => each(&|a| Ok(Rule::Host(a.to_ascii_lowercase()))),
+        "host" | "hostheader" => each(&|a| Ok(Rule::Host(a.to_ascii_lowercase()))),
         "hostregexp" => each(&|a| Ok(Rule::HostPattern(Pattern::new(&host_pattern(a))?))),
-        "path" => each(&|a| path(a, Rule::Path)),
-        "pathprefix" => each(&|a| path(a, Rule::PathPrefix)),
+        "path" => each(&|a| path(a, Rule::Path, "$")),
+        "pathprefix" => each(&|a| path(a, Rule::PathPrefix, "")),
+        "pathregexp" if arguments.iter().any(|a| !a.is_ascii()) => Err(format!(
+            "{name} sees characters beyond ASCII percent-encoded: write them as in %C3%BC"
+        )),
         "pathregexp" => each(&|a| Ok(Rule::PathPattern(Pattern::new(a)?))),
         "header" | "headers" => pair().map(|(name, value)| Rule::Header(name, value.to_owned())),
         "headerregexp" | "headersregexp" => {
@@ -181,6 +210,19 @@ fn host_pattern(text: &str) -> String {
         true => pattern + &rest.replace('.', "\\.") + "$",
         false => format!("(?i){text}"),
     }
+}
+
+/// The pattern for a path of version 2, in which `{name}` is one segment and `{name:pattern}` a pattern.
+fn path_pattern(mut rest: &str) -> Option<String> {
+    let literal = |text: &str| regex_lite::escape(&encode_path(text));
+    let mut pattern = String::new();
+    while let Some((before, after)) = rest.split_once('{') {
+        let end = end_of_placeholder(after)?;
+        let inner = after[..end].split_once(':').map_or("[^/]+", |(_, p)| p);
+        pattern.push_str(&format!("{}(?:{inner})", literal(before)));
+        rest = &after[end + 1..];
+    }
+    Some(pattern + &literal(rest))
 }
 
 /// Position of the bracket that closes a placeholder. Its pattern may contain pairs of brackets.
@@ -245,9 +287,24 @@ mod tests {
             ("Query(`a=1`)", "a.org/?b=2&a=1", true),
             ("Query(`a`, `2`)", "a.org/?a=1", false),
             ("PathRegexp(`\\.js$`)", "a.org/lib/a.js", true),
+            ("Path(`/u/{id:[0-9]+}/{tab}`)", "a.org/u/7/keys", true),
+            ("Path(`/u/{id}`)", "a.org/u/7/keys", false),
+            ("PathPrefix(`/grün`)", "a.org/gr%C3%BCn/x", true),
+            ("Query(`admin`, `a b`)", "a.org/?%61dmin=a+b", true),
         ] {
             assert_eq!(is(rule, url), expected, "{rule} {url}");
         }
+    }
+
+    #[test]
+    fn a_widened_rule_has_all_requests_that_may_be_meant() {
+        let rule = widen("Host(`a.org`) && Weather(`good`) && !Mood(`bad`) && !Path(`/x`)");
+        let is = |url| get(rule.as_ref().unwrap(), url, &[]);
+        assert_eq!(
+            [is("a.org/"), is("a.org/x"), is("b.org/")],
+            [true, false, false]
+        );
+        assert_eq!(widen("Host(`a.org`"), None);
     }
 
     #[test]
@@ -260,7 +317,7 @@ mod tests {
             ("Host(a.org)", "a string is missing before"),
             ("HostSNI(`*`)", "HostSNI is not supported"),
             ("Path(`x`)", "a path begins with /"),
-            ("Path(`/{id}`)", "use PathRegexp"),
+            ("Path(`/{id`)", "closing bracket"),
             ("PathRegexp(`(`)", "is not a regular expression"),
             ("Header(`a`)", "takes a name and a value"),
             (&"!".repeat(100), "too many brackets"),

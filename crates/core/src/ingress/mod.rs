@@ -2,6 +2,8 @@
 //!
 //! Routes come from `x-wharfie.ingress` ([`definition`]), from labels of other proxies ([`traefik`], [`classic`]), and from
 //! `wharfie ingress add`. [`table::table`] combines them for the whole cluster. Each node's proxy serves all of them.
+//!
+//! A route whose labels are not understood is [closed](Route::closed), not dropped: its requests would go to another route.
 
 pub mod ambassador;
 pub mod certificates;
@@ -10,7 +12,10 @@ pub mod definition;
 pub mod explain;
 pub mod expression;
 pub mod filter;
+pub mod hosts;
 pub mod limits;
+pub mod old_proxy;
+mod order;
 pub mod pattern;
 pub mod rule;
 pub mod sleep;
@@ -30,7 +35,7 @@ pub use filter::Filter;
 pub use limits::Limits;
 pub use pattern::Pattern;
 pub use rule::{Headers, RequestView, Rule};
-pub use table::{Table, check, describe, port_owner, publisher, table};
+pub use table::{Surroundings, Table, check, describe, port_owner, publisher, table};
 
 use crate::desired::Stack;
 use crate::extension::KEY;
@@ -43,6 +48,10 @@ pub const SETTINGS: &str = "settings";
 pub const ADDED: &str = "route/";
 /// Secrets whose names begin with this are certificates of the proxy and what belongs to them. All nodes can decrypt them.
 pub const CERTIFICATE: &str = "certificate.";
+
+/// The answer of a closed route. It is public, so it does not name the cause.
+const CLOSED_TEXT: &str =
+    "This route is closed because its configuration is not supported. `wharfie status` says why.\n";
 
 /// A route: requests, and where they go.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -90,6 +99,36 @@ impl Sticky {
 }
 
 impl Route {
+    /// A route that keeps its requests from all other routes, and answers them with 503.
+    #[must_use]
+    pub fn closed(name: String, rule: Rule, priority: i64) -> Self {
+        Self {
+            name,
+            rule,
+            priority,
+            tls: Tls::Any,
+            filters: vec![Filter::Text {
+                status: 503,
+                text: CLOSED_TEXT.to_owned(),
+            }],
+            targets: Vec::new(),
+            sticky: None,
+            certified: Vec::new(),
+        }
+    }
+
+    /// Whether it was made by [`Self::closed`].
+    #[must_use]
+    pub fn is_closed(&self) -> bool {
+        matches!(&self.filters[..], [Filter::Text { text, .. }] if text == CLOSED_TEXT)
+    }
+
+    /// The stack that defines it. Empty for a route that an admin added.
+    #[must_use]
+    pub fn stack(&self) -> &str {
+        self.name.split_once('/').map_or("", |(stack, _)| stack)
+    }
+
     /// All services that the proxy needs for the route: those behind it, and those of its filters.
     pub fn all_targets(&self) -> impl Iterator<Item = &Target> {
         let of_filters = self.filters.iter().filter_map(|filter| match filter {
@@ -326,7 +365,10 @@ pub fn label_kinds(service: &Service) -> BTreeSet<LabelKind> {
             () => None,
         }
     });
-    let variable = service.environment.contains_key("VIRTUAL_HOST");
+    let variables = ["VIRTUAL_HOST", "VIRTUAL_HOST_MULTIPORTS"];
+    let variable = variables
+        .iter()
+        .any(|v| service.environment.contains_key(*v));
     kinds
         .chain(variable.then_some(LabelKind::NginxProxy))
         .collect()
@@ -347,8 +389,8 @@ pub fn is_on<'a>(stacks: impl IntoIterator<Item = &'a Stack>, settings: Option<&
         })
 }
 
-/// Something in a file that is not understood, and therefore has no effect.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+/// Something in a file that is not understood. It has no effect, or closes a route.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ignored {
     /// The service, as `stack/service`.
     pub service: String,
@@ -356,9 +398,28 @@ pub struct Ignored {
     pub what: String,
     /// Why.
     pub why: String,
+    /// Whether requests are refused because of it.
+    pub closes: bool,
 }
 
 impl Ignored {
+    fn new(service: &str, what: &str, why: &str) -> Self {
+        Self {
+            service: service.to_owned(),
+            what: what.to_owned(),
+            why: why.to_owned(),
+            closes: false,
+        }
+    }
+
+    /// The cause of a closed route. `routes` is the subject of "answers 503".
+    fn closing(service: &str, what: &str, why: &str, routes: &str) -> Self {
+        Self {
+            closes: true,
+            ..Self::new(service, what, &format!("{why}, so {routes} answers 503"))
+        }
+    }
+
     /// The reason for a label that asks for a certificate, if the cluster has no public authority.
     const NO_AUTHORITY: &str =
         "no public CA is set: `wharfie ingress init --acme MAIL` orders certificates";

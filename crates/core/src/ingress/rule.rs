@@ -73,7 +73,8 @@ pub fn is_below(path: &str, base: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-fn host_matches(host: &str, wanted: &str) -> bool {
+/// Whether a host is `wanted`, or below it if that begins with `*.`.
+pub(super) fn host_matches(host: &str, wanted: &str) -> bool {
     match wanted.strip_prefix("*.") {
         Some(parent) => {
             let below = host.strip_suffix(parent).and_then(|h| h.strip_suffix('.'));
@@ -81,6 +82,39 @@ fn host_matches(host: &str, wanted: &str) -> bool {
         }
         None => host == wanted,
     }
+}
+
+/// Whether a part of a query is a text, as it is or after decoding.
+fn is_encoding_of(part: &str, text: &str) -> bool {
+    if part == text || !part.contains(['%', '+']) {
+        return part == text;
+    }
+    let (mut rest, mut decoded) = (part.as_bytes(), Vec::new());
+    let digit = |byte: &u8| char::from(*byte).to_digit(16);
+    while let [first, more @ ..] = rest {
+        let escaped = match more {
+            [high, low, ..] if *first == b'%' => digit(high).zip(digit(low)),
+            _ => None,
+        };
+        let (byte, length) = match escaped {
+            Some((high, low)) => ((high << 4 | low) as u8, 3),
+            None if *first == b'+' => (b' ', 1),
+            None => (*first, 1),
+        };
+        decoded.push(byte);
+        rest = &rest[length..];
+    }
+    decoded == text.as_bytes()
+}
+
+/// A path as rules see those of requests: spaces and characters beyond ASCII are percent-encoded.
+#[must_use]
+pub fn encode_path(path: &str) -> String {
+    let each = path.bytes().map(|byte| match byte.is_ascii_graphic() {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    });
+    each.collect()
 }
 
 impl Rule {
@@ -105,8 +139,34 @@ impl Rule {
             Self::Client(range) => range.contains(&request.client.to_canonical()),
             Self::Query(name, value) => {
                 let mut all = request.query.split('&');
-                all.any(|p| p.split_once('=').unwrap_or((p, "")) == (name, value))
+                all.any(|pair| {
+                    let (key, given) = pair.split_once('=').unwrap_or((pair, ""));
+                    is_encoding_of(key, name) && is_encoding_of(given, value)
+                })
             }
+        }
+    }
+
+    /// Whether all requests for a host fulfil the rule, or none. `None` if that depends on the rest of the request.
+    pub(super) fn for_host(&self, host: &str) -> Option<bool> {
+        let fold = |rules: &[Self], decisive: bool| {
+            let mut result = Some(!decisive);
+            for rule in rules {
+                match rule.for_host(host) {
+                    Some(value) if value == decisive => return Some(decisive),
+                    Some(_) => {}
+                    None => result = None,
+                }
+            }
+            result
+        };
+        match self {
+            Self::All(rules) => fold(rules, false),
+            Self::Any(rules) => fold(rules, true),
+            Self::Not(rule) => rule.for_host(host).map(|value| !value),
+            Self::Host(wanted) => Some(host == wanted || host_matches(host, wanted)),
+            Self::HostPattern(pattern) => Some(pattern.matches(host)),
+            _ => None,
         }
     }
 

@@ -2,21 +2,58 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use wharfie_compose::model::{Project, Service};
+use wharfie_compose::model::{MountKind, Project, Service};
 
+use super::hosts::{Claim, Hosts, Overlap};
+use super::old_proxy::{Candidate, OldProxy};
 use super::traefik::{self, Labelled};
-use super::{Filter, Ignored, LabelKind, Route, Rule, Settings, Tls, classic, definition};
+use super::{Filter, Ignored, LabelKind, Route, Rule, Settings, Tls, classic, definition, order};
 use crate::desired::Stack;
 
 /// The routes of the cluster.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Table {
-    /// Routes, by descending priority.
+    /// Routes, in the order in which the proxy tries them.
     pub routes: Vec<Route>,
-    /// Labels and variables without an effect, with the reason.
+    /// Labels and variables that have no effect or close a route, with the reason.
     pub ignored: Vec<Ignored>,
     /// Routes that another service has already.
     pub clashes: Vec<Clash>,
+    /// Routes for host names of other owners.
+    pub overlaps: Vec<Overlap>,
+    /// The protection of the old proxy, including that of one which is a service.
+    pub old_proxy: OldProxy,
+}
+
+/// What the routes depend on, besides the stacks and the settings.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct Surroundings {
+    /// Routes that admins added.
+    pub added: Vec<Route>,
+    /// Owners of host names.
+    pub hosts: Hosts,
+    /// The stored protection of the old proxy.
+    pub old_proxy: OldProxy,
+}
+
+impl Surroundings {
+    /// The stored protection, with that of the proxies which are services of these stacks. A proxy that an operator can
+    /// deploy reads no labels, and must not put its middlewares in front of other owners' routes.
+    #[must_use]
+    pub fn old_proxy_with(&self, stacks: &[&Stack]) -> OldProxy {
+        let mut old = self.old_proxy.clone();
+        if old.is_ignored {
+            return old;
+        }
+        for (project, service) in stacks.iter().flat_map(|stack| active(stack)) {
+            let is_by_admin = self.hosts.owner(&project.name).is_empty()
+                || service.volumes.iter().any(|m| m.kind == MountKind::Bind);
+            if is_by_admin {
+                old.read(&Candidate::from(service));
+            }
+        }
+        old
+    }
 }
 
 /// Two services that ask for the same requests.
@@ -46,16 +83,27 @@ fn active(stack: &Stack) -> impl Iterator<Item = (&Project, &Service)> {
     services.filter_map(|name| Some((&stack.project, stack.project.any_service(name)?)))
 }
 
-/// Combines the routes of all stacks with those that users added.
+/// Combines the routes of all stacks with those that admins added.
 #[must_use]
-pub fn table<'a>(
-    stacks: impl IntoIterator<Item = &'a Stack>,
-    added: impl IntoIterator<Item = Route>,
-    settings: &Settings,
-) -> Table {
+pub fn table(stacks: &[&Stack], surroundings: &Surroundings, settings: &Settings) -> Table {
+    finish(read(stacks, surroundings, settings), &surroundings.hosts)
+}
+
+fn finish(mut table: Table, hosts: &Hosts) -> Table {
+    table.overlaps = hosts.confine(&mut table.routes);
+    (table.routes, table.clashes) = combine(table.routes);
+    table
+}
+
+/// All routes in their order, as their stacks ask for them.
+fn read(stacks: &[&Stack], surroundings: &Surroundings, settings: &Settings) -> Table {
     let (mut routes, mut ignored) = (Vec::new(), Vec::new());
     let mut labelled = Vec::new();
-    for (project, service) in stacks.into_iter().flat_map(active) {
+    let old_proxy = match settings.labels.is_empty() {
+        true => OldProxy::default(),
+        false => surroundings.old_proxy_with(stacks),
+    };
+    for (project, service) in stacks.iter().flat_map(|stack| active(stack)) {
         routes.extend(definition::routes(project, service));
         let name = format!("{}/{}", project.name, service.name);
         let mut add = |(new, unused): (Vec<Route>, Vec<Ignored>)| {
@@ -63,10 +111,15 @@ pub fn table<'a>(
             ignored.extend(unused);
         };
         if settings.labels.contains(&LabelKind::NginxProxy) {
-            add(classic::nginx_proxy(&name, &service.environment, settings));
+            add(classic::nginx_proxy(
+                &name,
+                &service.environment,
+                settings,
+                &old_proxy,
+            ));
         }
         if settings.labels.contains(&LabelKind::Caddy) {
-            add(classic::caddy(&name, &labels(service)));
+            add(classic::caddy(&name, &labels(service), settings));
         }
         if settings.labels.contains(&LabelKind::Traefik) {
             labelled.push((&project.name, &service.name, labels(service)));
@@ -78,10 +131,10 @@ pub fn table<'a>(
         labels,
     });
     let labelled: Vec<Labelled> = labelled.collect();
-    let (new, unused) = traefik::routes(&labelled, settings);
+    let (new, unused) = traefik::routes(&labelled, settings, &old_proxy);
     routes.extend(new);
     ignored.extend(unused);
-    routes.extend(added);
+    routes.extend(surroundings.added.iter().cloned());
     if settings.trusted.is_empty() && !matches!(settings.https, 0 | 443) {
         // Without a load balancer in front, clients reach this port.
         for filter in routes.iter_mut().flat_map(|r| &mut r.filters) {
@@ -92,28 +145,31 @@ pub fn table<'a>(
             }
         }
     }
-    let (routes, clashes) = combine(routes);
+    order::sort(&mut routes);
     Table {
         routes,
         ignored,
-        clashes,
+        old_proxy,
+        ..Table::default()
     }
 }
 
-/// Checks that a stack asks for no requests that another one gets, and for no port of the proxy.
+/// Checks that a stack asks for no requests that another one gets, for no host name of another owner, and for no port of the
+/// proxy. `before` has all stacks as they are now. Returns the new claims to host names.
 ///
 /// # Errors
 /// Who has them.
-pub fn check<'a>(
-    stack: &'a Stack,
-    others: impl IntoIterator<Item = &'a Stack>,
-    added: impl IntoIterator<Item = Route>,
+pub fn check(
+    stack: &Stack,
+    before: &[&Stack],
+    surroundings: &Surroundings,
     settings: Option<&Settings>,
-) -> Result<(), String> {
-    let stacks: Vec<&Stack> = others.into_iter().chain([stack]).collect();
-    let added: Vec<Route> = added.into_iter().collect();
-    if added.is_empty() && !super::is_on(stacks.iter().copied(), settings) {
-        return Ok(());
+) -> Result<BTreeMap<String, Claim>, String> {
+    let name = &stack.project.name;
+    let others = before.iter().copied().filter(|s| s.project.name != *name);
+    let stacks: Vec<&Stack> = others.chain([stack]).collect();
+    if surroundings.added.is_empty() && !super::is_on(stacks.iter().copied(), settings) {
+        return Ok(BTreeMap::new());
     }
     let settings = settings.cloned().unwrap_or_default();
     if let Some((service, port)) = stacks.iter().find_map(|s| port_owner(s, &settings)) {
@@ -122,12 +178,29 @@ pub fn check<'a>(
              another port with `wharfie ingress init`"
         ));
     }
-    let table = table(stacks, added, &settings);
-    let own = format!("{}/", stack.project.name);
+    let after = read(&stacks, surroundings, &settings);
+    let (mut hosts, mut claims) = (surroundings.hosts.clone(), BTreeMap::new());
+    if hosts.lacks_claims(&after.routes) {
+        claims = hosts.existing_claims(&read(before, surroundings, &settings).routes);
+        hosts.claims.extend(claims.clone());
+        claims.extend(hosts.new_claims(&after.routes));
+        hosts.claims.extend(claims.clone());
+    }
+    let table = finish(after, &hosts);
+    let is_refused = |o: &&Overlap| o.taker == *name && o.is_named && !o.is_allowed;
+    if let Some(overlap) = table.overlaps.iter().find(is_refused) {
+        return Err(format!(
+            "the host name {} belongs to {}: use another one, or ask an admin to run `{}`",
+            overlap.host,
+            hosts.describe_owner(&overlap.holder),
+            overlap.command()
+        ));
+    }
+    let own = format!("{name}/");
     let is_own = |c: &&Clash| c.route.starts_with(&own) || c.holder.starts_with(&own);
     match table.clashes.iter().find(is_own) {
         Some(clash) => Err(clash.to_string()),
-        None => Ok(()),
+        None => Ok(claims),
     }
 }
 
@@ -154,18 +227,18 @@ pub fn publisher(stack: &Stack, number: u16, udp: bool) -> Option<String> {
     Some(format!("{}/{}", project.name, service.name))
 }
 
-/// Sorts routes by priority. Of several for the same requests, those of one stack share them, if all have a weight. Others
-/// clash.
-fn combine(mut routes: Vec<Route>) -> (Vec<Route>, Vec<Clash>) {
-    // A route for HTTP or HTTPS alone comes before one for both.
-    let order = |r: &Route| (-r.priority, r.tls == Tls::Any);
-    routes.sort_by(|a, b| order(a).cmp(&order(b)).then_with(|| a.name.cmp(&b.name)));
+/// Of several sorted routes for the same requests, those of one stack share them, if all have a weight. Others clash.
+fn combine(routes: Vec<Route>) -> (Vec<Route>, Vec<Clash>) {
     let stack = |route: &Route| route.name.split('/').next().map(str::to_owned);
     let shares = |route: &Route| route.targets.iter().all(|t| t.weight.is_some());
     let mut combined: Vec<Route> = Vec::with_capacity(routes.len());
     let mut clashes = Vec::new();
     let mut by_text: HashMap<String, Vec<usize>> = HashMap::new();
     for route in routes {
+        if route.is_closed() {
+            combined.push(route);
+            continue;
+        }
         let rule = describe(&route.rule);
         let similar = by_text.entry(rule.clone()).or_default();
         let same = similar.iter().copied().find(|i| {
@@ -218,6 +291,7 @@ pub fn describe(rule: &Rule) -> String {
             }
             rules => each(rules, " with "),
         },
+        Rule::Any(rules) if rules.is_empty() => "no requests".to_owned(),
         Rule::Any(rules) => each(rules, " or "),
         Rule::Not(rule) => format!("not {}", describe(rule)),
         Rule::Host(text) | Rule::PathBelow(text) | Rule::PathPrefix(text) => text.clone(),
@@ -254,6 +328,11 @@ mod tests {
             sticky: None,
             certified: Vec::new(),
         }
+    }
+
+    fn combine(mut routes: Vec<Route>) -> (Vec<Route>, Vec<Clash>) {
+        order::sort(&mut routes);
+        super::combine(routes)
     }
 
     #[test]

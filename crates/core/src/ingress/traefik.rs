@@ -1,22 +1,27 @@
 //! Routes from Traefik's labels, as its Docker and Swarm providers read them.
 //!
-//! A router whose rule or middleware is not understood gets no route: it might protect what it leads to.
+//! A router that is not understood is closed. If it is not even clear which requests it is for, so are all routers of its
+//! stack: only these can lead to the services that it protects.
 
 mod middleware;
+mod router;
 mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::certificates::is_name;
-use super::definition::LABEL_PRIORITY;
-use super::expression;
 use super::filter::Filter;
-use super::{Ignored, Route, Rule, Sticky, Target, Tls};
+use super::old_proxy::OldProxy;
+use super::{Ignored, LabelKind, Route, Sticky, Target};
 
 /// Begins all of Traefik's labels.
 const PREFIX: &str = "traefik.";
 /// Levels of chains of middlewares.
 const MAX_CHAIN: usize = 8;
+
+const UNSUPPORTED: &str = "it is not supported";
+
+/// A label that closes a route, and the reason.
+type Obstacle = (String, String);
 
 /// A service with its labels.
 #[derive(Debug, Clone, Copy)]
@@ -54,31 +59,66 @@ struct Labels<'a> {
     services: BTreeMap<Place, Settings<'a>>,
     middlewares: BTreeMap<Place, Settings<'a>>,
     ignored: Vec<Ignored>,
+    /// Stacks whose routers are all closed.
+    closed_stacks: BTreeSet<String>,
     /// Whether a public authority issues certificates.
     has_authority: bool,
+    /// Whether the proxy has a port for HTTPS.
+    has_https: bool,
 }
 
-/// The routes of services with labels, and the labels that have no effect.
+/// The routes of services with labels, and the labels that have no effect or close routes.
 #[must_use]
-pub fn routes(services: &[Labelled<'_>], cluster: &super::Settings) -> (Vec<Route>, Vec<Ignored>) {
+pub fn routes(
+    services: &[Labelled<'_>],
+    cluster: &super::Settings,
+    old: &OldProxy,
+) -> (Vec<Route>, Vec<Ignored>) {
     let mut labels = Labels {
         has_authority: cluster.acme.is_some(),
+        has_https: cluster.https != 0,
         ..Labels::default()
     };
     for service in services {
         labels.read(service, cluster.exposed_by_default);
     }
-    let mut routes = Vec::new();
-    for ((owner, router), settings) in std::mem::take(&mut labels.routers) {
-        match labels.route(&owner, &router, settings) {
-            Ok(route) => routes.push(route),
-            Err((label, why)) => labels.ignore(&owner, &label, &why),
+    if let Some(why) = old.closing(LabelKind::Traefik) {
+        let owners: BTreeSet<String> = labels.routers.keys().map(|(of, _)| of.clone()).collect();
+        for owner in owners {
+            labels.close_stack(&owner, "traefik.enable", &why);
+        }
+    }
+    let mut routes = labels.routes(old);
+    for route in &mut routes {
+        if labels.closed_stacks.contains(route.stack()) {
+            *route = Route {
+                certified: std::mem::take(&mut route.certified),
+                ..Route::closed(route.name.clone(), route.rule.clone(), route.priority)
+            };
         }
     }
     // Several routers may use the same service or middleware.
     let mut named = BTreeSet::new();
     labels.ignored.retain(|i| named.insert(i.clone()));
     (routes, labels.ignored)
+}
+
+/// Whether a label is one of Traefik's with a misspelt first word, as `treafik.http.routers.web.rule`.
+fn has_misspelt_prefix(label: &str) -> bool {
+    let (first, rest) = label.split_once('.').unwrap_or_default();
+    let is_similar = first.starts_with('t') && (6..=8).contains(&first.len());
+    is_similar && rest.starts_with("http.") && rest.matches('.').count() >= 3
+}
+
+/// Whether a label that Wharfie does not know may have been meant for a router. Traefik itself skips those of its version 1,
+/// and short ones that people invent for constraints.
+fn may_concern_routers(key: &str) -> bool {
+    let first = key.split('.').next().unwrap_or_default();
+    let is_version_1 = key
+        .split('.')
+        .take(2)
+        .any(|w| matches!(w, "frontend" | "backend"));
+    first.starts_with("http") || (key.matches('.').count() >= 3 && first != "tls" && !is_version_1)
 }
 
 /// A boolean, as Go reads it.
@@ -120,43 +160,44 @@ fn definitions(
 
 impl<'a> Labels<'a> {
     fn ignore(&mut self, owner: &str, label: &str, why: &str) {
-        self.ignored.push(Ignored {
-            service: owner.to_owned(),
-            what: label.to_owned(),
-            why: why.to_owned(),
-        });
+        self.ignored.push(Ignored::new(owner, label, why));
+    }
+
+    fn close_stack(&mut self, owner: &str, label: &str, why: &str) {
+        let routes = "every router of the stack";
+        self.ignored
+            .push(Ignored::closing(owner, label, why, routes));
+        self.closed_stacks.insert(stack_of(owner).to_owned());
     }
 
     fn read(&mut self, service: &Labelled<'a>, exposed_by_default: bool) {
         let owner = service.name();
-        let labels = service.labels.iter();
-        let own: Vec<(String, &str, &str)> = labels
-            .filter_map(|(label, value)| {
-                let lower = label.to_ascii_lowercase();
-                let rest = lower.strip_prefix(PREFIX)?.to_owned();
-                Some((rest, label.as_str(), value.as_str()))
-            })
-            .collect();
-        let enabled = own.iter().find(|(key, ..)| key == "enable");
-        let enabled = match enabled.map(|(_, label, value)| (label, flag(value))) {
-            Some((label, None)) => {
-                return self.ignore(
-                    &owner,
-                    label,
-                    "it is neither true nor false, so there is no route",
-                );
+        let (mut own, mut unknown) = (Vec::new(), Vec::new());
+        for (label, value) in service.labels {
+            let lower = label.to_ascii_lowercase();
+            match lower.strip_prefix(PREFIX) {
+                Some(key) => own.push((key.to_owned(), label.as_str(), value.as_str())),
+                None if has_misspelt_prefix(&lower) => unknown.push(label.as_str()),
+                None => {}
             }
-            Some((_, enabled)) => enabled,
-            None => None,
-        };
+        }
+        let enable = own.iter().find(|(key, ..)| key == "enable");
+        let enabled = enable.and_then(|(.., value)| flag(value));
         let Some((_, first, _)) = own.first().filter(|_| enabled != Some(false)) else {
             return;
         };
-        if enabled.is_none() && !exposed_by_default {
+        let is_short = |key: &str| !key.contains('.') && key.starts_with('e');
+        let unclear = own
+            .iter()
+            .find(|(key, ..)| enabled.is_none() && is_short(key));
+        if let Some((_, label, _)) = unclear {
+            self.close_stack(&owner, label, "it is not traefik.enable with true or false");
+        } else if enabled.is_none() && !exposed_by_default {
             let why = "the service has no route without `traefik.enable=true`: add that label, or run \
                        `wharfie ingress init --exposed-by-default true`";
             return self.ignore(&owner, first, why);
         }
+        let mut is_for_http = true;
         for (key, label, value) in own {
             let mut parts = key.splitn(4, '.');
             let parts = [(); 4].map(|()| parts.next().unwrap_or_default());
@@ -166,15 +207,19 @@ impl<'a> Labels<'a> {
                 ["http", "services", ..] => &mut self.services,
                 ["http", "middlewares", ..] => &mut self.middlewares,
                 ["tcp" | "udp", ..] => {
-                    self.ignore(
-                        &owner,
-                        label,
-                        "only HTTP is routed: publish the port with `ports`",
-                    );
+                    let why = "only HTTP is routed: publish the port with `ports`";
+                    self.ignore(&owner, label, why);
+                    is_for_http = false;
+                    continue;
+                }
+                _ if may_concern_routers(&key) => {
+                    unknown.push(label);
                     continue;
                 }
                 _ => {
-                    self.ignore(&owner, label, "it is not supported");
+                    // The default router would lack the protection of version 1.
+                    is_for_http &= !key.contains("frontend.");
+                    self.ignore(&owner, label, UNSUPPORTED);
                     continue;
                 }
             };
@@ -182,158 +227,27 @@ impl<'a> Labels<'a> {
             let settings = kinds.entry(place).or_default();
             settings.insert(parts[3].to_owned(), Setting { value, label });
         }
-        let has_router = self.routers.keys().any(|(of, _)| *of == owner);
-        let has_service = self.services.keys().any(|(of, _)| *of == owner);
-        if (enabled == Some(true) || has_service) && !has_router {
+        for label in unknown {
+            self.close_stack(&owner, label, "Traefik has no such label");
+        }
+        let has = |all: &BTreeMap<Place, Settings<'_>>| {
+            let mut from = all.range((owner.clone(), String::new())..);
+            from.next().is_some_and(|((of, _), _)| *of == owner)
+        };
+        if ((enabled == Some(true) && is_for_http) || has(&self.services)) && !has(&self.routers) {
             // As with Traefik's default rule.
             let place = (owner, format!("{}-{}", service.service, service.stack));
             self.routers.insert(place, Settings::new());
         }
     }
 
-    /// The route of a router, or the label that prevents it, with the reason.
-    fn route(
-        &mut self,
-        owner: &str,
-        router: &str,
-        mut settings: Settings<'a>,
-    ) -> Result<Route, (String, String)> {
-        let mut take = |name: &str| settings.remove(name);
-        let (rule, length) = match take("rule") {
-            Some(set) => {
-                let rule = expression::parse(set.value);
-                let rule = rule.map_err(|why| (set.label.to_owned(), why))?;
-                (rule, set.value.len())
-            }
-            None => {
-                let (stack, service) = owner.split_once('/').unwrap_or_default();
-                let host = format!("{service}-{stack}").replace('_', "-");
-                let length = host.len() + "Host(``)".len();
-                (Rule::Host(host.to_ascii_lowercase()), length)
-            }
-        };
-        let mut priority = i64::try_from(length).unwrap_or(i64::MAX);
-        if let Some(set) = take("priority") {
-            let given: Result<i64, _> = set.value.trim().parse();
-            let given =
-                given.map_err(|_| (set.label.to_owned(), "it is not a number".to_owned()))?;
-            if given != 0 {
-                priority = given;
-            }
-        }
-        let entry_points = take("entrypoints");
-        let middlewares = take("middlewares");
-        let service = take("service");
-        settings.remove("rulesyntax");
-        let tls: Vec<(String, Setting<'a>)> = settings
-            .extract_if(.., |name, _| name.starts_with("tls"))
-            .collect();
-        let options = tls.iter().find(|(name, _)| name == "tls.options");
-        if let Some((_, set)) = options.filter(|(_, s)| local_name(s.value) != Some("default")) {
-            let why = "it may ask for client certificates, which is not supported";
-            return Err((set.label.to_owned(), why.to_owned()));
-        }
-        let certified = self.certified(owner, &tls);
-        let tls = tls
-            .iter()
-            .any(|(_, s)| !s.value.eq_ignore_ascii_case("false"));
-        for set in settings.values() {
-            self.ignore(owner, set.label, "it is not supported");
-        }
-        let (targets, sticky) = self.targets(owner, service)?;
-        let mut filters = Vec::new();
-        if let Some(set) = middlewares {
-            for name in set.value.split(',').filter(|n| !n.trim().is_empty()) {
-                let found = self.filters(owner, name, 0);
-                filters.extend(found.map_err(|why| (set.label.to_owned(), why))?);
-            }
-        }
-        Ok(Route {
-            name: format!("{owner}/{router}"),
-            rule,
-            priority: LABEL_PRIORITY + priority.clamp(0, LABEL_PRIORITY - 1),
-            tls: self.entry_points(owner, entry_points.as_ref(), tls)?,
-            filters,
-            targets,
-            sticky,
-            certified,
-        })
-    }
-
-    /// The names in a router's `tls.domains`.
-    fn certified(&mut self, owner: &str, tls: &[(String, Setting<'a>)]) -> Vec<String> {
-        let mut names = Vec::new();
-        for (option, set) in tls {
-            let of_domain = option.strip_prefix("tls.domains[");
-            match (option.as_str(), of_domain.and_then(|o| o.split_once("]."))) {
-                ("tls.certresolver", _) if !self.has_authority => {
-                    self.ignore(owner, set.label, Ignored::NO_AUTHORITY);
-                }
-                ("tls" | "tls.options" | "tls.certresolver", _) => {}
-                (_, Some((_, part))) if part == "main" || part.starts_with("sans") => {
-                    for name in set
-                        .value
-                        .split(',')
-                        .map(str::trim)
-                        .filter(|n| !n.is_empty())
-                    {
-                        match is_name(name) {
-                            true => names.push(name.to_ascii_lowercase()),
-                            false => self.ignore(
-                                owner,
-                                set.label,
-                                &format!("{name:?} is not a host name"),
-                            ),
-                        }
-                    }
-                }
-                _ => self.ignore(owner, set.label, "it is not supported"),
-            }
-        }
-        names
-    }
-
-    /// Which requests a router serves, by the entry points that most installations have.
-    fn entry_points(
-        &mut self,
-        owner: &str,
-        set: Option<&Setting<'a>>,
-        tls: bool,
-    ) -> Result<Tls, (String, String)> {
-        let (mut plain, mut secure) = (set.is_none(), set.is_none());
-        if let Some(set) = set {
-            let mut unknown = Vec::new();
-            let names = set.value.to_ascii_lowercase();
-            for name in names.split(',').map(str::trim).filter(|n| !n.is_empty()) {
-                match name {
-                    "web" | "http" => plain = true,
-                    "websecure" | "https" | "web-secure" => secure = true,
-                    other => unknown.push(other.to_owned()),
-                }
-            }
-            let why = format!("entry point {} is not known", unknown.join(", "));
-            match (unknown.is_empty(), plain || secure) {
-                (true, _) => {}
-                (_, true) => self.ignore(owner, set.label, &why),
-                // It may be for another network.
-                _ => return Err((set.label.to_owned(), why)),
-            }
-        }
-        Ok(match (plain, secure) {
-            _ if tls => Tls::Only,
-            (true, false) => Tls::Never,
-            (false, true) => Tls::Only,
-            _ => Tls::Any,
-        })
-    }
-
     /// Where a router leads to, and the cookie for sticky sessions.
     fn targets(
         &mut self,
         owner: &str,
-        named: Option<Setting<'a>>,
-    ) -> Result<(Vec<Target>, Option<Sticky>), (String, String)> {
-        let place = match &named {
+        named: Option<&Setting<'a>>,
+    ) -> Result<(Vec<Target>, Option<Sticky>), Obstacle> {
+        let place = match named {
             Some(set) => {
                 let failed = |why: String| (set.label.to_owned(), why);
                 let name = local_name(set.value).ok_or_else(|| {
@@ -393,6 +307,9 @@ impl<'a> Labels<'a> {
             if depth >= MAX_CHAIN {
                 return Err(format!("middleware {wanted} contains itself"));
             }
+            if let Some(label) = options.needed() {
+                return Err(format!("middleware {wanted}: {label} is not supported"));
+            }
             let mut filters = Vec::new();
             for name in chain.split(',') {
                 filters.extend(self.filters(owner, name, depth + 1)?);
@@ -403,26 +320,17 @@ impl<'a> Labels<'a> {
             None => options.filters(),
             Some((value, label)) => {
                 let set = Setting { value, label };
-                let (mut targets, _) = self.targets(&place.0, Some(set)).map_err(|(_, why)| why)?;
+                let (mut targets, _) =
+                    self.targets(&place.0, Some(&set)).map_err(|(_, why)| why)?;
                 options.error_pages(targets.remove(0)).map(|f| vec![f])
             }
         };
         let filters = filters.map_err(|why| format!("middleware {wanted}: {why}"))?;
-        let protects = |f: &Filter| {
-            matches!(
-                f,
-                Filter::Allow(_) | Filter::BasicAuth(_) | Filter::RateLimit { .. }
-            )
-        };
-        if let Some(label) = options
-            .unused()
-            .next()
-            .filter(|_| filters.iter().any(protects))
-        {
+        if let Some(label) = options.needed() {
             return Err(format!("middleware {wanted}: {label} is not supported"));
         }
         for label in options.unused() {
-            self.ignore(&place.0, label, "it is not supported");
+            self.ignore(&place.0, label, UNSUPPORTED);
         }
         Ok(filters)
     }

@@ -167,7 +167,8 @@ pub fn project_with(stack: &Stack, others: impl IntoIterator<Item = Service>) ->
 }
 
 /// A stack in which some of its jobs are ordinary services, for placement.
-pub(crate) fn stack_with<'a>(stack: &Stack, jobs: impl IntoIterator<Item = &'a Service>) -> Stack {
+#[must_use]
+pub fn stack_with<'a>(stack: &Stack, jobs: impl IntoIterator<Item = &'a Service>) -> Stack {
     let project = project_with(stack, jobs.into_iter().map(as_task));
     Stack {
         active: project.services.keys().cloned().collect(),

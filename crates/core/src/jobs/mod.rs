@@ -19,8 +19,9 @@ pub mod vote;
 
 use std::collections::BTreeMap;
 
+pub(crate) use desired::check;
+pub use desired::stack_with;
 pub use desired::{JobVersion, as_task, project_with, update_versions};
-pub(crate) use desired::{check, stack_with};
 pub use journal::{Attempt, Journal, Reported};
 pub use ledger::{LEDGER, Ledger, Ledgers, Outcome, Run, RunState, TaskId};
 pub use placement::{SnapshotSurroundings, close_unfit_nodes, other_scheduler};

@@ -98,6 +98,9 @@ impl<'a> SnapshotSurroundings<'a> {
         let (whole, name) = (&self.entry.stack, &service.name);
         let stack = stack_with(whole, [service]);
         if self.snapshot.is_alone() {
+            if let Some(why) = crate::volumes::held_services(self.snapshot, &stack).remove(name) {
+                return Err(why);
+            }
             return Ok((1..=stack.count(name))
                 .map(|n| (n, self.snapshot.me().to_owned()))
                 .collect());

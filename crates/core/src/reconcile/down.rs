@@ -29,6 +29,9 @@ pub struct DownOptions {
     pub services: Vec<String>,
     /// Also remove volumes: the project's named volumes, and anonymous ones.
     pub volumes: bool,
+    /// The copies of volumes that may be removed. The coordinator sets it in a cluster of several nodes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub used_volumes: Option<Box<crate::volumes::UsedVolumes>>,
     /// Also remove images.
     pub images: Option<RemoveImages>,
     /// Remove containers of services that are not in the project.
@@ -166,9 +169,8 @@ fn remove_resources(
             .containers
             .iter()
             .filter(removed)
-            .flat_map(|c| &c.mounts)
-            .map(|(source, _)| source.clone())
-            .filter(|s| s.len() == 64 && s.bytes().all(|b| b.is_ascii_hexdigit()))
+            .flat_map(Container::anonymous_volumes)
+            .cloned()
             .collect();
         anonymous.sort();
         anonymous.dedup();

@@ -118,6 +118,7 @@ pub fn signal(observed: &Observed, services: &[String], signal: &str) -> Plan {
 
 fn down(observed: &Observed, services: &[String], timeout: Option<i64>, volumes: bool) -> Plan {
     let options = DownOptions {
+        used_volumes: None,
         services: services.to_vec(),
         volumes,
         images: None,

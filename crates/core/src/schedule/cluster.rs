@@ -20,6 +20,8 @@ pub struct Cluster<'a> {
     /// Hashes of the node ids.
     pub(super) hashes: Vec<u64>,
     pub(super) volumes: &'a BTreeMap<String, String>,
+    /// Numbers of the tasks that have written to anonymous volumes, by stack and service.
+    pub(super) anchored: BTreeMap<String, BTreeMap<String, std::collections::BTreeSet<u32>>>,
     /// Kinds of generic resources that any node declares.
     pub(super) kinds: Vec<&'a str>,
     /// Declared amounts of these kinds, grouped by node.
@@ -95,6 +97,7 @@ impl<'a> Cluster<'a> {
             hashes: nodes.iter().map(|n| hash::text(&n.id)).collect(),
             used: Usage::new(nodes.len(), kinds.len()),
             volumes,
+            anchored: BTreeMap::new(),
             kinds,
             declared,
             ids,
@@ -104,6 +107,24 @@ impl<'a> Cluster<'a> {
             ports,
             nodes,
         }
+    }
+
+    /// Id of the node that a volume is tied to.
+    pub(super) fn tie(&self, volume: &str) -> Option<&'a str> {
+        let node = self.volumes.get(volume).map(String::as_str);
+        node.filter(|node| *node != crate::volumes::GIVEN_UP)
+    }
+
+    /// Notes which tasks of a stack have written to anonymous volumes.
+    pub fn anchor(&mut self, stack: &str, assignments: &crate::assignment::Assignments) {
+        let anchored = assignments.iter().filter(|(_, a)| !a.anchored.is_empty());
+        let anchored: BTreeMap<_, _> = anchored
+            .map(|(s, a)| (s.clone(), a.anchored.clone()))
+            .collect();
+        match anchored.is_empty() {
+            true => self.anchored.remove(stack),
+            false => self.anchored.insert(stack.to_owned(), anchored),
+        };
     }
 
     /// Counts the tasks of a stack. They replace what was counted for the stack before.

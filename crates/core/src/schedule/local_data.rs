@@ -21,16 +21,22 @@ const COMMON: [&str; 9] = [
 
 /// The local data of a service.
 #[derive(Debug, Clone, Default)]
-pub(super) struct LocalData {
+pub struct LocalData {
     /// Local volumes: names on the Engine, and whether they are external.
-    pub(super) volumes: Vec<(String, bool)>,
+    pub volumes: Vec<(String, bool)>,
     /// A host path with data that other nodes do not have.
-    pub(super) host_path: Option<String>,
+    pub host_path: Option<String>,
 }
 
 impl LocalData {
-    pub(super) fn of(project: &Project, service: &Service) -> Self {
-        if extension::volumes(project, service) == extension::Volumes::Fresh {
+    /// A global service has none: it has data of its own on each node.
+    #[must_use]
+    pub fn of(project: &Project, service: &Service) -> Self {
+        let is_global = service
+            .deploy
+            .as_ref()
+            .is_some_and(|d| d.mode.starts_with("global"));
+        if is_global || extension::volumes(project, service) == extension::Volumes::Fresh {
             return Self::default();
         }
         let mut data = Self::default();

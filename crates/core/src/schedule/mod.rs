@@ -21,6 +21,7 @@ mod choose;
 mod cluster;
 mod constraint;
 pub(crate) mod hash;
+mod holders;
 mod local_data;
 mod needs;
 mod node;
@@ -36,7 +37,8 @@ pub use allowed::allowed_nodes;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
 pub use hash::coordinator;
-pub use local_data::{is_data_path, is_shared_volume};
+pub use holders::volume_holders;
+pub use local_data::{LocalData, is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
 

@@ -32,6 +32,8 @@ pub struct Node {
     pub silence: Option<Millis>,
     /// Names of its images, as Engines list them.
     pub images: BTreeSet<String>,
+    /// Names of its local volumes. `None` if they are not known.
+    pub volumes: Option<std::sync::Arc<BTreeSet<String>>>,
     /// Host ports in use by anything other than Wharfie's tasks.
     pub ports: BTreeSet<Port>,
 }

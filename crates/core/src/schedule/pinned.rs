@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use super::holders::ANONYMOUS_DATA;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE, Reasons};
 use super::{Readiness, reasons};
 
@@ -37,9 +38,21 @@ impl Placer<'_> {
         let g = &self.groups[group];
         let mut ties: Vec<(&str, String)> = Vec::new();
         for name in g.volumes.keys() {
-            if let Some(id) = self.cluster.volumes.get(name) {
-                ties.push((id, format!("its volume {name}")));
+            match self.holders(group, name).as_slice() {
+                [] => {}
+                [id] => ties.push((id, format!("its volume {name}"))),
+                several => {
+                    let nodes = several.iter().filter_map(|id| self.cluster.index(id));
+                    let names: Vec<&str> = nodes.map(|n| &*self.cluster.node(n).name).collect();
+                    return RequiredNode::Unavailable(format!(
+                        "waits because {} each have a volume {name}: `wharfie volume rm --node NODE {name}` removes one",
+                        names.join(" and ")
+                    ));
+                }
             }
+        }
+        if let Some(node) = self.anchor_of(group).filter(|_| !g.has_local_data()) {
+            ties.push((&self.cluster.node(node).id, ANONYMOUS_DATA.to_owned()));
         }
         let files = g.host_path.as_ref().map(|path| format!("its path {path}"));
         if let Some(files) = &files
@@ -61,8 +74,15 @@ impl Placer<'_> {
             let Some((index, slot)) = self.first_assigned(group) else {
                 return RequiredNode::Any;
             };
-            let volume = g.volumes.keys().next().map(|v| format!("its volume {v}"));
-            let what = volume.or(files).unwrap_or_default();
+            // Volumes in this list without a node were given up.
+            let mut kept = g
+                .volumes
+                .keys()
+                .filter(|v| !self.cluster.volumes.contains_key(*v));
+            let volume = kept.next().map(|v| format!("its volume {v}"));
+            let Some(what) = volume.or(files) else {
+                return RequiredNode::Any;
+            };
             return match self.previous[index][slot] {
                 REMOVED_NODE => RequiredNode::Unavailable(format!(
                     "waits for a node that is no longer a member, which has {what}"

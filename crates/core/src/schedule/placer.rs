@@ -131,9 +131,8 @@ impl<'p> Placer<'p> {
             if self.specs[i].global {
                 return self.missing(i).next().is_some();
             }
-            let unknown = |(v, external): (&String, &bool)| {
-                !external && !self.cluster.volumes.contains_key(v)
-            };
+            let unknown =
+                |(v, external): (&String, &bool)| !external && self.cluster.tie(v).is_none();
             group.volumes.iter().any(unknown)
                 || blocked.is_none()
                     && group
@@ -199,7 +198,8 @@ impl<'p> Placer<'p> {
     fn awaited_node(&self, group: usize) -> Option<String> {
         let g = &self.groups[group];
         let specs = g.members.iter().map(|i| &self.specs[*i]);
-        if g.has_local_data() || specs.clone().any(|spec| spec.global) {
+        let has_data = g.has_local_data() || self.anchor_of(group).is_some();
+        if has_data || specs.clone().any(|spec| spec.global) {
             return None;
         }
         let move_after = specs.map(|spec| spec.move_after).max()?;
@@ -248,9 +248,10 @@ impl<'p> Placer<'p> {
             }
             let here = &mut own[node as usize];
             let own_reserved = || self.own_reserved(node);
-            if self
-                .capacity
-                .can_keep(node, &self.specs[index], *here, own_reserved)
+            if self.is_anchored(index, slot)
+                || self
+                    .capacity
+                    .can_keep(node, &self.specs[index], *here, own_reserved)
             {
                 *here += 1;
                 self.assign(index, slot, node);
@@ -311,8 +312,12 @@ impl<'p> Placer<'p> {
             if matches!(self.required_node(group), RequiredNode::Unavailable(_)) {
                 continue;
             }
+            // A volume that was given up gets no tie to the lost node, where its tasks wait if they fit nowhere else.
+            let is_there = |volume: &String| {
+                self.cluster.is_ready(node) || !self.cluster.volumes.contains_key(volume)
+            };
             for (volume, external) in &g.volumes {
-                if !external && !self.cluster.volumes.contains_key(volume) {
+                if !external && self.cluster.tie(volume).is_none() && is_there(volume) {
                     let id = self.cluster.node(node).id.clone();
                     placement.volumes.insert(volume.clone(), id);
                 }

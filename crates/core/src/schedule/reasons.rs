@@ -317,7 +317,10 @@ impl Placer<'_> {
                             on: Some(on),
                             why: why.clone(),
                         },
-                        None => match gone(&on).filter(|_| spec.global).or_else(|| away(&on)) {
+                        None => match (self.awaited_anchor(index, slot as usize - 1))
+                            .or_else(|| gone(&on).filter(|_| spec.global))
+                            .or_else(|| away(&on))
+                        {
                             Some(why) => Verdict::Waits { on: Some(on), why },
                             None => Verdict::Stays { on },
                         },

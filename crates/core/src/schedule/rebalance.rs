@@ -41,7 +41,9 @@ impl Placer<'_> {
         let mut slots = vec![BinaryHeap::new(); own.len()];
         let assigned = self.assigned[index].iter().enumerate();
         for (slot, node) in assigned.filter(|(_, n)| **n < REMOVED_NODE) {
-            slots[*node as usize].push(slot);
+            if !self.is_anchored(index, slot) {
+                slots[*node as usize].push(slot);
+            }
             own[*node as usize] += 1;
             branches.count(*node);
         }

@@ -99,11 +99,7 @@ impl<'s> ServiceSpec<'s> {
             move_after: extension::move_after(project, service),
             image: cluster.with_image(&names::image(project, service)),
             hash: hash::pair(hash::text(&project.name), hash::text(name)),
-            local_data: if global {
-                LocalData::default()
-            } else {
-                LocalData::of(project, service)
-            },
+            local_data: LocalData::of(project, service),
             uses: shared::joined_services(service).collect(),
             sidecars: Vec::new(),
         }
@@ -236,7 +232,7 @@ impl Group {
         groups.sort_by_cached_key(|group| {
             let needs = group.needs(specs);
             let weight = share(needs.cpus, cpus).max(share(needs.memory, memory));
-            let known = |v: &String| cluster.volumes.contains_key(v);
+            let known = |v: &String| cluster.tie(v).is_some();
             let class = match specs[group.members[0]].global {
                 true => 0,
                 false if group.volumes.keys().any(known) => 1,

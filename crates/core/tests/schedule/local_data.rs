@@ -362,3 +362,80 @@ fn pods_are_spread_and_move_as_a_whole() {
         ]
     );
 }
+
+fn with_volume(world: &mut TestCluster, holders: &[&str]) {
+    for node in &mut world.nodes {
+        let has = holders.contains(&node.name.as_str());
+        node.volumes = Some(std::sync::Arc::new(
+            has.then(|| "shop_data".to_owned()).into_iter().collect(),
+        ));
+    }
+}
+
+#[test]
+fn a_volume_without_a_tie_is_found_where_it_is() {
+    let mut world = TestCluster::of(nodes(["a", "b", "c"]));
+    for node in ["a", "b", "c"] {
+        with_volume(&mut world, &[node]);
+        // Also if the service ran elsewhere before it got the volume.
+        for current in ["", "db/1 a"] {
+            assert_eq!(world.place(&db(1), current), format!("db/1 {node}"));
+        }
+    }
+    with_volume(&mut world, &["a", "c"]);
+    let placed = world.explain(&db(1), "");
+    assert!(placed.tasks.is_empty() && placed.volumes.is_empty());
+    assert!(world.why(&db(1), "")[0].contains("a and c each have a volume shop_data"));
+    assert_eq!(world.place(&db(1), "db/1 c"), "db/1 c");
+    let chosen = stack([mounting(constrained("db", "node.hostname == c"), "data")]);
+    assert_eq!(world.place(&chosen, ""), "db/1 c");
+    with_volume(&mut world, &["c"]);
+    world.nodes[2].readiness = gone();
+    assert_eq!(world.place(&db(1), ""), "");
+}
+
+#[test]
+fn a_volume_that_was_given_up_no_longer_holds_its_task() {
+    let mut world = TestCluster::of(nodes(["a", "b"]));
+    with_volume(&mut world, &["b"]);
+    world.nodes[1].readiness = gone();
+    assert_eq!(world.place(&db(1), "db/1 b"), "db/1 b");
+    world.volumes.insert(
+        "shop_data".to_owned(),
+        wharfie_core::volumes::GIVEN_UP.to_owned(),
+    );
+    for current in ["db/1 b", "db/1 removed"] {
+        let placed = world.explain(&db(1), current);
+        assert_eq!(
+            (
+                text(&placed.tasks).as_str(),
+                placed.volumes["shop_data"].as_str()
+            ),
+            ("db/1 a", "id-a")
+        );
+    }
+}
+
+#[test]
+fn a_task_stays_with_the_data_in_its_anonymous_volume() {
+    let mut world = TestCluster::of(nodes(["a", "b"]));
+    world.nodes[1].readiness = gone();
+    let mut web = stack([replicated("web", 2)]);
+    let assignment = wharfie_core::assignment::Assignment {
+        anchored: [2].into(),
+        ..Default::default()
+    };
+    let mut cluster = world.cluster();
+    cluster.anchor("shop", &[("web".to_owned(), assignment)].into());
+    let (current, none) = (tasks("web/1 b, web/2 b"), tasks(""));
+    let placed = wharfie_core::schedule::explain(&web, &current, &none, &cluster);
+    assert_eq!(text(&placed.tasks), "web/1 a, web/2 b");
+    assert!(format!("{:?}", placed.decisions[1]).contains("data in an anonymous volume"));
+    web.project
+        .extensions
+        .insert("x-wharfie".to_owned(), json!({"volumes": "fresh"}));
+    assert_eq!(
+        text(&wharfie_core::schedule::place(&web, &current, &none, &cluster).tasks),
+        "web/1 a, web/2 a"
+    );
+}

@@ -89,7 +89,12 @@ impl Progress {
             Message::Noted { why } => {
                 self.set(why, Tone::Neutral, "Applies the change when it is back")
             }
-            Message::Done { .. } | Message::Failed { .. } => {}
+            Message::Done { warnings, .. } => {
+                for warning in warnings {
+                    self.set(warning, Tone::Neutral, "Not done");
+                }
+            }
+            Message::Failed { .. } => {}
         };
         let stack = wharfie_api::percent_encode(view.params.get("stack"));
         let changed = view.api.change_stack(&stack, request, follow).await;

@@ -100,10 +100,17 @@ pub(crate) async fn on_container(call: &Call<'_>, on: OnContainer) -> Result<Res
 fn inspect(call: &Call<'_>, container: &Found<'_>) -> Result<Response> {
     let reveals = call.reveals(container.id(), Some(container.labels()));
     let Found { node, json, .. } = container;
-    if reveals && let Some(marked) = splice::mark_description(json, &node.name) {
+    let address = super::ports::address_for(call, node, json);
+    if reveals
+        && address.is_none()
+        && let Some(marked) = splice::mark_description(json, &node.name)
+    {
         return Ok(raw_json_response(StatusCode::OK, marked.into()));
     }
     let mut object = parse(node, json)?;
+    if let Some(address) = address {
+        super::ports::locate_described(&mut object, address);
+    }
     if !reveals {
         redact::container(&mut object);
     }

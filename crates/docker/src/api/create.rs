@@ -36,6 +36,7 @@ const MAX_REFERENCES: usize = 256;
 pub(crate) struct Reservation {
     node: String,
     name: String,
+    project: String,
     ports: Vec<Port>,
     /// Its id, and when it was created. The request holds the other reference while it runs.
     created: Arc<OnceLock<(String, Instant)>>,
@@ -52,7 +53,9 @@ struct Referred<'n> {
 pub(crate) async fn container(call: &Call<'_>) -> Result<Response> {
     let name = call.query.get("name").trim_start_matches('/');
     call.note_object(name);
-    let mut body = call.json(shape::CREATE).await?;
+    let mut secrets = Vec::new();
+    let take = |body: &mut Value| secrets = take_prepared_mounts(call, body);
+    let mut body = call.json_without(shape::CREATE, take).await?;
     let references = References::of(&body.value);
     if references.containers.len() + references.networks.len() + references.volumes.len()
         > MAX_REFERENCES
@@ -73,13 +76,26 @@ pub(crate) async fn container(call: &Call<'_>) -> Result<Response> {
         look_up(call, &references),
         require_free_name(call, name)
     )?;
-    let wishes = wishes(&body.value, &references, &referred);
+    let mut wishes = wishes(&body.value, &references, &referred);
+    if !call.is_pinned {
+        let named = references.volumes.iter().zip(&referred.volumes);
+        for (name, found) in named {
+            wishes
+                .ties
+                .extend(tie_of_volume(call, name, found, &wishes)?);
+        }
+    }
     let (node, created) = reserve(call, name, wishes, &copies)?;
     call.note_node(node);
     let image = bring_image(call, &image, &copies, node).await?;
     if !call.is_admin() {
         check_image_labels(call, &mut body.value, &image)?;
         check_references(call, &mut body.value, &references, &referred, node).await?;
+    }
+    if !secrets.is_empty() {
+        let config = &mut body.value["HostConfig"];
+        secrets.extend_from_slice(items(&config["Mounts"]));
+        set(config, "Mounts", secrets);
     }
     let mut answer = call
         .engines()
@@ -107,6 +123,90 @@ pub(crate) async fn container(call: &Call<'_>) -> Result<Response> {
     }
     set(&mut answer, "Warnings", warnings);
     Ok(json_response(StatusCode::CREATED, &answer))
+}
+
+/// Removes the mounts of the secrets that an agent has prepared for the caller's `wharfie run` from a body.
+fn take_prepared_mounts(call: &Call<'_>, body: &mut Value) -> Vec<Value> {
+    let mounts = body
+        .pointer_mut("/HostConfig/Mounts")
+        .and_then(Value::as_array_mut);
+    let (Some(mounts), Ok(node), true) = (mounts, call.home(), call.is_pinned) else {
+        return Vec::new();
+    };
+    let cluster = &call.gateway.cluster;
+    let prepared = mounts.extract_if(.., |m| {
+        cluster.is_prepared(call.who, node, text(&m["Source"]))
+    });
+    prepared
+        .map(|m| json!({"Type": "bind", "Source": m["Source"], "Target": text(&m["Target"]), "ReadOnly": true}))
+        .collect()
+}
+
+/// The one node on which a container may use a volume, if the nodes that answer do not tell. An Engine would create an empty one.
+fn tie_of_volume(
+    call: &Call<'_>,
+    name: &str,
+    found: &[Found<'_>],
+    wishes: &Wishes,
+) -> Result<Option<Tie>> {
+    // The client has chosen among the copies.
+    let names_node = !wishes.node.is_empty() || !wishes.constraints.is_empty();
+    if names_node && !found.is_empty() {
+        return Ok(None);
+    }
+    let tied = call.gateway.cluster.volume_node(name);
+    let is_reported = |node: &&Node| {
+        let volumes = node
+            .report
+            .as_ref()
+            .and_then(|report| report.volumes.as_ref());
+        tied.is_none() && call.is_left_out(node) && volumes.is_some_and(|all| all.contains(name))
+    };
+    let id = match tied.as_deref().filter(|id| !id.is_empty()) {
+        Some(id) => id,
+        None => {
+            let local = found
+                .iter()
+                .filter(|f| f.object["Driver"] == "local" && f.object["Options"]["o"].is_null());
+            let nodes: Vec<&Node> = local
+                .map(|f| f.node)
+                .chain(call.nodes.iter().filter(is_reported))
+                .collect();
+            // A network or a container may leave only one of them.
+            let is_allowed = |node: &&&Node| {
+                wishes.ties.iter().all(|tie| tie.nodes.contains(&node.id)) || call.is_left_out(node)
+            };
+            match nodes.iter().filter(is_allowed).collect::<Vec<_>>()[..] {
+                [] => return Ok(None),
+                [node] => &node.id,
+                ref several => {
+                    let describe = |node: &&&Node| match found.iter().find(|f| f.node.id == node.id)
+                    {
+                        Some(copy) => format!(
+                            "{} (created {})",
+                            node.name,
+                            text(&copy.object["CreatedAt"])
+                        ),
+                        None => format!("{} (does not answer)", node.name),
+                    };
+                    return Err(Error::conflict(format!(
+                        "several nodes have a volume {name}: {}. Choose one with the label {NODE_LABEL}; `wharfie volume ls --size` shows their sizes",
+                        several.iter().map(describe).collect::<Vec<_>>().join(", ")
+                    )));
+                }
+            }
+        }
+    };
+    match call.nodes.iter().find(|node| node.id == id) {
+        Some(node) if !call.is_left_out(node) => Ok(Some(Tie {
+            what: format!("volume {name}"),
+            nodes: vec![node.id.clone()],
+        })),
+        node => Err(Error::unavailable(format!(
+            "volume {name} is on {}, which does not answer",
+            node.map_or("a removed node", |node| &node.name)
+        ))),
+    }
 }
 
 async fn look_up<'n>(call: &'n Call<'_>, references: &References) -> Result<Referred<'n>> {
@@ -167,7 +267,8 @@ fn wishes(body: &Value, references: &References, referred: &Referred<'_>) -> Wis
             .chain(volumes)
             .flatten()
             .collect(),
-        has_host_paths: references.has_host_paths,
+        project: label(labels::PROJECT),
+        is_for_this_host: references.has_host_paths || super::ports::needs_this_host(body),
         ports: references.ports.clone(),
         memory: limit("Memory"),
         cpus: limit("NanoCpus") / 1_000_000,
@@ -221,8 +322,13 @@ fn reserve<'n>(
             node: places.swap_remove(index),
             containers: active.count() + reserved.clone().filter(is_new).count(),
             ports: published
-                .chain(reserved.flat_map(|r| r.ports.iter().cloned()))
+                .chain(reserved.clone().flat_map(|r| r.ports.iter().cloned()))
                 .collect(),
+            has_project: !wishes.project.is_empty()
+                && reported.clone().any(|c| c.project == wishes.project)
+                || reserved
+                    .clone()
+                    .any(|r| !r.project.is_empty() && r.project == wishes.project),
             has_old_image: copies.is_old_on(node),
             me: node.me,
         });
@@ -249,6 +355,7 @@ fn reserve<'n>(
     reservations.push(Reservation {
         node: node.id.clone(),
         name: name.to_owned(),
+        project: wishes.project,
         ports: wishes.ports,
         created: Arc::clone(&created),
     });
@@ -397,7 +504,7 @@ async fn require_mountable(call: &Call<'_>, node: &Node, volume: &Value) -> Resu
             .engines()
             .get(node, &Ask::get("/containers/json").query(filter))
             .await?;
-        let is_anonymous = name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit());
+        let is_anonymous = wharfie_core::volumes::is_anonymous(name);
         let users = items(&users);
         if !is_anonymous
             || users.is_empty()

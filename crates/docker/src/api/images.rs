@@ -8,7 +8,6 @@ use wharfie_access::{Action, Object};
 use wharfie_core::builds;
 
 use crate::call::Call;
-use crate::check::shape::is_unset;
 use crate::check::{build_query, image_name, redact};
 use crate::cluster::Node;
 use crate::error::{Error, Result, json_response, raw_json_response};
@@ -129,7 +128,7 @@ pub(crate) async fn require_own_name(call: &Call<'_>, name: &str) -> Result<()> 
     }
     match is_used {
         true => Err(Error::admins_only(&format!(
-            "this changes the image {name}, which others use"
+            "this changes the image {name}, which others use (another tag or a digest is yours to choose)"
         ))),
         false => Ok(()),
     }
@@ -282,8 +281,32 @@ pub(crate) async fn build(call: &Call<'_>) -> Result<Response> {
             require_own_name(call, name).await?;
         }
     }
-    call.forward(call.home()?, &ask, call.archive(), Format::Progress)
+    let context = super::bases::bring(call).await?;
+    call.forward(call.home()?, &ask, context, Format::Progress)
         .await
+}
+
+/// Whether a pull would leave a name with the build that it has.
+async fn is_up_to_date(call: &Call<'_>, name: &str, copies: &[Found<'_>]) -> Result<bool> {
+    let ask = Ask {
+        headers: call.ask("").headers,
+        ..Ask::get(format!("/distribution/{name}/json"))
+    };
+    let Ok(manifest) = call.engines().get(call.home()?, &ask).await else {
+        return Ok(false);
+    };
+    let digest = format!("@{}", text(&manifest["Descriptor"]["digest"]));
+    let has_digest = |copy: &&Found<'_>| {
+        items(&copy.object["RepoDigests"])
+            .iter()
+            .any(|d| text(d).ends_with(&digest))
+    };
+    let current = copies.iter().find(has_digest);
+    Ok(current.is_some_and(|current| {
+        copies
+            .iter()
+            .all(|copy| is_same(&copy.object, &current.object))
+    }))
 }
 
 pub(crate) async fn pull_or_import(call: &Call<'_>) -> Result<Response> {
@@ -311,16 +334,25 @@ pub(crate) async fn pull_or_import(call: &Call<'_>) -> Result<Response> {
         {
             ask.query = ask.query.with("tag", "latest");
         }
-        // A newer image from the same registry is what the name means to all. One that was built here is not.
+        // Also if the request names a node, since other nodes copy images from there.
+        let nodes = call.gateway.cluster.nodes();
         let copies = call
-            .look_up(&call.all_nodes(), Kind::Image, &name, &Query::default())
+            .look_up(
+                &nodes.iter().collect::<Vec<_>>(),
+                Kind::Image,
+                &name,
+                &Query::default(),
+            )
             .await?;
-        let has_no_digest = |found: &Found<'_>| is_unset(&found.object["RepoDigests"]);
         let mut of_stacks = call.gateway.cluster.stack_images().into_iter();
         let is_built =
             of_stacks.any(|image| image.is_built && image_name::replaces(&name, &image.name));
-        if is_built || (!copies.is_empty() && copies.iter().all(has_no_digest)) {
-            require_own_name(call, &name).await?;
+        if (is_built || !copies.is_empty())
+            && !name.contains('@')
+            && let Err(refusal) = require_own_name(call, &name).await
+            && (is_built || !is_up_to_date(call, &name, &copies).await?)
+        {
+            return Err(refusal);
         }
     }
     let has_image = |node: &&Node| {

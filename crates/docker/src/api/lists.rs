@@ -107,7 +107,15 @@ pub(crate) async fn containers(call: &Call<'_>) -> Result<Response> {
     } else {
         LIST_TIMEOUT
     };
-    let lists = call.answered(call.ask_each(asks, timeout).await)?;
+    let mut lists = call.answered(call.ask_each(asks, timeout).await)?;
+    for (node, list) in &mut lists {
+        let address = super::ports::address_for(call, node, list);
+        if let Some(located) =
+            address.and_then(|address| super::ports::locate_listed(list, address))
+        {
+            *list = located.into();
+        }
+    }
     let mut all = Vec::new();
     for (node, list) in &lists {
         let mut listed = splice::read(list, &node.name).map_err(|e| unreadable(node, &e))?;

@@ -142,6 +142,30 @@ pub(crate) async fn create(call: &Call<'_>, kind: Kind) -> Result<Response> {
     {
         return Err(taken());
     }
+    let has_it = |node: &&Node| {
+        let volumes = node
+            .report
+            .as_ref()
+            .and_then(|report| report.volumes.as_ref());
+        call.is_left_out(node) && volumes.is_some_and(|all| all.contains(&name))
+    };
+    // A new one would be empty, and containers would take it for the same.
+    if let Some(node) = call.nodes.iter().find(has_it)
+        && kind == Kind::Volume
+        && existing.is_empty()
+        && named.is_none()
+        && !call.is_pinned
+        && call
+            .gateway
+            .cluster
+            .volume_node(&name)
+            .is_none_or(|id| !id.is_empty())
+    {
+        return Err(Error::unavailable(format!(
+            "volume {name} is on {}, which does not answer",
+            node.name
+        )));
+    }
     let node = match named.or(existing.first().map(|found| found.node)) {
         Some(node) => node,
         None => node_of_project(call, text(&labels[PROJECT])).await?,

@@ -13,6 +13,7 @@ pub(crate) fn join(repo: &str, tag: &str) -> String {
 
 /// Whether giving an image the name `new` changes what `used` stands for. An Engine prefers a name to the beginning of
 /// an id, and reads `sha256:…` as a name too.
-pub(crate) fn replaces(new: &str, used: &str) -> bool {
+#[must_use]
+pub fn replaces(new: &str, used: &str) -> bool {
     split(new) == split(used)
 }

@@ -262,9 +262,16 @@ fn file(
         });
         return;
     }
+    let access = match source {
+        Some(ContentSource::Stored(file)) if is_kept && !owned => file.access,
+        _ => None,
+    };
     let content = if is_kept {
         match source {
-            Some(ContentSource::Stored(file)) => Content::Stored(file.clone()),
+            Some(ContentSource::Stored(file)) => Content::Stored(crate::StoredFile {
+                access,
+                ..file.clone()
+            }),
             Some(ContentSource::Missing(why)) => Content::Missing(why.clone()),
             Some(ContentSource::Disk) | None => Content::Missing(format!(
                 "{} {} is kept by an agent, and is not available here",
@@ -291,11 +298,12 @@ fn file(
     out.injected.push(Injected {
         target,
         content,
-        uid: reference.uid.parse().ok(),
-        gid: reference.gid.parse().ok(),
+        uid: reference.uid.parse().ok().or(access.map(|a| a.uid.into())),
+        gid: reference.gid.parse().ok().or(access.map(|a| a.gid.into())),
         mode: reference
             .mode
             .and_then(|m| u32::try_from(m.0).ok())
+            .or(access.map(|a| a.mode))
             .unwrap_or(0o444),
     });
 }

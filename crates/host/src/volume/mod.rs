@@ -3,6 +3,7 @@
 mod pack;
 mod transfer;
 mod unpack;
+mod written;
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -14,6 +15,7 @@ use serde_json::Value;
 use wharfie_core::labels;
 
 pub use transfer::{receive, send};
+pub use written::is_written;
 
 use crate::compiled_here;
 use crate::{ApiVersion, Engine, Error};
@@ -108,6 +110,18 @@ pub struct VolumeUser {
 }
 
 impl Engine {
+    /// Names of the volumes that the Engine keeps on its own host, without anonymous ones.
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or refuses.
+    #[compiled_here]
+    pub async fn local_volume_names(&self) -> Result<std::collections::BTreeSet<String>, Error> {
+        let all = self.volume_details("").await?.into_iter();
+        let local =
+            all.filter(|v| v.driver == "local" && !wharfie_core::volumes::is_anonymous(&v.name));
+        Ok(local.map(|volume| volume.name).collect())
+    }
+
     /// A volume by name (`GET /volumes/{name}`); `None` if it does not exist.
     ///
     /// # Errors

@@ -127,6 +127,14 @@ impl Swarm {
             mut draft,
             ..
         } = converter;
+        let is_job = |service: &&Value| service["Spec"]["Labels"]["swarm.cronjob.enable"] == "true";
+        if stack.services.iter().any(is_job) {
+            model["x-wharfie"]["job-labels"] = json!(["swarm-cronjob"]);
+            draft.notes.push(
+                "Wharfie runs the jobs of swarm-cronjob from now on: `wharfie job ls` lists them"
+                    .to_owned(),
+            );
+        }
         let labels = converter.label_nodes.into_iter();
         match self.nodes.len() {
             // A node without a cluster has no labels, and ignores constraints.

@@ -96,8 +96,14 @@ impl Converter<'_> {
         } else {
             definition["external"] = true.into();
             let name = quote(name);
+            // The Engine of a single host manages its networks.
+            let program = if self.swarm.nodes.len() == 1 {
+                "docker"
+            } else {
+                "wharfie"
+            };
             self.note(format!(
-                "network {name} is shared: when the swarm has stopped using it, run `docker network rm {name}` and `wharfie network create {name}`"
+                "network {name} is shared: when the swarm has stopped using it, run `docker network rm {name}` and `{program} network create {name}`"
             ));
         }
         *json::slot(&mut self.model, &["networks", key]) = definition;

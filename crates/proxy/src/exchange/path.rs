@@ -67,6 +67,25 @@ pub(super) fn merge_slashes(path: &str) -> Cow<'_, str> {
     Cow::Owned(merged)
 }
 
+/// The path with one spelling for each byte beyond ASCII, as rules have it: percent-encoded, with capital digits.
+pub(super) fn canonical(path: &str) -> Cow<'_, str> {
+    if path.is_ascii() && !path.contains('%') {
+        return Cow::Borrowed(path);
+    }
+    let mut bytes = wharfie_core::ingress::rule::encode_path(path).into_bytes();
+    for at in 0..bytes.len() {
+        if let [b'%', high, low, ..] = &mut bytes[at..]
+            && high.is_ascii_hexdigit()
+            && low.is_ascii_hexdigit()
+            && *high >= b'8'
+        {
+            high.make_ascii_uppercase();
+            low.make_ascii_uppercase();
+        }
+    }
+    Cow::Owned(String::from_utf8_lossy(&bytes).into_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -89,5 +108,6 @@ mod tests {
             assert_eq!(normalize(path), expected, "{path}");
         }
         assert_eq!(merge_slashes("//a///b/"), "/a/b/");
+        assert_eq!(canonical("/gr%c3%bcn/grün/%2f"), "/gr%C3%BCn/gr%C3%BCn/%2f");
     }
 }

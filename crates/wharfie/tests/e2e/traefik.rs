@@ -214,3 +214,120 @@ fn labels_mean_what_they_mean_to_traefik() {
     h1.ok("ingress init --exposed-by-default true");
     answers(cluster.node(2), 8080, hidden, 200);
 }
+
+/// Services with generated routers, each for hosts of its own. Some routers have a label that Wharfie or Traefik does not know.
+fn generated_services(count: usize) -> String {
+    // A fixed sequence, so that a failure can be repeated.
+    let mut state = 39_u64;
+    let mut pick = |choices: &[&'static str]| {
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1_442_695_040_888_963_407);
+        choices[(state >> 33) as usize % choices.len()]
+    };
+    let mut text = String::new();
+    for n in 0..count {
+        let mut labels = vec![
+            format!("services.s{n}.loadbalancer.server.port: '80'"),
+            format!(
+                "middlewares.login{n}.basicauth.users: 'ann:$$apr1$$H6uskkkW$$IgXLP6ewTrSuBkTrqE8wj/'"
+            ),
+            format!("middlewares.lan{n}.ipallowlist.sourcerange: 192.0.2.0/24"),
+            format!("middlewares.tls{n}.redirectscheme.scheme: https"),
+            format!(
+                "middlewares.digest{n}.digestauth.users: 'ann:traefik:00000000000000000000000000000000'"
+            ),
+            format!("middlewares.root{n}.replacepath.path: /"),
+        ];
+        for (r, path) in GENERATED_PATHS.iter().enumerate() {
+            let router = format!("routers.r{n}x{r}");
+            let more = pick(&[
+                "",
+                "",
+                "",
+                "",
+                "",
+                "",
+                " && Method(`GET`)",
+                " && !QueryRegexp(`a`, `b`)",
+            ]);
+            labels.push(format!(
+                "{router}.rule: 'Host(`g{n}.lan`) && PathPrefix(`{path}`){more}'"
+            ));
+            let middleware = pick(&[
+                "root", "root", "root", "login", "lan", "tls", "digest", "missing",
+            ]);
+            let key = if pick(&["", "", "", "", "", "", "", "", "", "", "", "x"]).is_empty() {
+                "middlewares"
+            } else {
+                "middleware"
+            };
+            labels.push(format!("{router}.{key}: {middleware}{n},root{n}"));
+            let priority = pick(&["0", "0", "0", "1", "20"]);
+            labels.extend((priority != "0").then(|| format!("{router}.priority: '{priority}{r}'")));
+        }
+        let labels = labels.join("\n      traefik.http.");
+        text += &format!(
+            "  s{n}:\n    <<: *serve\n    labels:\n      traefik.enable: 'true'\n      traefik.http.{labels}\n"
+        );
+    }
+    text
+}
+
+const GENERATED_PATHS: [&str; 3] = ["/", "/admin", "/admin/open"];
+
+#[test]
+#[ignore = "make test-ingress"]
+fn generated_labels_open_nothing_that_traefik_refuses() {
+    const COUNT: usize = 40;
+    let traefik = path_of("WHARFIE_TRAEFIK", "target/peers/bin/traefik");
+    let Some(cluster) = Cluster::new(1, "generated", "") else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let mounts = format!(
+        "['{}:/var/run/docker.sock', '{}:/traefik:ro']",
+        h1.host.engine().socket().display(),
+        traefik.display()
+    );
+    let flags = "--global.checknewversion=false --global.sendanonymoususage=false --providers.docker --providers.docker.exposedbydefault=false";
+    let compose = format!(
+        "x-serve: &serve {{image: busybox, init: true, command: sh -c 'mkdir /w; echo page >/w/index.html; exec httpd -f -h /w'}}\nservices:\n\
+         {}  last: {{<<: *serve, expose: [80], labels: {{traefik.enable: 'true', traefik.http.routers.last.rule: Host(`last.lan`)}}}}\n  \
+         traefik: {{image: busybox, profiles: [later], command: /traefik {flags}, ports: ['80:80'], volumes: {mounts}}}\n",
+        generated_services(COUNT)
+    );
+    h1.write("compose.yaml", &compose);
+    h1.ok("ingress init --http 8080 --https 0 --labels traefik");
+    h1.ok("up -d");
+    // Traefik then reads all containers at once.
+    h1.ok("up -d traefik");
+    let status =
+        |port, host: &str, path| anyhow::Ok(ask(h1, port, ("GET", host, path, ("", "")))?.0);
+    wait_until(|| {
+        ensure!([status(80, "last.lan", "/")?, status(8080, "last.lan", "/")?] == [200, 200]);
+        Ok(())
+    });
+    let routes = h1.ok("ingress ls");
+    let mut counts: BTreeMap<(u16, u16), usize> = BTreeMap::new();
+    for host in (0..COUNT).map(|n| format!("g{n}.lan")) {
+        let service = format!("generated/s{}:", &host[1..host.len() - 4]);
+        let is_understood = !routes.stderr.contains(&service);
+        for path in GENERATED_PATHS {
+            let both: Result<_> =
+                status(80, &host, path).and_then(|theirs| Ok((theirs, status(8080, &host, path)?)));
+            let (theirs, own) = both.unwrap();
+            *counts.entry((theirs, own)).or_default() += 1;
+            // Traefik drops all routers of a container with a misspelt label. Wharfie closes the one that has it.
+            let is_dropped = theirs == 404 && !is_understood;
+            assert!(
+                own == theirs || (own == 503 && !is_understood) || is_dropped,
+                "{host}{path}: Traefik {theirs}, Wharfie {own}\n{compose}"
+            );
+        }
+    }
+    println!("requests by the status of Traefik and of Wharfie: {counts:?}");
+    for status in [200, 401, 403, 302] {
+        assert!(counts.contains_key(&(status, status)), "{counts:?}");
+    }
+}

@@ -8,6 +8,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, Der, ServerName};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::CERTIFICATE;
+pub(super) use wharfie_core::ingress::certificates::AUTHORITY;
 use wharfie_core::ingress::certificates::{FROM_FILES, Order, order_name};
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
@@ -21,8 +22,6 @@ use crate::context::now;
 const RESERVE_MS: Millis = 24 * 3_600_000;
 /// Secret with the account at the ACME authority.
 pub(super) const ACCOUNT: &str = "certificate.account:";
-/// Secret with the cluster's own authority.
-pub(super) const AUTHORITY: &str = "certificate.authority:";
 
 /// All certificates, and what belongs to them.
 #[derive(Default)]

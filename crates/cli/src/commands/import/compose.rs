@@ -1,6 +1,6 @@
 //! Adopts the containers of a project that docker compose or Portainer started.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use futures_util::future::try_join_all;
@@ -9,6 +9,7 @@ use wharfie_api::failure::{Failure, Message};
 use wharfie_api::status::counted;
 use wharfie_api::{Node, StackInfo, percent_encode};
 use wharfie_compose::Loaded;
+use wharfie_compose::model::Project;
 use wharfie_core::adoption::ADOPTION_LEVEL;
 use wharfie_core::desired::Definition;
 use wharfie_core::{Intent, Plan};
@@ -211,15 +212,24 @@ impl Importer<'_> {
         let mut loaded = self.load(name, own, origin)?;
         let (control, nodes) = Control::acting(self.context).await?.use_this_host().await?;
         check_cluster(&nodes, name)?;
+        let copied = self.check_copied_files(&loaded.project, own).await?;
+        let mut inspected = inspected.clone();
+        for container in own {
+            let service = loaded.project.services.get(&container.service);
+            if let Some((seen, service)) = inspected.get_mut(&container.id).zip(service) {
+                seen.desired = self.engine.describe_task(&loaded.project, service);
+            }
+        }
         control.protect(&mut loaded).await?;
         let seen = control.observe(&loaded.project).await?;
-        let adoption = compose::adopt(&loaded.project, &seen, inspected);
+        let adoption = compose::adopt(&loaded.project, &seen, &inspected);
         let Adoption {
             options,
             containers,
             tags,
-            notes,
+            mut notes,
         } = adoption.map_err(refused)?;
+        notes.extend(copied);
         let intent = Intent::Up {
             project: Box::new(Definition::from(&loaded.project)),
             options,
@@ -260,6 +270,43 @@ impl Importer<'_> {
         })
     }
 
+    /// Fails if a repair would give a container another secret or config than it has. Returns notes about these files.
+    async fn check_copied_files(
+        &self,
+        project: &Project,
+        own: &[&Container],
+    ) -> Result<BTreeSet<String>, Failure> {
+        let (mut obstacles, mut notes) = (Vec::new(), BTreeSet::new());
+        for container in own {
+            let service = project.services.get(&container.service).into_iter();
+            for file in service.flat_map(|service| compose::copied_files(project, service)) {
+                let files = self.engine.read_files(&container.id, &file.path).await;
+                let actual = files.ok().and_then(|files| files.into_values().next());
+                if actual.map_or(file.content.is_empty(), |actual| {
+                    actual != file.content.as_bytes()
+                }) {
+                    let cause = match (file.variable, file.content) {
+                        ("", _) => "it has another content".to_owned(),
+                        (variable, "") => format!("the variable {variable} is not set"),
+                        (variable, _) => format!("the variable {variable} has another value"),
+                    };
+                    obstacles.push(format!(
+                        "container {} differs from the files: {} ({cause})",
+                        container.name, file.name
+                    ));
+                }
+                notes.insert(format!(
+                    "new containers of {} get {} as a read-only mount at {}: a start script cannot change it or its owner, so set `uid`, `gid` and `mode`",
+                    container.service, file.name, file.path
+                ));
+            }
+        }
+        match obstacles.is_empty() {
+            true => Ok(notes),
+            false => Err(refused(obstacles)),
+        }
+    }
+
     /// The Engine's descriptions of containers and of their images, by the container's id.
     async fn inspect(
         &self,
@@ -277,7 +324,14 @@ impl Importer<'_> {
         let pairs = containers.iter().zip(try_join_all(described).await?);
         let pairs = pairs.map(|(c, container)| {
             let image = images.get(&c.image_id).cloned().unwrap_or_default();
-            (c.id.clone(), Inspected { container, image })
+            (
+                c.id.clone(),
+                Inspected {
+                    container,
+                    image,
+                    ..Inspected::default()
+                },
+            )
         });
         Ok(pairs.collect())
     }

@@ -105,6 +105,11 @@ impl Import {
         if selected.is_empty() {
             warn_of_others(&containers, !stacks.is_empty());
         }
+        if count > failed && !crate::install::has_unit() {
+            warn(
+                "no agent starts at boot on this host, so after a reboot nothing repairs the stacks or provides their secrets: run `wharfie install`",
+            );
+        }
         match (count, failed) {
             (0, _) => output::line(
                 "Nothing to import: this host has no stack of docker compose, Portainer or Swarm",

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use wharfie_api::failure::Failure;
-use wharfie_api::ingress::{IngressStatus, SetIngress};
+use wharfie_api::ingress::{IngressStatus, OldProxyChoice, SetIngress};
 use wharfie_compose::units::{parse_bytes, parse_duration};
 use wharfie_core::ingress::{AccessLog, Acme, CertificateFiles, LabelKind, Settings, definition};
 
@@ -32,6 +32,10 @@ pub(super) struct Init {
     /// Tools whose labels and variables define routes, separated by commas
     #[arg(long, value_name = "TOOL", value_delimiter = ',')]
     labels: Vec<Tool>,
+    /// What to do about logins and redirects that are set on the old Traefik or nginx-proxy itself [default: read, when
+    /// its labels are switched on]
+    #[arg(long, value_enum, value_name = "ACTION")]
+    old_proxy: Option<OldProxy>,
     /// Proxy whose X-Forwarded headers are trusted, as an address or a range (repeatable)
     #[arg(long, value_name = "RANGE", value_parser = range)]
     trust: Vec<IpNet>,
@@ -80,6 +84,16 @@ enum Tool {
     None,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum OldProxy {
+    /// Take them over, and stop if a part cannot be read
+    Read,
+    /// Take them over, and do without the parts that cannot be read
+    Accept,
+    /// Take nothing over, and forget what was taken over
+    Ignore,
+}
+
 /// Format of the access log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Log {
@@ -114,8 +128,19 @@ impl Init {
         let request = SetIngress {
             settings,
             dry_run: context.dry_run(),
+            old_proxy: self.old_proxy.map(|choice| match choice {
+                OldProxy::Read => OldProxyChoice::Read,
+                OldProxy::Accept => OldProxyChoice::Accept,
+                OldProxy::Ignore => OldProxyChoice::Ignore,
+            }),
         };
         agent.put::<()>("/v1/ingress", &request).await?;
+        let after: IngressStatus = agent.get("/v1/ingress").await?;
+        let new = after
+            .notes
+            .iter()
+            .filter(|note| !before.notes.contains(note));
+        new.for_each(|note| output::warn(note));
         let Settings { http, https, .. } = request.settings;
         output::line(&format!(
             "{}every node answers HTTP at port {http} and HTTPS at port {https}",

@@ -3,6 +3,7 @@
 mod add;
 mod back;
 mod firewall;
+mod remove;
 mod upgrade;
 
 use std::collections::BTreeMap;
@@ -36,7 +37,7 @@ enum What {
     Label(Label),
     Drain(Drain),
     Undrain(Undrain),
-    Rm(Rm),
+    Rm(remove::Rm),
     Upgrade(upgrade::Upgrade),
     RestoreState(back::RestoreState),
 }
@@ -78,7 +79,7 @@ struct Label {
 
 /// Moves all tasks from nodes to other nodes.
 ///
-/// Tasks with local data stay: move their volumes with `wharfie volume move`, or take them down.
+/// Tasks with local data stay, and are listed: move their volumes with `wharfie volume move`, or take them down.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node drain h3")]
 struct Drain {
@@ -91,18 +92,6 @@ struct Drain {
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node undrain h3")]
 struct Undrain {
-    /// Names, ids, or id prefixes
-    #[arg(value_name = "NODE", required = true)]
-    nodes: Vec<String>,
-}
-
-/// Removes nodes from the cluster.
-///
-/// All nodes disconnect a removed node at once and reject its key from then on. Its containers keep
-/// running there, outside the cluster.
-#[derive(Debug, Args)]
-#[command(after_help = "Example:\n  wharfie node rm h3")]
-struct Rm {
     /// Names, ids, or id prefixes
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
@@ -128,20 +117,7 @@ impl Node {
             What::Label(label) => label.run(&agent).await,
             What::Drain(d) => drain(&agent, &d.nodes, true).await,
             What::Undrain(u) => drain(&agent, &u.nodes, false).await,
-            What::Rm(rm) => {
-                let nodes = nodes(&agent).await?;
-                // Change nothing unless all of them exist.
-                let found = rm.nodes.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
-                for node in found.collect::<Result<Vec<_>, _>>()? {
-                    let path = format!("/v1/nodes/{}", node.id);
-                    let _: Value = agent.delete(&path).await?;
-                    output::say(&format!(
-                        "Removed {}: its containers keep running there, outside the cluster",
-                        node.name
-                    ));
-                }
-                Ok(())
-            }
+            What::Rm(rm) => rm.run(context).await,
         }
     }
 }
@@ -179,6 +155,12 @@ async fn drain(agent: &Client, names: &[String], drained: bool) -> Result<(), Fa
             ),
             false => format!("{} accepts tasks again", node.name),
         });
+        if drained {
+            remove::staying_tasks(agent, node)
+                .await?
+                .iter()
+                .for_each(|line| output::warn(line));
+        }
     }
     Ok(())
 }

@@ -56,6 +56,9 @@ pub(crate) struct Rm {
     /// Names
     #[arg(value_name = "NAME", required = true)]
     names: Vec<String>,
+    /// Also remove Wharfie's own, such as the cluster's certificate authority
+    #[arg(short, long)]
+    force: bool,
 }
 
 impl Secret {
@@ -101,6 +104,7 @@ impl Rm {
         }
         let request = RemoveSecrets {
             names: self.names.clone(),
+            force: self.force,
         };
         agent.post_json(&path(kind, "/remove"), &request).await
     }

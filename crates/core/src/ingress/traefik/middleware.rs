@@ -15,8 +15,15 @@ pub(super) struct Options<'a> {
     all: BTreeMap<String, (&'a str, &'a str)>,
 }
 
+/// Beginnings of the options without which no more requests are served.
+const DISPENSABLE: &str = "buffering.maxresponse buffering.mem buffering.retryexpression compress. \
+    errors.statusrewrites headers.accesscontrol headers.addvaryheader headers.browserxssfilter \
+    headers.contentsecuritypolicyreportonly headers.custombrowserxssvalue headers.featurepolicy headers.forcestsheader \
+    headers.hostsproxyheaders headers.isdevelopment headers.publickey headers.sslforcehost headers.sslhost \
+    headers.sslproxyheaders headers.sts";
+
 fn is_on(value: &str) -> bool {
-    value.trim().eq_ignore_ascii_case("true")
+    super::flag(value) == Some(true)
 }
 
 impl<'a> Options<'a> {
@@ -24,9 +31,9 @@ impl<'a> Options<'a> {
         self.all.insert(name.to_owned(), (value, label));
     }
 
-    /// The members, if this is a chain.
-    pub(super) fn chain(&self) -> Option<&'a str> {
-        self.all.get("chain.middlewares").map(|(value, _)| *value)
+    /// Takes the members, if this is a chain.
+    pub(super) fn chain(&mut self) -> Option<&'a str> {
+        self.take("chain.middlewares")
     }
 
     /// Takes the service with pages for errors, with its label.
@@ -55,6 +62,14 @@ impl<'a> Options<'a> {
         self.all.values().map(|(_, label)| *label)
     }
 
+    /// The label of an unused option that may restrict requests.
+    pub(super) fn needed(&self) -> Option<&'a str> {
+        let is_dispensable =
+            |name: &str| DISPENSABLE.split_whitespace().any(|d| name.starts_with(d));
+        let mut needed = self.all.iter().filter(|(name, _)| !is_dispensable(name));
+        needed.next().map(|(_, (_, label))| *label)
+    }
+
     fn take(&mut self, name: &str) -> Option<&'a str> {
         self.all.remove(name).map(|(value, _)| value)
     }
@@ -71,8 +86,10 @@ impl<'a> Options<'a> {
         value.transpose()
     }
 
+    /// A value that is no boolean leaves the option unused.
     fn flag(&mut self, name: &str) -> bool {
-        self.take(name).is_some_and(is_on)
+        let value = self.all.get(name).and_then(|(value, _)| super::flag(value));
+        value.inspect(|_| _ = self.all.remove(name)) == Some(true)
     }
 
     fn pattern(&mut self, name: &str) -> Result<Pattern, String> {
@@ -216,13 +233,14 @@ impl<'a> Options<'a> {
                 set(header, value.to_owned());
             }
         }
-        let redirect = self.flag("headers.sslredirect");
+        let temporary = self.flag("headers.ssltemporaryredirect");
+        let redirect = self.flag("headers.sslredirect") || temporary;
         let mut filters = Vec::new();
         if redirect {
             filters.push(Filter::RedirectScheme {
                 scheme: "https".to_owned(),
                 port: None,
-                permanent: true,
+                permanent: !temporary,
             });
         }
         if !request.is_empty() {

@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 
 use super::super::definition::milliseconds;
 use super::super::{HealthCheck, Protocol, Sticky, Target};
-use super::{Setting, flag};
+use super::{Obstacle, Setting, UNSUPPORTED, flag};
 
-const UNSUPPORTED: &str = "it is not supported";
 const INVALID: &str = "its value is not valid";
 /// Shortest interval and timeout of a health check, in milliseconds.
 const MIN_CHECK_MS: u64 = 100;
@@ -114,11 +113,11 @@ fn set_health(check: &mut HealthCheck, option: &str, value: &str) -> Result<(), 
     Ok(())
 }
 
-/// Reads the options of a service. Fails with a label that prevents its routes, and the reason.
+/// Reads the options of a service. Fails with a label that closes its routes, and the reason.
 pub(super) fn read<'a: 's, 's>(
     service: &str,
     options: impl Iterator<Item = (&'s String, &'s Setting<'a>)>,
-) -> Result<Service<'a>, (String, String)> {
+) -> Result<Service<'a>, Obstacle> {
     let mut target = Target {
         service: service.to_owned(),
         ..Target::default()
@@ -156,7 +155,15 @@ pub(super) fn read<'a: 's, 's>(
                 ("passhostheader", _) if flag(value) != Some(false) => {}
                 // Responses are never held back.
                 ("swarm" | "responseforwarding.flushinterval", _) => {}
-                _ => ignored.push((set.label, UNSUPPORTED)),
+                ("passhostheader" | "serverstransport" | "strategy", _)
+                | ("server.weight" | "server.preservepath", _) => {
+                    ignored.push((set.label, UNSUPPORTED));
+                }
+                _ if name.starts_with("passivehealthcheck.") => {
+                    ignored.push((set.label, UNSUPPORTED));
+                }
+                // It may name another port or server.
+                _ => return Err(failed(UNSUPPORTED.to_owned())),
             }
             Ok(())
         };

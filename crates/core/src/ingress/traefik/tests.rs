@@ -1,6 +1,6 @@
 use super::super::filter::Compress;
 use super::*;
-use crate::ingress;
+use crate::ingress::{self, Rule, Tls};
 
 fn read(labels: &[(&str, &str)]) -> (Vec<Route>, Vec<String>) {
     let cluster = ingress::Settings {
@@ -21,7 +21,7 @@ fn read_in(cluster: &ingress::Settings, labels: &[(&str, &str)]) -> (Vec<Route>,
         service: "web_app",
         labels: &labels,
     };
-    let (routes, ignored) = routes(&[one], cluster);
+    let (routes, ignored) = routes(&[one], cluster, &OldProxy::default());
     (routes, ignored.iter().map(ToString::to_string).collect())
 }
 
@@ -168,22 +168,24 @@ fn what_might_protect_a_service_is_never_left_out() {
             ("traefik.http.routers.web.middlewares", "auth"),
             (&label, value),
         ]);
-        assert_eq!(routes.len(), 0, "{label}");
+        assert!(matches!(&routes[..], [one] if one.is_closed()), "{label}");
         assert!(ignored[0].contains(why), "{ignored:?}");
     }
     let (routes, ignored) = read(&[(
         "traefik.http.routers.web.rule",
         "Host(`a.org`) && Weather(`good`)",
     )]);
-    assert_eq!(routes.len(), 0);
+    assert!(routes[0].is_closed());
     assert_eq!(
         ignored,
-        ["shop/web_app: traefik.http.routers.web.rule: Weather is not supported"]
+        [
+            "shop/web_app: traefik.http.routers.web.rule: Weather is not supported, so router web answers 503"
+        ]
     );
 }
 
 #[test]
-fn routers_that_ask_for_more_than_the_proxy_knows_get_no_route() {
+fn routers_that_ask_for_more_than_the_proxy_knows_serve_nothing() {
     for (label, value, why) in [
         ("tls.options", "mtls@file", "client certificates"),
         ("entrypoints", "internal", "internal is not known"),
@@ -192,7 +194,7 @@ fn routers_that_ask_for_more_than_the_proxy_knows_get_no_route() {
             ("traefik.http.routers.web.rule", "Host(`a.org`)"),
             (&format!("traefik.http.routers.web.{label}"), value),
         ]);
-        assert_eq!(routes.len(), 0, "{label}");
+        assert!(routes.iter().all(Route::is_closed), "{label}");
         assert!(ignored[0].contains(why), "{ignored:?}");
     }
 }
@@ -225,7 +227,8 @@ fn a_service_is_exposed_only_if_it_says_so() {
         ("yes", (0, 1)),
     ] {
         let (routes, ignored) = read_in(&cluster, &[rule, ("traefik.enable", value)]);
-        assert_eq!((routes.len(), ignored.len()), expected, "{value}");
+        let open = routes.iter().filter(|route| !route.is_closed());
+        assert_eq!((open.count(), ignored.len()), expected, "{value}");
     }
     assert_eq!(read(&[rule]).0.len(), 1);
 }
@@ -325,8 +328,8 @@ fn a_stack_cannot_replace_or_bypass_the_middlewares_of_another() {
             service,
             labels,
         });
-        let (mut found, _) = routes(&all, &ingress::Settings::default());
-        found.retain(|route| route.targets[0].service == "shop/web");
+        let (mut found, _) = routes(&all, &ingress::Settings::default(), &OldProxy::default());
+        found.retain(|route| route.targets.iter().any(|t| t.service == "shop/web"));
         found
     };
     let own = routes_with_guard_in("shop");

@@ -1,0 +1,159 @@
+//! Finds the nodes that have the local volumes of a stack. It asks their Engines, since reports are a moment behind.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Node, bytes};
+use wharfie_compose::model::Project;
+use wharfie_core::snapshot::tasks;
+use wharfie_core::volumes::GIVEN_UP;
+use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
+use wharfie_host::{Engine, VolumeDetails};
+
+use super::{Context, now};
+
+/// Time in which an Engine has to list its volumes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time in which an Engine has to measure its volumes, for a message.
+const SIZE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// An age in its largest whole unit.
+fn describe_age(seconds: i64) -> String {
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
+    let (length, unit) = units
+        .into_iter()
+        .find(|(l, _)| seconds >= *l)
+        .unwrap_or((1, "second"));
+    wharfie_api::status::counted(usize::try_from(seconds / length).unwrap_or(0), unit)
+}
+
+impl Context {
+    /// The Engine of this node or of another one.
+    pub(crate) async fn engine_on(&self, node: &Node) -> Result<Engine, Failure> {
+        match node.me {
+            true => Ok(self.engine()?),
+            false => Ok(self.nodes.engine_of(node).await?),
+        }
+    }
+
+    async fn volumes_of(&self, node: &Node) -> Option<Vec<VolumeDetails>> {
+        let node = Some(node).filter(|node| node.me || node.may_answer())?;
+        self.engine_on(node)
+            .await
+            .ok()?
+            .volume_details("")
+            .await
+            .ok()
+    }
+
+    /// All nodes, each with its volumes if it answers.
+    pub(crate) async fn list_volumes(&self) -> Vec<(Node, Option<Vec<VolumeDetails>>)> {
+        let each = self.nodes.remaining().into_iter().map(|node| async move {
+            let volumes = tokio::time::timeout(LIST_TIMEOUT, self.volumes_of(&node)).await;
+            let volumes = volumes.ok().flatten();
+            (node, volumes)
+        });
+        join_all(each).await
+    }
+
+    /// Gives a snapshot the current volumes of the nodes, if a project has one without a tie. Returns the names of the nodes
+    /// whose volumes are not known at all.
+    pub(crate) async fn refresh_volumes(
+        &self,
+        snapshot: &mut Arc<ClusterSnapshot>,
+        project: &Project,
+    ) -> Vec<String> {
+        let is_untied = |name: &String| {
+            snapshot
+                .stored
+                .volumes
+                .get(name)
+                .is_none_or(|n| n == GIVEN_UP)
+        };
+        let services = project.services.values();
+        let mut volumes = services.flat_map(|s| schedule::LocalData::of(project, s).volumes);
+        if snapshot.is_alone() || !volumes.any(|(name, _)| is_untied(&name)) {
+            return Vec::new();
+        }
+        let mut lists: BTreeMap<_, _> = self
+            .list_volumes()
+            .await
+            .into_iter()
+            .map(|(n, v)| (n.id, v))
+            .collect();
+        let places = &mut Arc::make_mut(snapshot).places;
+        for place in places.iter_mut() {
+            if let Some(volumes) = lists.remove(&place.id).flatten() {
+                let names: BTreeSet<String> = volumes.into_iter().map(|v| v.name).collect();
+                place.volumes = Some(Arc::new(names));
+            }
+        }
+        let unknown = places.iter().filter(|place| place.volumes.is_none());
+        unknown.map(|place| place.name.clone()).collect()
+    }
+
+    /// The ids of the nodes that have the local volumes of a stack's services and jobs, by the names of those that exist.
+    ///
+    /// # Errors
+    /// Several nodes have one of them, and nothing says which is meant.
+    pub(crate) async fn find_volumes(
+        &self,
+        snapshot: &ClusterSnapshot,
+        stack: &Stack,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let (name, project) = (&stack.project.name, &stack.project);
+        let mut found = BTreeMap::new();
+        if snapshot.is_alone() || project.volumes.is_empty() {
+            return Ok(found);
+        }
+        let whole = jobs::stack_with(
+            stack,
+            stack.jobs.iter().filter_map(|job| project.any_service(job)),
+        );
+        let current = snapshot
+            .stored
+            .stacks
+            .get(name)
+            .map(|e| tasks(&e.assignments));
+        let (current, running) = (current.unwrap_or_default(), snapshot.running(name));
+        let cluster = schedule::Cluster::new(&snapshot.places, &snapshot.stored.volumes);
+        let holders = schedule::volume_holders(&whole, &current, &running, &cluster);
+        drop(cluster);
+        for (volume, mut nodes) in holders {
+            if nodes.len() > 1 {
+                let copies = join_all(nodes.iter().map(|id| self.describe_copy(&volume, id))).await;
+                return Err(Failure::failed(format!(
+                    "stack {name} needs volume {volume}, and {} nodes have one: {}",
+                    nodes.len(),
+                    copies.join("; ")
+                ))
+                .help(format!(
+                    "remove the others with `wharfie volume rm --node NODE {volume}`, or choose one with the constraint `node.hostname == NODE`"
+                )));
+            }
+            found.extend(nodes.pop().map(|node| (volume, node)));
+        }
+        Ok(found)
+    }
+
+    /// A node's copy of a volume, with its size and age.
+    async fn describe_copy(&self, volume: &str, node: &str) -> String {
+        let details = async {
+            let engine = self.engine_on(&self.nodes.by_id(node)?).await.ok()?;
+            let created: jiff::Timestamp =
+                engine.volume(volume).await.ok()??.created.parse().ok()?;
+            let age = describe_age(now() / 1000 - created.as_second());
+            let sizes = tokio::time::timeout(SIZE_TIMEOUT, engine.volume_sizes()).await;
+            let size = sizes.ok().and_then(|sizes| sizes.ok()?.remove(volume));
+            let size = size.map_or_else(|| "unknown size".to_owned(), bytes::decimal);
+            Some(format!("{size}, created {age} ago"))
+        };
+        let details = details
+            .await
+            .unwrap_or_else(|| "does not answer".to_owned());
+        format!("{} ({details})", self.name_of(node))
+    }
+}

@@ -1,0 +1,132 @@
+//! Reads the protection of the proxy that Wharfie replaces from its containers.
+
+use serde_json::Value;
+use wharfie_api::failure::Failure;
+use wharfie_api::ingress::OldProxyChoice;
+use wharfie_core::Stack;
+use wharfie_core::ingress::old_proxy::{Candidate, HTPASSWD, OldProxy, Unread, tool_of};
+use wharfie_core::ingress::{LabelKind, Settings};
+use wharfie_core::report::ReportedContainer;
+use wharfie_host::Engine;
+
+use super::IngressManager;
+
+fn texts(list: &Value) -> impl Iterator<Item = &str> {
+    list.as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+}
+
+/// A container as its Engine describes it.
+fn candidate(described: &Value) -> Candidate<'_> {
+    let mounts = described["Mounts"].as_array().into_iter().flatten();
+    let variables = texts(&described["Config"]["Env"]);
+    Candidate {
+        image: described["Config"]["Image"].as_str().unwrap_or_default(),
+        arguments: texts(&described["Args"]).collect(),
+        variables: variables.filter_map(|line| line.split_once('=')).collect(),
+        mounts: mounts.filter_map(|m| m["Destination"].as_str()).collect(),
+    }
+}
+
+/// Whether a container is worth a look. One with an image of its own mostly has the proxy's name in its own.
+fn may_be_proxy(container: &ReportedContainer) -> bool {
+    let names = [&container.image, &container.name];
+    tool_of(&container.image).is_some()
+        || names
+            .iter()
+            .any(|name| name.contains("traefik") || name.contains("proxy"))
+}
+
+async fn read_container(engine: &Engine, id: &str, old: &mut OldProxy) -> Result<(), Failure> {
+    let described = match engine.inspect_raw(id, false).await {
+        Err(e) if e.is_not_found() => return Ok(()),
+        described => described?,
+    };
+    // Users who are no admins create containers with this label, and their proxies read no labels.
+    if described["Config"]["Labels"][wharfie_access::OWNER_LABEL].is_string() {
+        return Ok(());
+    }
+    let candidate = candidate(&described);
+    old.read(&candidate);
+    if candidate.tool() == Some(LabelKind::NginxProxy)
+        && candidate
+            .mounts
+            .iter()
+            .any(|path| path.starts_with(HTPASSWD))
+        && let Ok(files) = engine.read_files(id, HTPASSWD).await
+    {
+        for (name, content) in files {
+            let text = String::from_utf8_lossy(&content);
+            let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
+            let users = lines.filter(|line| line.contains(':') && !line.starts_with('#'));
+            old.users.insert(name, users.map(str::to_owned).collect());
+        }
+        old.settled.insert(HTPASSWD.to_owned());
+    }
+    Ok(())
+}
+
+impl IngressManager {
+    /// The protection of the old proxy to store with new settings. `None` if it stays as it is.
+    pub(super) async fn read_old_proxy(
+        &self,
+        new: &Settings,
+        choice: Option<OldProxyChoice>,
+    ) -> Result<Option<OldProxy>, Failure> {
+        let mut surroundings = self.context.route_surroundings();
+        let before = self.context.ingress_settings().unwrap_or_default();
+        let adds_labels =
+            !new.labels.is_subset(&before.labels) && !surroundings.old_proxy.is_ignored;
+        let choice = match choice {
+            Some(OldProxyChoice::Ignore) => {
+                return Ok(Some(OldProxy {
+                    is_ignored: true,
+                    ..OldProxy::default()
+                }));
+            }
+            None if !adds_labels => return Ok(None),
+            choice => choice.unwrap_or(OldProxyChoice::Read),
+        };
+        surroundings.old_proxy.is_ignored = false;
+        let all = self.context.cache.stacks();
+        let stacks: Vec<&Stack> = all.values().map(|e| &*e.stack).collect();
+        let mut old = surroundings.old_proxy_with(&stacks);
+        let is_by_admin = |c: &&ReportedContainer| {
+            let entry = all.get(&c.project);
+            surroundings.hosts.owner(&c.project).is_empty()
+                || entry.is_some_and(|e| {
+                    wharfie_access::confine::host_access(&e.stack.project).is_some()
+                })
+        };
+        let nodes = &self.context.nodes;
+        for node in nodes.remaining().iter().filter(|n| n.me || n.may_answer()) {
+            let engine = self.context.engine_on(node).await?;
+            let containers = engine.all_containers(false).await?.into_iter();
+            let containers: Vec<_> = containers.map(ReportedContainer::from).collect();
+            for container in containers
+                .iter()
+                .filter(|c| may_be_proxy(c))
+                .filter(is_by_admin)
+            {
+                read_container(&engine, &container.id, &mut old).await?;
+            }
+        }
+        let open = new.labels.iter().flat_map(|tool| old.open_questions(*tool));
+        let open: Vec<Unread> = open.cloned().collect();
+        if choice == OldProxyChoice::Read && !open.is_empty() {
+            let each = open
+                .iter()
+                .map(|u| format!("{} has {}", u.tool.word(), u.what));
+            return Err(Failure::failed(format!(
+                "the old proxy may protect sites in a way that Wharfie cannot take over: {}",
+                each.collect::<Vec<_>>().join("; ")
+            ))
+            .help("move any login or restriction from there into the services' labels, and repeat the command with `--old-proxy accept`"));
+        }
+        old.settled
+            .extend(open.into_iter().map(|unread| unread.what));
+        Ok((old != self.context.cache.ingress().old_proxy).then_some(old))
+    }
+}

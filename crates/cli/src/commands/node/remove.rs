@@ -1,0 +1,124 @@
+//! `wharfie node rm`, and what stays behind on a node.
+
+use std::collections::BTreeSet;
+
+use clap::Args;
+use serde_json::Value;
+use wharfie_api::failure::Failure;
+use wharfie_api::{Client, DrainedTask, Node, TiedVolume};
+use wharfie_core::report::AnonymousVolumes;
+
+use crate::context::Context;
+use crate::{output, terminal};
+
+/// Removes nodes from the cluster.
+///
+/// All nodes disconnect a removed node at once and reject its key from then on. Its containers keep
+/// running there, outside the cluster; if it is away, it stops them when it returns. The command lists
+/// the tasks that cannot move, and asks first if the node has the only copy of a volume.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  wharfie node rm h3")]
+pub(super) struct Rm {
+    /// Names, ids, or id prefixes
+    #[arg(value_name = "NODE", required = true)]
+    nodes: Vec<String>,
+    /// Do not ask, even if a node has the only copy of a volume
+    #[arg(short, long, visible_alias = "force", short_alias = 'f')]
+    yes: bool,
+}
+
+/// The tasks that cannot leave a node, each with the reason.
+pub(super) async fn staying_tasks(agent: &Client, node: &Node) -> Result<Vec<String>, Failure> {
+    let tasks: Vec<DrainedTask> = agent.get(&format!("/v1/nodes/{}/drain", node.id)).await?;
+    let staying = tasks.into_iter().filter(|task| !task.placement.moves);
+    let lines = staying.map(|DrainedTask { stack, placement }| {
+        // The reason is the one for a drained node, also before a removal.
+        let why = placement
+            .why
+            .replace(&format!("waits for node {}, which has", node.name), "needs");
+        let why = why.replace(": it is drained", "");
+        format!(
+            "{stack}: {} cannot leave {}: {why}",
+            placement.task, node.name
+        )
+    });
+    Ok(lines.collect())
+}
+
+/// The volumes that a node has and none of the `remaining` ones, or that stacks use there.
+fn only_copies(node: &Node, remaining: &[&Node], tied: &[TiedVolume]) -> BTreeSet<String> {
+    let volumes = |node: &Node| {
+        node.report
+            .as_ref()
+            .and_then(|r| r.volumes.clone())
+            .unwrap_or_default()
+    };
+    let mut only = (*volumes(node)).clone();
+    // The last report of a lost node still has the volumes that were given up.
+    only.retain(|name| {
+        node.may_answer() && !remaining.iter().any(|other| volumes(other).contains(name))
+    });
+    only.extend(
+        tied.iter()
+            .filter(|t| t.node == node.id)
+            .map(|t| t.name.clone()),
+    );
+    let containers = node.report.iter().flat_map(|report| &report.containers);
+    let written = containers.filter(|c| c.anonymous == Some(AnonymousVolumes::Written));
+    let anonymous = written.map(|c| format!("an anonymous volume of {}", c.name));
+    only.into_iter()
+        .map(|name| format!("volume {name}"))
+        .chain(anonymous)
+        .collect()
+}
+
+impl Rm {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let agent = context.agent();
+        let nodes = super::nodes(&agent).await?;
+        // Change nothing unless all of them exist.
+        let found = self
+            .nodes
+            .iter()
+            .map(|n| wharfie_api::nodes::find(&nodes, n));
+        let found = found.collect::<Result<Vec<_>, _>>()?;
+        let remaining: Vec<&Node> = nodes.iter().filter(|n| !found.contains(n)).collect();
+        let tied: Vec<TiedVolume> = agent.get("/v1/volumes").await?;
+        let mut has_data = false;
+        // The agent refuses to remove itself.
+        for node in found.iter().filter(|node| !node.me) {
+            staying_tasks(&agent, node)
+                .await?
+                .iter()
+                .for_each(|line| output::warn(line));
+            for what in only_copies(node, &remaining, &tied) {
+                output::warn(&format!("{} has the only copy of {what}", node.name));
+                has_data = true;
+            }
+        }
+        if context.dry_run() {
+            return Ok(output::lines(
+                found.iter().map(|n| format!("remove node {}", n.name)),
+            )?);
+        }
+        if has_data && !self.yes && !terminal::ask_on_terminal()? {
+            return Err(Failure::failed("nothing was removed, because the cluster would lose data").help(
+                "move volumes with `wharfie volume move`, give up those of a lost node with `wharfie volume rm --force`, or confirm with --yes",
+            ));
+        }
+        for node in found {
+            let _: Value = agent.delete(&format!("/v1/nodes/{}", node.id)).await?;
+            output::say(&match node.may_answer() {
+                true => format!(
+                    "Removed {}: its containers keep running there, outside the cluster",
+                    node.name
+                ),
+                false => format!(
+                    "Removed {}: if it returns, it stops its tasks and keeps their volumes",
+                    node.name
+                ),
+            });
+        }
+        Ok(())
+    }
+}

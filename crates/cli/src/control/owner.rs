@@ -1,0 +1,56 @@
+//! Keeps admins from deploying into the stack of another user by accident. Its owner could read all that they put there.
+
+use wharfie_access::Principal;
+use wharfie_api::access::OwnerInfo;
+use wharfie_api::failure::Failure;
+use wharfie_compose::model::Project;
+
+use super::Control;
+use crate::output::warn;
+use crate::terminal;
+
+impl Control {
+    /// Says who owns the stack of a project, if that is another user. Unless `is_confirmed`, asks whether to go on if the
+    /// stack is not this project already.
+    pub(crate) async fn confirm_owner(
+        &self,
+        project: &Project,
+        is_confirmed: bool,
+    ) -> Result<(), Failure> {
+        let name = &project.name;
+        if self.direct {
+            return Ok(());
+        }
+        let owner = match self
+            .agent
+            .get::<OwnerInfo>(&format!("/v1/owners/{name}"))
+            .await
+        {
+            Ok(info) if !info.ownership.owner.is_empty() => info.ownership.owner,
+            _ => return Ok(()),
+        };
+        let me: Principal = self.agent.get("/v1/whoami").await?;
+        if !me.is_admin() || me.is(&owner) {
+            return Ok(());
+        }
+        warn(&format!(
+            "stack {name} belongs to {owner}, who can enter its containers and read their secrets"
+        ));
+        let deployed = self
+            .agent
+            .get(&format!("/v1/stacks/{name}/definition"))
+            .await;
+        let is_same = |stack: wharfie_core::Stack| stack.project.working_dir == project.working_dir;
+        if is_confirmed
+            || self.dry_run
+            || deployed.is_ok_and(is_same)
+            || terminal::ask_on_terminal()?
+        {
+            return Ok(());
+        }
+        Err(Failure::failed(format!(
+            "nothing was changed, because stack {name} belongs to {owner}"
+        ))
+        .help("choose another name with -p, or confirm with `wharfie up --yes`"))
+    }
+}

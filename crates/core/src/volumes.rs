@@ -1,0 +1,152 @@
+//! Local data across nodes: which tasks it holds on their nodes, and which copies of a volume `down -v` removes.
+//!
+//! A *tie* says which node has the volume that a stack uses. Without one, placement looks at the volumes that the nodes
+//! report.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+use wharfie_compose::model::{MountKind, Project};
+
+use crate::assignment::Assignments;
+use crate::report::AnonymousVolumes;
+use crate::schedule::LocalData;
+use crate::{ClusterSnapshot, Observed, Stack, extension, pod};
+
+/// In place of a node's id in a tie: the volume was given up with its node, and the stack may start with a new one.
+pub const GIVEN_UP: &str = "";
+
+/// Whether an Engine has chosen the name of a volume.
+#[must_use]
+pub fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// Notes in new assignments which tasks have written to anonymous volumes. The note outlives the report of a lost node.
+pub(crate) fn anchor(
+    snapshot: &ClusterSnapshot,
+    stack: &Stack,
+    old: &Assignments,
+    new: &mut Assignments,
+) {
+    for (service, assignment) in new.iter_mut() {
+        let tasks = &assignment.tasks;
+        let before = old.get(service).map(|a| &a.tasks);
+        let stays =
+            |n: &u32| tasks.contains_key(n) && before.and_then(|b| b.get(n)) == tasks.get(n);
+        assignment.anchored.retain(stays);
+    }
+    let project = &stack.project;
+    for node in snapshot.nodes.iter().filter(|node| node.has_engine()) {
+        for c in node.containers(&project.name).filter(|c| c.is_task()) {
+            let assignment = new.get_mut(&c.service);
+            let Some(assignment) = assignment.filter(|a| a.tasks.get(&c.number) == Some(&node.id))
+            else {
+                continue;
+            };
+            match c.anonymous {
+                Some(AnonymousVolumes::Written) => drop(assignment.anchored.insert(c.number)),
+                Some(AnonymousVolumes::Unwritten) => {}
+                None => drop(assignment.anchored.remove(&c.number)),
+            }
+        }
+    }
+    for (service, assignment) in new.iter_mut().filter(|(_, a)| !a.anchored.is_empty()) {
+        let service = project.any_service(service);
+        if service.is_none_or(|s| extension::volumes(project, s) == extension::Volumes::Fresh) {
+            assignment.anchored.clear();
+        }
+    }
+}
+
+/// The services that the last node of a cluster must not start, because a removed node has their data. Each has the reason.
+#[must_use]
+pub fn held_services(snapshot: &ClusterSnapshot, stack: &Stack) -> BTreeMap<String, String> {
+    let (me, project) = (snapshot.me(), &stack.project);
+    let is_foreign = |node: &str| !node.is_empty() && !me.is_empty() && node != me;
+    let ties = &snapshot.stored.volumes;
+    let is_lost = |name: &String| ties.get(name).is_some_and(|node| is_foreign(node));
+    let mut held = BTreeMap::new();
+    if !snapshot.is_alone()
+        || !(is_foreign(&stack.home) || project.volumes.values().any(|v| is_lost(&v.name)))
+    {
+        return held;
+    }
+    let own = snapshot
+        .nodes
+        .iter()
+        .flat_map(|n| n.containers(&project.name));
+    let own: BTreeSet<&String> = own.filter(|c| c.is_task()).map(|c| &c.service).collect();
+    for name in stack.services().filter(|name| !own.contains(name)) {
+        let Some(service) = project.any_service(name) else {
+            continue;
+        };
+        let data = LocalData::of(project, service);
+        let volume = data.volumes.iter().find(|(volume, _)| is_lost(volume));
+        let what = match (volume, data.host_path.filter(|_| is_foreign(&stack.home))) {
+            (Some((volume, _)), _) => format!("its volume {volume}"),
+            (None, Some(path)) => format!("its path {path}"),
+            (None, None) => continue,
+        };
+        let why = format!("waits for a node that is no longer a member, which has {what}");
+        let owner = pod::owner(project, name);
+        let sidecars = pod::sidecars(project, owner).map(|(sidecar, _)| sidecar);
+        held.extend(sidecars.chain([owner]).map(|s| (s.to_owned(), why.clone())));
+    }
+    held
+}
+
+/// The nodes on which a stack has used each of its volumes. `down -v` removes no other copy.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UsedVolumes {
+    /// Ids of nodes, by the names of the volumes that are tied to them.
+    tied: BTreeMap<String, String>,
+    /// Volumes of which each node that runs a task has its own, or that all nodes share.
+    everywhere: BTreeSet<String>,
+    /// Id of the node for all other volumes.
+    home: String,
+}
+
+impl UsedVolumes {
+    /// `tied` has the ties of the stack's volumes.
+    #[must_use]
+    pub fn new(project: Option<&Project>, tied: BTreeMap<String, String>, home: String) -> Self {
+        let mut everywhere = BTreeSet::new();
+        for project in project.iter() {
+            for service in project
+                .services
+                .values()
+                .chain(project.disabled_services.values())
+            {
+                let local = LocalData::of(project, service).volumes;
+                let mounts = service
+                    .volumes
+                    .iter()
+                    .filter(|m| m.kind == MountKind::Volume);
+                let names = mounts.filter_map(|m| Some(&project.volumes.get(&m.source)?.name));
+                everywhere.extend(
+                    names
+                        .filter(|n| local.iter().all(|(l, _)| l != *n))
+                        .cloned(),
+                );
+            }
+        }
+        Self {
+            tied,
+            everywhere,
+            home,
+        }
+    }
+
+    /// Removes the volumes that the stack has not used on a node from its observation.
+    pub fn confine(&self, seen: &mut Observed, node: &str) {
+        let mounts = seen.containers.iter().flat_map(|c| &c.mounts);
+        let mounted: BTreeSet<&String> = mounts.map(|(source, _)| source).collect();
+        seen.volumes.retain(|name, _| {
+            mounted.contains(name)
+                || self.everywhere.contains(name)
+                || self.tied.get(name).unwrap_or(&self.home) == node
+        });
+    }
+}

@@ -93,7 +93,7 @@ pub(crate) async fn untie_removed(
     let mut ties = (*context.cache.volumes()).clone();
     ties.retain(|name, tie| is_of_stack(name, Some(&tie.stack), stack, project));
     let mut warnings = Vec::new();
-    let nodes = match context.is_alone() {
+    let nodes = match context.is_alone() && ties.is_empty() {
         true => Vec::new(),
         false => context.list_volumes().await,
     };

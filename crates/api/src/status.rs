@@ -160,8 +160,8 @@ impl Status {
             if let Some(trouble) = &stack.trouble {
                 let fix = match trouble.contains("`x-wharfie.move-after`") {
                     true => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
-                    false if trouble.contains("which has its volume") => {
-                        "bring the node back. If it is gone for good, `wharfie volume rm --force VOLUME` starts the service with an empty volume".to_owned()
+                    false if trouble.contains("its volume") => {
+                        "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good, `wharfie volume rm --force NAME` starts the service with an empty one".to_owned()
                     }
                     false => format!(
                         "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"

@@ -18,6 +18,10 @@ pub struct Observed {
     pub volumes: BTreeMap<String, Volume>,
     /// Images by the name that services use.
     pub images: BTreeMap<String, Image>,
+    /// The anonymous volumes that each task had when it was last observed, by mount target. A repair gives them to the
+    /// successor of a container that somebody has removed.
+    #[serde(skip)]
+    pub anonymous_volumes: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 impl Observed {

@@ -9,9 +9,10 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{MountKind, Project};
 
 use crate::assignment::Assignments;
+use crate::desired::{service_of, task};
 use crate::report::AnonymousVolumes;
 use crate::schedule::LocalData;
-use crate::{ClusterSnapshot, Observed, Stack, extension, pod};
+use crate::{ClusterSnapshot, LocalTasks, Observed, Stack, extension, pod};
 
 /// In place of a node's id in a tie: the volume was given up with its node, and the stack may start with a new one.
 pub const GIVEN_UP: &str = "";
@@ -20,6 +21,26 @@ pub const GIVEN_UP: &str = "";
 #[must_use]
 pub fn is_anonymous(name: &str) -> bool {
     name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
+}
+
+/// Updates what is remembered of the anonymous volumes of local tasks. A task without a container keeps its entry.
+pub fn remember_anonymous(
+    known: &mut BTreeMap<String, BTreeMap<String, String>>,
+    seen: &Observed,
+    local: &LocalTasks,
+) {
+    for container in seen.containers.iter().filter(|c| c.is_task()) {
+        let own = container
+            .mounts
+            .iter()
+            .filter(|(source, _)| is_anonymous(source));
+        let own = own.map(|(source, target)| (target.clone(), source.clone()));
+        known.insert(task(&container.service, container.number), own.collect());
+    }
+    known.retain(|key, volumes| {
+        let service = service_of(key);
+        !volumes.is_empty() && local.here(service).any(|n| task(service, n) == *key)
+    });
 }
 
 /// Notes in new assignments which tasks have written to anonymous volumes. The note outlives the report of a lost node.
@@ -119,6 +140,13 @@ impl UsedVolumes {
                 .values()
                 .chain(project.disabled_services.values())
             {
+                // Constraints may have kept a global service from nodes that have a volume of this name.
+                let is_confined = service.deploy.as_ref().is_some_and(|d| {
+                    d.mode.starts_with("global") && !d.placement.constraints.is_empty()
+                });
+                if is_confined {
+                    continue;
+                }
                 let local = LocalData::of(project, service).volumes;
                 let mounts = service
                     .volumes
@@ -143,10 +171,22 @@ impl UsedVolumes {
     pub fn confine(&self, seen: &mut Observed, node: &str) {
         let mounts = seen.containers.iter().flat_map(|c| &c.mounts);
         let mounted: BTreeSet<&String> = mounts.map(|(source, _)| source).collect();
-        seen.volumes.retain(|name, _| {
-            mounted.contains(name)
-                || self.everywhere.contains(name)
-                || self.tied.get(name).unwrap_or(&self.home) == node
-        });
+        seen.volumes
+            .retain(|name, _| mounted.contains(name) || self.is_used(name, node));
+    }
+
+    fn is_used(&self, volume: &str, node: &str) -> bool {
+        match self.tied.get(volume).filter(|tie| *tie != GIVEN_UP) {
+            Some(tie) => tie == node,
+            None => self.everywhere.contains(volume) || self.home == node,
+        }
+    }
+
+    /// Whether a node may have any volume that the stack has used.
+    #[must_use]
+    pub fn includes(&self, node: &str) -> bool {
+        !self.everywhere.is_empty()
+            || self.tied.values().any(|tie| tie == node)
+            || (self.tied.is_empty() && self.home == node)
     }
 }

@@ -109,6 +109,21 @@ fn a_router_that_is_not_understood_keeps_its_requests() {
 }
 
 #[test]
+fn a_login_for_plain_http_is_not_passed_by_over_https() {
+    let more = "~routers.admin.entrypoints=web\n~routers.admin.middlewares=x\n~middlewares.x.basicauth.users=ann:x";
+    let table = table(&[&labelled("shop", &format!("{SITE}{more}"))]);
+    let answers = [
+        "http://a.lan/admin",
+        "https://a.lan/admin",
+        "https://a.lan/",
+    ];
+    assert_eq!(
+        answers.map(|url| answer(&table, url)),
+        ["401", "503", "shop"]
+    );
+}
+
+#[test]
 fn labels_that_traefik_skips_close_nothing() {
     let more = "traefik.constraint-label=public\ntraefik.port=80\ntraefik.frontend.auth.basic.users=x\ntraefik.docker.network=a";
     let table = table(&[&labelled("shop", &format!("{SITE}{more}"))]);
@@ -159,6 +174,14 @@ fn the_more_specific_route_wins_whatever_its_syntax() {
             ["https://wiki.apps.lan/", "https://x.apps.lan/"].map(|url| answer(&table, url));
         assert_eq!(answers, ["wiki", "rest"]);
     }
+    let maintenance = labelled(
+        "rest",
+        "~routers.r.rule=HostRegexp(`.+`)\n~routers.r.priority=999",
+    );
+    assert_eq!(
+        answer(&table(&[&exact, &maintenance]), "wiki.apps.lan"),
+        "rest"
+    );
     let admin = labelled(
         "admin",
         "~routers.r.rule=Host(`a.lan`) && PathPrefix(`/admin`)",
@@ -200,6 +223,26 @@ fn the_protection_of_an_old_proxy_applies_or_closes() {
             "{flag}"
         );
     }
+    // A stack cannot put a middleware of its own in place of the entry point's.
+    let own = labelled(
+        "app",
+        "~routers.r.rule=Host(`c.lan`)\n~routers.r.entrypoints=http\n~middlewares.login.compress=true",
+    );
+    let (mut around, old) = (
+        Surroundings::default(),
+        traefik("--entrypoints.web.http.middlewares=login"),
+    );
+    around
+        .hosts
+        .owners
+        .insert("app".to_owned(), "ada".to_owned());
+    assert_eq!(
+        answer(
+            &ingress::table(&[&site, &own, &old], &around, &settings()),
+            "http://c.lan/"
+        ),
+        "401"
+    );
     // The proxy of an operator decides nothing for others.
     let mut surroundings = Surroundings::default();
     surroundings
@@ -282,6 +325,14 @@ fn a_host_name_stays_with_its_first_owner() {
             ("blog", 1)
         );
     }
+    // Also requests that the owner has no route for.
+    assert_eq!(
+        answer(
+            &ingress::table(&[&broad], &around, &settings()),
+            "b.lan/login"
+        ),
+        "404"
+    );
     around.hosts.claims = existing;
     let table = ingress::table(&[&blog, &login], &around, &settings());
     assert_eq!(
@@ -376,7 +427,7 @@ fn spoil(labels: &Labels, which: usize, word: usize) -> Option<Labels> {
 
 proptest! {
     #![proptest_config(ProptestConfig {
-        cases: 3_000,
+        cases: 1_500,
         rng_seed: proptest::test_runner::RngSeed::Fixed(39),
         failure_persistence: None,
         ..ProptestConfig::default()

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fmt;
 use std::fs;
+use std::hash::{BuildHasher, Hasher, RandomState};
 use std::io::Write;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
@@ -260,7 +261,9 @@ impl Engine {
         let grant = Grant::new(project, service, None, container);
         files.extend(grant.map(|grant| token_file(&grant, Some(tokens))));
         let owner = FileOwner::of(container, request.body.labels.as_ref());
-        let Some(stored) = self.store_in_memory(owner, &files).await? else {
+        // A user chooses the name, and may keep the path for a task of that name to fill it after a boot.
+        let number = (RandomState::new().build_hasher().finish() % (1 << 30)) as u32 + (1 << 30);
+        let Some(stored) = self.store_in_memory((owner, number), &files).await? else {
             return Ok(None);
         };
         let mounts = stored.mounts.iter();

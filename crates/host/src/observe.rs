@@ -92,6 +92,7 @@ impl Engine {
             }
         }
         Ok(Observed {
+            anonymous_volumes: BTreeMap::new(),
             containers,
             networks,
             volumes,

@@ -101,12 +101,12 @@ impl Engine {
             .join(key.collect::<String>())
     }
 
-    /// Stores files in memory for a container. Returns `None` if that is not possible: without the
+    /// Stores files in memory for a container, in a directory with its name and a free number. Returns `None` if that is not possible: without the
     /// privileges to mount a tmpfs or to change owners, if the Engine remaps users, or if the
     /// Engine is on another host.
     pub(crate) async fn store_in_memory(
         &self,
-        owner: FileOwner,
+        (owner, first_number): (FileOwner, u32),
         files: &[Injected],
     ) -> Result<Option<StoredFiles>, Error> {
         let container = &owner.container;
@@ -135,7 +135,8 @@ impl Engine {
             .recursive(true)
             .create(&parent)
             .map_err(failed(&parent))?;
-        let dirs = (0..MAX_DIRS_PER_CONTAINER).map(|n| parent.join(format!("{container}.{n}")));
+        let numbers = first_number..first_number + MAX_DIRS_PER_CONTAINER;
+        let dirs = numbers.map(|n| parent.join(format!("{container}.{n}")));
         let mut made = None;
         for dir in dirs {
             match builder.recursive(false).create(&dir) {

@@ -1,6 +1,6 @@
 //! Compares all settings of a container with those of the container that Wharfie would create in its place.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
@@ -55,7 +55,9 @@ fn has_host_setting(key: &str, desired: &Value, actual: &Value) -> bool {
             let option = option.split('{').next()?;
             (option != "label=disable").then(|| option.to_owned())
         }),
-        "Tmpfs" => entries(desired, "").eq(entries(actual, "")),
+        "Tmpfs" => {
+            BTreeMap::from_iter(entries(desired, "")) == BTreeMap::from_iter(entries(actual, ""))
+        }
         // Networks and namespaces of other containers have other names here.
         "NetworkMode" => ["host", "none"]
             .iter()
@@ -165,6 +167,15 @@ mod tests {
         });
         let image = json!({"Config": {"StopSignal": "SIGQUIT"}});
         assert_eq!(differences(&desired, &container, &image), [""; 0]);
+        let tmpfs = |all| json!({"HostConfig": {"Tmpfs": all}});
+        assert_eq!(
+            differences(
+                &tmpfs(json!({"/a": "", "/b": ""})),
+                &tmpfs(json!({"/b": "", "/a": ""})),
+                &image
+            ),
+            [""; 0]
+        );
         container["Config"]["Hostname"] = "live".into();
         container["HostConfig"]["ExtraHosts"] = json!(["db:10.0.0.2"]);
         container["HostConfig"]["Sysctls"] = json!({"net.core.somaxconn": "9"});

@@ -76,6 +76,14 @@ impl Access {
         Arc::clone(&self.directory.borrow())
     }
 
+    /// The stored objects whose names begin with a text, by the rest of their names.
+    pub(super) fn objects(&self, prefix: &str) -> Vec<(String, Value)> {
+        let stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+        let each = stored.range(prefix.to_owned()..);
+        each.map_while(|(name, value)| Some((name.strip_prefix(prefix)?.to_owned(), value.clone())))
+            .collect()
+    }
+
     /// The owners of stacks.
     pub(crate) fn owners(&self) -> Arc<Owners> {
         Arc::clone(&self.directory.borrow().owners)
@@ -195,7 +203,7 @@ impl Context {
     /// Whether a stack of this name has left anything that its next owner would get: a history, secrets, containers or
     /// volumes.
     async fn is_name_used(&self, stack: &str) -> Result<bool, Failure> {
-        if !confine::is_plain_name(stack) {
+        if !confine::is_plain_name(stack) || stack.contains('.') {
             return Err(Failure::usage("it is not the name of a stack"));
         }
         let prefix = format!("{stack}/");

@@ -1,10 +1,15 @@
 //! The image names that stacks depend on.
 
-use wharfie_compose::model::MountKind;
+use wharfie_access::directory::ACCESS;
+use wharfie_cluster::Key;
+use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::names;
 use wharfie_docker::StackImage;
 
-use super::Context;
+use super::{Context, Puts};
+
+/// Begins the names of the objects with the images that a stack had built when it was taken down. Its name follows.
+const BUILT_IMAGES: &str = "built-images/";
 
 impl Context {
     /// The images that stacks run or mount.
@@ -37,7 +42,21 @@ impl Context {
                 images.extend(mounted.map(|mount| image(stack, mount.source.clone(), false)));
             }
         }
+        for (stack, names) in self.access.objects(BUILT_IMAGES) {
+            if self.cache.stack(&stack).is_none() {
+                let names: Vec<String> = serde_json::from_value(names).unwrap_or_default();
+                images.extend(names.into_iter().map(|name| image(&stack, name, true)));
+            }
+        }
         images
+    }
+
+    /// The object to write when a stack is taken down. Its next `up` would run whatever has the names of its built images.
+    pub(crate) fn reserve_built_images(&self, project: &Project) -> Puts {
+        let built = project.services.values().filter(|s| s.build.is_some());
+        let names: Vec<String> = built.map(|s| names::image(project, s)).collect();
+        let key = Key::new(ACCESS, format!("{BUILT_IMAGES}{}", project.name));
+        Vec::from_iter((!names.is_empty()).then(|| (key, Some(names.into()))))
     }
 
     /// Whether a stack of an operator shares an image name with other owners. It must then leave the name as it is.

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use wharfie_api::failure::Failure;
 use wharfie_api::{Node, bytes};
 use wharfie_compose::model::Project;
+use wharfie_core::labels::PROJECT;
 use wharfie_core::snapshot::tasks;
 use wharfie_core::volumes::GIVEN_UP;
 use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
@@ -59,13 +60,12 @@ impl Context {
         join_all(each).await
     }
 
-    /// Gives a snapshot the current volumes of the nodes, if a project has one without a tie. Returns the names of the nodes
-    /// whose volumes are not known at all.
+    /// Gives a snapshot the current volumes of the nodes, if a project has one without a tie.
     pub(crate) async fn refresh_volumes(
         &self,
         snapshot: &mut Arc<ClusterSnapshot>,
         project: &Project,
-    ) -> Vec<String> {
+    ) {
         let is_untied = |name: &String| {
             snapshot
                 .stored
@@ -76,7 +76,7 @@ impl Context {
         let services = project.services.values();
         let mut volumes = services.flat_map(|s| schedule::LocalData::of(project, s).volumes);
         if snapshot.is_alone() || !volumes.any(|(name, _)| is_untied(&name)) {
-            return Vec::new();
+            return;
         }
         let mut lists: BTreeMap<_, _> = self
             .list_volumes()
@@ -91,14 +91,12 @@ impl Context {
                 place.volumes = Some(Arc::new(names));
             }
         }
-        let unknown = places.iter().filter(|place| place.volumes.is_none());
-        unknown.map(|place| place.name.clone()).collect()
     }
 
     /// The ids of the nodes that have the local volumes of a stack's services and jobs, by the names of those that exist.
     ///
     /// # Errors
-    /// Several nodes have one of them, and nothing says which is meant.
+    /// Several nodes have one of them, and nothing says which is meant. Or none has, and the volumes of a node are not known.
     pub(crate) async fn find_volumes(
         &self,
         snapshot: &ClusterSnapshot,
@@ -123,6 +121,20 @@ impl Context {
         let holders = schedule::volume_holders(&whole, &current, &running, &cluster);
         drop(cluster);
         for (volume, mut nodes) in holders {
+            let is_new = nodes.is_empty() && !snapshot.stored.volumes.contains_key(&volume);
+            if let Some(place) = snapshot
+                .places
+                .iter()
+                .find(|p| is_new && p.volumes.is_none())
+            {
+                let node = &place.name;
+                return Err(Failure::failed(format!(
+                    "stack {name} needs volume {volume}, which may be on node {node}: it does not answer, and its volumes are not known"
+                ))
+                .help(format!(
+                    "bring it back or remove it. To start empty, run `docker volume create --label {PROJECT}={name} {volume}` on a node first"
+                )));
+            }
             if nodes.len() > 1 {
                 let copies = join_all(nodes.iter().map(|id| self.describe_copy(&volume, id))).await;
                 return Err(Failure::failed(format!(

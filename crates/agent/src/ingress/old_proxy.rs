@@ -22,7 +22,18 @@ fn texts(list: &Value) -> impl Iterator<Item = &str> {
 fn candidate(described: &Value) -> Candidate<'_> {
     let mounts = described["Mounts"].as_array().into_iter().flatten();
     let variables = texts(&described["Config"]["Env"]);
+    let bindings = described["HostConfig"]["PortBindings"]
+        .as_object()
+        .into_iter()
+        .flatten();
+    let ports = bindings.filter_map(|(port, hosts)| {
+        Some((
+            port.split('/').next()?.parse().ok()?,
+            hosts[0]["HostIp"].as_str()?,
+        ))
+    });
     Candidate {
+        ports: ports.collect(),
         image: described["Config"]["Image"].as_str().unwrap_or_default(),
         arguments: texts(&described["Args"]).collect(),
         variables: variables.filter_map(|line| line.split_once('=')).collect(),
@@ -51,10 +62,6 @@ async fn read_container(engine: &Engine, id: &str, old: &mut OldProxy) -> Result
     let candidate = candidate(&described);
     old.read(&candidate);
     if candidate.tool() == Some(LabelKind::NginxProxy)
-        && candidate
-            .mounts
-            .iter()
-            .any(|path| path.starts_with(HTPASSWD))
         && let Ok(files) = engine.read_files(id, HTPASSWD).await
     {
         for (name, content) in files {

@@ -279,7 +279,7 @@ impl IngressManager {
         }
         if allowed {
             claim.allowed.insert(stack);
-        } else if !claim.allowed.remove(&stack) && !is_released {
+        } else if !(claim.allowed.remove(&stack) | claim.broad.remove(&stack) | is_released) {
             let owner = hosts
                 .owners
                 .remove(&claim.stack)

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 use tracing::{info, warn};
 use wharfie_core::extension::{self, OnSecretChange};
+use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
 use wharfie_host::{Engine, ExecOptions, FollowedFile};
 
@@ -89,17 +90,35 @@ impl SecretManager {
             Some(extension::on_secret_change(project, service))
         });
         let container = &file.container;
-        let done = match reaction.unwrap_or_default() {
+        let mut reaction = reaction.unwrap_or_default();
+        let mut target = container.clone();
+        if matches!(
+            reaction,
+            OnSecretChange::Signal(_) | OnSecretChange::Command(_)
+        ) {
+            // Users choose the names of one-off containers, so a container of another stack may have this one.
+            let described = engine
+                .inspect_raw(container, false)
+                .await
+                .unwrap_or_default();
+            match described["Id"].as_str() {
+                Some(id) if described["Config"]["Labels"][PROJECT] == *file.stack => {
+                    id.clone_into(&mut target)
+                }
+                _ => reaction = OnSecretChange::Nothing,
+            }
+        }
+        let done = match reaction {
             // The stack's coordinator replaces containers.
             OnSecretChange::Nothing | OnSecretChange::Restart => Ok(()),
-            OnSecretChange::Signal(signal) => engine.kill(container, Some(&signal)).await,
+            OnSecretChange::Signal(signal) => engine.kill(&target, Some(&signal)).await,
             OnSecretChange::Command(command) => {
                 let options = ExecOptions {
                     command,
                     detach: true,
                     ..ExecOptions::default()
                 };
-                engine.exec(container, &options).await.map(drop)
+                engine.exec(&target, &options).await.map(drop)
             }
         };
         let objects: Vec<&str> = files.iter().map(|f| f.object.as_str()).collect();

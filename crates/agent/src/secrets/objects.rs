@@ -88,16 +88,6 @@ impl SecretManager {
     pub(super) async fn put(&self, kind: Kind, request: PutSecret) -> Result<PutReply, Failure> {
         let (word, name) = (kind.word(), request.name.as_str());
         secrets::check_name(name).map_err(|why| Failure::usage(format!("{word}: {why}")))?;
-        if let Some((stack, _)) = name
-            .split_once('/')
-            .filter(|(stack, _)| stack.contains('.'))
-            && self.object(kind, name).is_none()
-        {
-            return Err(Failure::usage(format!(
-                "{word} {name}: {stack} is not the name of a stack"
-            ))
-            .help("names of stacks have only small letters, digits, `-` and `_`"));
-        }
         let plain = STANDARD.decode(&request.content);
         let plain = plain.map_err(|e| Failure::usage(format!("the content is invalid: {e}")))?;
         let plain = zeroize::Zeroizing::new(plain);

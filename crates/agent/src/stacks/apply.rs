@@ -264,10 +264,6 @@ impl StackManager {
         };
         let mut traced = TracedPlan::begin(&self.context.tracer, stack, plan, progress);
         let done = engine.execute(&context, plan, &traced).await;
-        if !plan.is_empty() {
-            // Earlier observations are out of date now, before the Engine's events say so.
-            self.context.notify.report();
-        }
         if let Some(error) = done.as_ref().err().and_then(|errors| errors.first()) {
             traced.span.fail(&error.to_string());
         }

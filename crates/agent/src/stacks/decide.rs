@@ -36,8 +36,6 @@ pub(super) struct Decided {
     pub(super) snapshot: Arc<ClusterSnapshot>,
     /// Objects to write for the networks, LAN addresses and host names that the stack needs.
     pub(super) networks: Puts,
-    /// What the user has to know afterwards.
-    pub(super) warnings: Vec<String>,
 }
 
 impl StackManager {
@@ -74,16 +72,12 @@ impl StackManager {
         if let Some(before) = before.filter(|_| !spread) {
             self.networks.confine(&mut snapshot, before);
         }
-        let mut warnings = Vec::new();
         if let Some(project) = project.as_ref().filter(|_| is_up) {
-            let unknown = self.context.refresh_volumes(&mut snapshot, project).await;
-            warnings.extend(unknown.iter().map(|node| {
-                format!("node {node} does not answer, so it is not known whether it has volumes of {name}")
-            }));
+            self.context.refresh_volumes(&mut snapshot, project).await;
         }
         if let Intent::Down { options, .. } = &mut intent
             && options.volumes
-            && !snapshot.is_alone()
+            && !(snapshot.is_alone() && snapshot.stored.volumes.is_empty())
         {
             let mut stack = Stack::default();
             self.set_home(&mut stack, before, request.on.as_deref());
@@ -123,6 +117,9 @@ impl StackManager {
             }
             networks.extend(self.allocate(stack, &requested, spread).map_err(one)?);
         }
+        if let Some(before) = before.filter(|_| after.is_none()) {
+            networks.extend(self.context.reserve_built_images(&before.project));
+        }
         networks.extend(self.remember_old_proxy(before, after.as_ref()));
         if let Some(stack) = after.as_ref().filter(|_| is_up) {
             self.context
@@ -139,7 +136,6 @@ impl StackManager {
             after,
             snapshot,
             networks,
-            warnings,
         })
     }
 

@@ -78,9 +78,12 @@ impl StackManager {
         let body = Bytes::from(serde_json::to_vec(request).unwrap_or_default());
         let path = format!("/v1/stacks/{name}/share");
         let asked = nodes.into_iter().map(|node| {
+            let body = self
+                .without_volumes(name, &node, request)
+                .unwrap_or_else(|| body.clone());
             let built = HttpRequest::post(&path)
                 .header(CONTENT_TYPE, "application/json")
-                .body(Body::from(body.clone()));
+                .body(Body::from(body));
             async move {
                 let why = match built {
                     _ if !node.may_answer() => node.unreachable_reason(),
@@ -96,6 +99,31 @@ impl StackManager {
             }
         });
         join_all(asked).await.into_iter().flatten().collect()
+    }
+
+    /// The request for a released agent that must keep its volumes in a `down -v`. It would remove all copies that it has.
+    fn without_volumes(
+        &self,
+        name: &str,
+        node: &Node,
+        request: &LocalTasksRequest,
+    ) -> Option<Bytes> {
+        let Intent::Down { options, .. } = &request.intent else {
+            return None;
+        };
+        let (used, report) = (
+            options.used_volumes.as_ref()?,
+            self.context.nodes.report_of(node)?,
+        );
+        let has_tasks = report.containers.iter().any(|c| c.project == name);
+        if report.volumes.is_some() || has_tasks || used.includes(&node.id) {
+            return None;
+        }
+        let mut request = request.clone();
+        if let Intent::Down { options, .. } = &mut request.intent {
+            options.volumes = false;
+        }
+        serde_json::to_vec(&request).ok().map(Bytes::from)
     }
 
     /// Forwards the progress of other nodes to the client. Returns their failures.

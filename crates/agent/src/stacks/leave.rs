@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::{join_all, try_join_all};
 use tracing::warn;
+use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_cluster::Key;
 use wharfie_core::Stack;
@@ -15,10 +16,12 @@ use crate::context::cache::{self, DECIDED, VOLUME};
 use crate::context::{is_of_director, with_replica};
 use crate::nodes::Nodes;
 
-/// Time without any other node after which this one counts as having been away. A removal itself closes the links.
+/// Local key that exists while this node stops the tasks of its former cluster.
+const STOPPING: &str = "removed-while-away";
+/// Time without the majority after which this one counts as having been away. A removal itself closes the links.
 const AWAY_AFTER: Duration = Duration::from_secs(2);
 
-/// Whether this agent reaches its cluster.
+/// Whether this agent reaches the majority of its cluster.
 #[derive(Debug, Default)]
 pub(super) enum Contact {
     /// Not since it started.
@@ -40,11 +43,12 @@ impl Contact {
 
     pub(super) fn update(&mut self, nodes: &Nodes) {
         let all = nodes.remaining();
-        let mut others = all.iter().filter(|node| !node.me).peekable();
-        if others.peek().is_none() {
+        if all.len() < 2 {
             return;
         }
-        if others.any(|node| node.may_answer() && nodes.report_of(node).is_some()) {
+        let is_up =
+            |node: &&Node| node.me || (node.may_answer() && nodes.report_of(node).is_some());
+        if 2 * all.iter().filter(is_up).count() > all.len() {
             *self = Self::Present;
         } else if !self.is_lost() {
             *self = Self::LostAt(Instant::now());
@@ -66,6 +70,10 @@ impl StackManager {
     /// conflict with the current versions if it joins the same one again. The containers keep running, unless the node
     /// `was_away` when it was removed: the cluster has replaced them then, and all stacks are stopped and deleted.
     pub(crate) async fn leave_cluster(self: &Arc<Self>, was_away: bool) -> Result<(), Failure> {
+        let replica = &self.context.replica;
+        if was_away {
+            with_replica(replica, |r| r.store().set_local(STOPPING, Some(b"yes"))).await?;
+        }
         let stacks = self.stored().await?;
         let each = stacks
             .iter()
@@ -83,7 +91,16 @@ impl StackManager {
         let keys = self.context.replica.keys().into_iter();
         let gone = keys.filter(is_of_cluster).map(|k| (k, None));
         self.context.put_all(gone.collect(), "node rm").await?;
+        with_replica(replica, |r| r.store().set_local(STOPPING, None)).await?;
         self.context.reread()
+    }
+
+    /// Goes on leaving the cluster, if the previous agent ended before it had stopped all tasks.
+    pub(super) async fn finish_leaving(self: &Arc<Self>) -> Result<(), Failure> {
+        match with_replica(&self.context.replica, |r| r.store().local(STOPPING)).await? {
+            Some(_) => self.leave_cluster(true).await,
+            None => Ok(()),
+        }
     }
 
     async fn leave_stack(

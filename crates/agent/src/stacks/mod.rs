@@ -15,7 +15,6 @@ mod maintenance;
 mod needs;
 mod placement;
 mod plan;
-mod recent;
 mod reconcile;
 mod remote;
 mod request;

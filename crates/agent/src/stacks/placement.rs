@@ -231,7 +231,10 @@ impl StackManager {
         let tied = decisions.iter().filter_map(|d| {
             let on = match &d.verdict {
                 Verdict::Stays { on } | Verdict::Chosen { on, .. } => on,
-                Verdict::Waits { on: Some(on), why } if self.context.cache.is_drained(on) => {
+                Verdict::Waits { on: Some(on), why }
+                    if self.context.cache.is_drained(on)
+                        || why.contains(": it does not satisfy") =>
+                {
                     let node = self.context.name_of(on);
                     return Some(format!(
                         "{} is still on {node}: it {}",

@@ -10,12 +10,11 @@ use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
 use wharfie_core::heal::{self, Backoff, Millis, TaskHistory};
-use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, rollout};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, volumes};
 use wharfie_host::{Error, Progress, WatchEvent};
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
 use super::needs::{hold_back, update_restart_policies, with_waits};
-use super::recent::{Basis, RecentObservation};
 use super::worker::{RECHECKS, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{now, with_replica};
@@ -137,7 +136,7 @@ impl StackManager {
         let planned = self
             .plan_repairs(worker, state, (&stack, &local), &snapshot, backoff)
             .await;
-        let (prepared, action) = match planned {
+        let (mut prepared, action) = match planned {
             Ok(planned) => planned,
             Err(Unprepared::Engine(fault)) => {
                 debug!(
@@ -151,6 +150,11 @@ impl StackManager {
                 return resync.min(BLOCKED_PAUSE);
             }
         };
+        volumes::remember_anonymous(&mut state.anonymous_volumes, &prepared.seen, &local);
+        prepared
+            .seen
+            .anonymous_volumes
+            .clone_from(&state.anonymous_volumes);
         worker.retain_events(&prepared.seen.containers, &ends);
         self.save_history(state).await;
         // Commands start an agent with this setting if none is installed.
@@ -197,11 +201,6 @@ impl StackManager {
         let (mut project, mut local) = (stack.project.clone(), local.clone());
         state.waits = hold_back(&mut project, &mut local, needs::all);
         let local = &local;
-        let basis = Basis::now(&self.context, &project);
-        let is_settled = !state.controller.interrupted && worker.unobserved_ends().is_empty();
-        let recent = state.recent.take().filter(|_| is_settled);
-        let recent = recent.filter(|recent| recent.holds_for(&basis));
-        let (basis, seen) = recent.map_or((basis, None), |r| (r.basis, Some(r.seen)));
         let target = Target {
             stack: &worker.name,
             project: Some(project),
@@ -228,12 +227,7 @@ impl StackManager {
             Action::Execute(repairs) => repairs.iter().any(|r| r.healing.plan.makes_containers()),
             _ => false,
         };
-        let (prepared, action) = self.prepare(target, seen, None, plan, creates).await?;
-        if !rollout::target_revisions(&state.controller.assignments).is_empty() {
-            let seen = prepared.seen.clone();
-            state.recent = Some(RecentObservation { basis, seen });
-        }
-        Ok((prepared, action))
+        self.prepare(target, None, None, plan, creates).await
     }
 
     /// Executes one repair. Returns the pause until the next check.

@@ -30,6 +30,9 @@ pub(crate) async fn follow(
     let (notify, nodes) = (&stacks.context.notify, &stacks.context.nodes);
     // The last report of each node that the stacks were told of.
     let mut reports = BTreeMap::new();
+    if let Err(e) = stacks.finish_leaving().await {
+        warn!("{}", e.text());
+    }
     let mut contact = Contact::default();
     loop {
         let event = events.recv().await;

@@ -328,16 +328,13 @@ impl StackManager {
         if !faults.is_empty() {
             return Err(faults);
         }
-        let mut warnings = decided.warnings;
-        warnings.extend(
-            crate::volume_ties::untie_removed(
-                &self.context,
-                name,
-                &decided.intent,
-                project.as_ref(),
-            )
-            .await,
-        );
+        let warnings = crate::volume_ties::untie_removed(
+            &self.context,
+            name,
+            &decided.intent,
+            project.as_ref(),
+        )
+        .await;
         if matches!(decided.intent, Intent::Down { .. }) && state.controller.stack.is_none() {
             let mut gone = self.networks.release_networks(name);
             gone.extend(self.lan.release_stack_addresses(name));

@@ -12,7 +12,6 @@ use wharfie_core::heal::{EngineEvents, Millis, TaskHistory};
 use wharfie_core::{Container, Intent, StackController};
 use wharfie_host::Change;
 
-use super::recent::RecentObservation;
 use crate::context::{Busy, BusyStacks, now};
 
 /// A container that ends within this time after a signal counts as ended by it.
@@ -23,6 +22,8 @@ pub(super) const RECHECKS: u8 = 6;
 /// What the agent knows of a stack.
 #[derive(Debug, Default)]
 pub(crate) struct StackState {
+    /// The anonymous volumes of the local tasks, by task and mount target.
+    pub(crate) anonymous_volumes: BTreeMap<String, BTreeMap<String, String>>,
     /// Desired state, assignments and history, with the decisions that follow from them.
     pub(crate) controller: StackController,
     /// Revision of the desired state.
@@ -41,8 +42,6 @@ pub(crate) struct StackState {
     pub(crate) self_restarting: BTreeMap<String, bool>,
     /// Since when overlay networks of the stack are missing.
     pub(crate) lacks_networks: Option<Millis>,
-    /// The last observation, during a rollout.
-    pub(crate) recent: Option<RecentObservation>,
 }
 
 impl StackState {

@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, Hasher};
 use clap::Args;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_compose::Loaded;
-use wharfie_compose::model::{Project, Service};
+use wharfie_compose::model::{MountKind, Project, Service, Volume};
 use wharfie_core::desired::Definition;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::reconcile::{self, UpOptions};
@@ -96,6 +96,7 @@ impl Run {
         let mut service = self
             .overrides
             .apply(service, &loaded.project, &self.command)?;
+        let project = with_named_volumes(&loaded.project, &mut service);
         service.tty = tty;
         service.stdin_open = self.interactive && !self.detach;
         let name = self.name.clone().unwrap_or_else(|| {
@@ -109,9 +110,7 @@ impl Run {
         });
         let control = Control::connect_for(context, &loaded.project.name, None).await?;
         control.confirm_owner(&loaded.project, false).await?;
-        let control = control
-            .use_node_with_data(&loaded.project, &service)
-            .await?;
+        let control = control.use_node_with_data(&project, &service).await?;
         control.find_external(&mut loaded).await?;
         let mut interrupts = Interrupts::listen()?;
         let seen = tokio::select! {
@@ -127,10 +126,14 @@ impl Run {
                 format!("start container {name}"),
             ])?);
         }
+        let project = Project {
+            volumes: project.volumes,
+            ..loaded.project.clone()
+        };
         let files = control.files_for(&loaded.project, &self.service, &name);
         let wanted = OneOff {
             files: files.await?,
-            project: &loaded.project,
+            project: &project,
             service: &service,
             seen: &seen,
             name,
@@ -283,6 +286,31 @@ impl Run {
             .await?;
         Ok(true)
     }
+}
+
+/// The project with the volumes that `-v` names as the Engine does, and not by their keys.
+fn with_named_volumes(project: &Project, service: &mut Service) -> Project {
+    let mut project = project.clone();
+    let named = service
+        .volumes
+        .iter_mut()
+        .filter(|m| m.kind == MountKind::Volume && !m.source.is_empty());
+    for mount in named {
+        if project.volumes.contains_key(&mount.source) {
+            continue;
+        }
+        if let Some((key, _)) = project.volumes.iter().find(|(_, v)| v.name == mount.source) {
+            mount.source.clone_from(key);
+            continue;
+        }
+        let volume = Volume {
+            name: mount.source.clone(),
+            external: true,
+            ..Volume::default()
+        };
+        project.volumes.insert(mount.source.clone(), volume);
+    }
+    project
 }
 
 /// Removes the operations on a service's containers from a plan.

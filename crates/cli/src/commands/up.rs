@@ -275,7 +275,13 @@ async fn bring_up(
     if control.several() && !control.dry_run() {
         let placed = control.placement(&loaded.project, options, &ready.seen);
         for task in placed.await?.iter().filter(|t| t.node.is_none()) {
-            progress.line(&format!("task {} waits: {}", task.task, task.why));
+            let why = task.why.strip_prefix("waits").unwrap_or(&task.why);
+            let colon = if why.len() == task.why.len() {
+                ": "
+            } else {
+                ""
+            };
+            progress.line(&format!("task {} waits{colon}{why}", task.task));
         }
         let path = format!("/v1/stacks/{name}");
         let info: Result<StackInfo, Failure> = control.agent().get(&path).await;

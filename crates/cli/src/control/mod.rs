@@ -348,6 +348,25 @@ impl Control {
     ) -> Result<Observed, Failure> {
         if self.several() {
             self.add_others(&mut seen, project).await?;
+            // Tasks go to the node that has their external volume.
+            let external = project.volumes.values().filter(|v| v.external);
+            for name in external.map(|v| &v.name) {
+                if !seen.volumes.contains_key(name) {
+                    let found = self
+                        .everywhere(|engine| async move { engine.volume(name).await })
+                        .await?;
+                    let mut reported = self
+                        .nodes()
+                        .iter()
+                        .filter(|n| !n.may_answer())
+                        .filter_map(|n| n.report.as_ref()?.volumes.as_ref());
+                    if found.iter().any(|(_, volume)| volume.is_some())
+                        || reported.any(|all| all.contains(name))
+                    {
+                        seen.volumes.entry(name.clone()).or_default();
+                    }
+                }
+            }
             // Nodes create overlay networks when a container needs them.
             let external = project.networks.values().filter(|n| n.external);
             let missing: Vec<&String> = external

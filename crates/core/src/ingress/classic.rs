@@ -52,6 +52,11 @@ pub fn nginx_proxy(
             .map(|why| ("VIRTUAL_HOST", why)),
     );
     let mut close = |what: &'static str, why: &str| closing.push((what, why.to_owned()));
+    for (name, usual) in [("EXTERNAL_HTTP_PORT", "80"), ("EXTERNAL_HTTPS_PORT", "443")] {
+        if variable(name).is_some_and(|port| port != usual) {
+            close(name, "a site cannot have a port of its own");
+        }
+    }
     if variable(multiports).is_some() {
         close(multiports, "it is not supported, and replaces VIRTUAL_HOST");
     }

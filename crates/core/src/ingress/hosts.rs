@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Route, Rule};
+use super::{Filter, Route, Rule, Tls};
 
 /// Begins the names of the objects with a [`Claim`]. The host name follows.
 pub const HOST: &str = "host/";
@@ -17,6 +17,9 @@ pub struct Claim {
     /// Stacks of other owners that may have routes for the name too.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allowed: BTreeSet<String>,
+    /// Stacks whose routes for many hosts got its requests before it had an owner, and still do.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub broad: BTreeSet<String>,
 }
 
 /// Claims to host names, and the owners of the stacks.
@@ -37,7 +40,7 @@ pub struct Overlap {
     pub holder: String,
     /// The stack with the route.
     pub taker: String,
-    /// Whether the route names the host. Otherwise it is for many hosts, and has a higher priority.
+    /// Whether the route names the host. Otherwise it is for many hosts.
     pub is_named: bool,
     /// Whether the route gets the requests.
     pub is_allowed: bool,
@@ -78,30 +81,51 @@ impl Hosts {
             let hosts = route.rule.hosts();
             hosts.is_none_or(|hosts| hosts.iter().any(|host| host.starts_with("*.")))
         };
-        // An admin's route for many hosts takes nothing that the admin may not take.
-        let broad = routes.iter().enumerate();
-        let broad = broad.filter(|(_, r)| !self.owner(r.stack()).is_empty() && is_broad(r));
+        // An admin's route for many hosts takes nothing that the admin may not take, and a redirect to HTTPS takes nothing.
+        let takes = |r: &Route| {
+            let redirects = r.tls == Tls::Never
+                && matches!(r.filters.first(), Some(Filter::RedirectScheme { scheme, .. }) if scheme == "https");
+            !self.owner(r.stack()).is_empty() && !redirects
+        };
+        let broad = routes
+            .iter()
+            .enumerate()
+            .filter(|(_, r)| takes(r) && is_broad(r));
         let broad: Vec<usize> = broad.map(|(index, _)| index).collect();
+        let mut hosts = users(routes);
+        for host in self.claims.keys() {
+            hosts.entry(host).or_default();
+        }
         let mut overlaps = Vec::new();
-        for (host, named) in users(routes) {
+        for (host, named) in hosts {
             let claim = self.claims.get(host);
             // Without a claim, the least specific route is the site itself.
             let site = named.last().map_or("", |i| routes[*i].stack());
             let holder = claim.map_or(site, |claim| &claim.stack);
             let is_foreign = |i: &usize| self.owner(routes[*i].stack()) != self.owner(holder);
-            let last_own = named.iter().rfind(|i| !is_foreign(i)).map_or(0, |i| *i);
-            let before = broad.iter().take_while(|i| **i < last_own);
+            // Routes after one that takes all requests for the host get none of them.
+            let takes_all = |i: &&usize| {
+                !is_foreign(i)
+                    && routes[**i].tls == Tls::Any
+                    && routes[**i].rule.for_host(host) == Some(true)
+            };
+            let end = named.iter().find(takes_all).map_or(usize::MAX, |i| *i);
+            let before = broad.iter().take_while(|i| **i < end);
             let before = before
                 .filter(|i| !named.contains(i) && routes[**i].rule.for_host(host) != Some(false));
+            // The names below a wildcard are free.
+            let before = before.filter(|_| !host.starts_with("*.") || !named.is_empty());
             for index in named.iter().chain(before).filter(|i| is_foreign(i)) {
-                let taker = routes[*index].stack();
+                let (taker, is_named) = (routes[*index].stack(), named.contains(index));
+                let is_granted = |claim: &Claim| {
+                    claim.allowed.contains(taker) || (!is_named && claim.broad.contains(taker))
+                };
                 let overlap = Overlap {
                     host: host.to_owned(),
                     holder: holder.to_owned(),
                     taker: taker.to_owned(),
-                    is_named: named.contains(index),
-                    is_allowed: self.owner(taker).is_empty()
-                        || claim.is_none_or(|claim| claim.allowed.contains(taker)),
+                    is_named,
+                    is_allowed: self.owner(taker).is_empty() || claim.is_none_or(is_granted),
                 };
                 overlaps.push((*index, overlap));
             }
@@ -143,7 +167,10 @@ impl Hosts {
         let mut claims = self.new_claims(routes);
         for (_, overlap) in self.overlaps(routes) {
             if let Some(claim) = claims.get_mut(&overlap.host) {
-                claim.allowed.insert(overlap.taker);
+                match overlap.is_named {
+                    true => claim.allowed.insert(overlap.taker),
+                    false => claim.broad.insert(overlap.taker),
+                };
             }
         }
         claims
@@ -156,7 +183,7 @@ impl Hosts {
         let each = unclaimed.filter_map(|(host, named)| {
             let claim = Claim {
                 stack: routes[*named.last()?].stack().to_owned(),
-                allowed: BTreeSet::new(),
+                ..Claim::default()
             };
             Some((host.to_owned(), claim))
         });

@@ -60,6 +60,8 @@ pub struct Candidate<'a> {
     pub variables: Vec<(&'a str, &'a str)>,
     /// Paths in the container at which something is mounted.
     pub mounts: Vec<&'a str>,
+    /// Ports in the container that are published, each with the host's address for it.
+    pub ports: Vec<(u16, &'a str)>,
 }
 
 impl<'a> From<&'a Service> for Candidate<'a> {
@@ -70,6 +72,11 @@ impl<'a> From<&'a Service> for Candidate<'a> {
         let mounts = service.volumes.iter().map(|mount| mount.target.as_str());
         Self {
             image: &service.image,
+            ports: service
+                .ports
+                .iter()
+                .map(|p| (p.target, p.host_ip.as_str()))
+                .collect(),
             arguments: words.map(String::as_str).collect(),
             variables: variables
                 .filter_map(|(name, value)| Some((name.as_str(), value.as_deref()?)))
@@ -130,10 +137,15 @@ impl Candidate<'_> {
 impl OldProxy {
     /// Adds the settings of a proxy.
     pub fn read(&mut self, candidate: &Candidate<'_>) {
-        match candidate.tool() {
-            Some(LabelKind::Traefik) => self.read_traefik(candidate),
-            Some(LabelKind::NginxProxy) => self.read_nginx_proxy(candidate),
-            _ => {}
+        let Some(tool) = candidate.tool() else { return };
+        match tool {
+            LabelKind::Traefik => self.read_traefik(candidate),
+            _ => self.read_nginx_proxy(candidate),
+        }
+        for (port, address) in &candidate.ports {
+            if matches!(port, 80 | 443) && !matches!(*address, "" | "0.0.0.0" | "::") {
+                self.note(tool, &format!("port {port} only at {address}"), false);
+            }
         }
     }
 
@@ -169,11 +181,28 @@ impl OldProxy {
                 "address" if !value.starts_with(':') && !value.starts_with("0.0.0.0:") => {
                     self.note(tool, &flag, false);
                 }
-                _ if option == "configfile" || option.ends_with(".constraints") => {
+                "asdefault" => self.note(tool, &flag, false),
+                _ if [
+                    "configfile",
+                    "providers.file.directory",
+                    "providers.file.filename",
+                ]
+                .contains(&&*option)
+                    || option.ends_with(".constraints") =>
+                {
                     self.note(tool, &flag, false);
                 }
                 _ => {}
             }
+        }
+        let options = candidate.options();
+        let mut addresses = options
+            .iter()
+            .filter(|(o, _)| o.starts_with("entrypoints.") && o.ends_with(".address"));
+        if addresses.clone().next().is_some()
+            && addresses.all(|(_, address)| address.contains(":443"))
+        {
+            self.note(tool, "no entry point for plain HTTP", false);
         }
         let is_static = |path: &&&str| {
             let file = path.trim_end_matches('/').rsplit('/').next();
@@ -186,10 +215,19 @@ impl OldProxy {
     }
 
     fn read_nginx_proxy(&mut self, candidate: &Candidate<'_>) {
+        for (name, value) in &candidate.variables {
+            if *name == "HTTPS_METHOD" && *value != "noredirect" {
+                self.note(LabelKind::NginxProxy, &format!("{name}={value}"), false);
+            }
+        }
         for path in &candidate.mounts {
             if path.starts_with(HTPASSWD) {
                 self.note(LabelKind::NginxProxy, HTPASSWD, true);
-            } else if path.starts_with("/etc/nginx/vhost.d") || *path == "/etc/nginx" {
+            } else if ["vhost.d", "conf.d"]
+                .iter()
+                .any(|d| path.starts_with(&format!("/etc/nginx/{d}")))
+                || *path == "/etc/nginx"
+            {
                 self.note(LabelKind::NginxProxy, path, false);
             }
         }

@@ -58,10 +58,21 @@ fn depth(route: &Route) -> usize {
 /// Whether a router takes whole hosts by a wildcard, and protects nothing. Traefik prefers it if its rule is longer, which
 /// leaves the router for an exact host without any request.
 fn is_fallback(route: &Route) -> bool {
-    let is_wildcard = match &route.rule {
+    is_wildcard(&route.rule) && route.filters.is_empty()
+}
+
+fn is_wildcard(rule: &Rule) -> bool {
+    match rule {
         Rule::Host(host) => host.starts_with("*."),
         Rule::HostPattern(_) => true,
         _ => false,
-    };
-    is_wildcard && route.filters.is_empty()
+    }
+}
+
+/// The same rule in a form that is no fallback, for a router whose priority was chosen on purpose.
+pub(super) fn keep_priority(rule: Rule) -> Rule {
+    match is_wildcard(&rule) {
+        true => Rule::All(vec![rule]),
+        false => rule,
+    }
 }

@@ -131,7 +131,8 @@ fn read(stacks: &[&Stack], surroundings: &Surroundings, settings: &Settings) -> 
         labels,
     });
     let labelled: Vec<Labelled> = labelled.collect();
-    let (new, unused) = traefik::routes(&labelled, settings, &old_proxy);
+    let (new, unused) =
+        traefik::routes(&labelled, settings, &old_proxy, &surroundings.hosts.owners);
     routes.extend(new);
     ignored.extend(unused);
     routes.extend(surroundings.added.iter().cloned());

@@ -59,6 +59,8 @@ struct Labels<'a> {
     services: BTreeMap<Place, Settings<'a>>,
     middlewares: BTreeMap<Place, Settings<'a>>,
     ignored: Vec<Ignored>,
+    /// Owners of the stacks that have one.
+    owners: BTreeMap<String, String>,
     /// Stacks whose routers are all closed.
     closed_stacks: BTreeSet<String>,
     /// Whether a public authority issues certificates.
@@ -73,10 +75,12 @@ pub fn routes(
     services: &[Labelled<'_>],
     cluster: &super::Settings,
     old: &OldProxy,
+    owners: &BTreeMap<String, String>,
 ) -> (Vec<Route>, Vec<Ignored>) {
     let mut labels = Labels {
         has_authority: cluster.acme.is_some(),
         has_https: cluster.https != 0,
+        owners: owners.clone(),
         ..Labels::default()
     };
     for service in services {
@@ -289,15 +293,35 @@ impl<'a> Labels<'a> {
         let wanted = local_name(name).ok_or_else(unknown)?.to_ascii_lowercase();
         let place = match definitions(&self.middlewares, owner, &wanted) {
             (Some(own), _) => own,
-            (None, others) => match (others.first(), others.last()) {
-                (Some(first), Some(last)) if stack_of(&first.0) != stack_of(&last.0) => {
+            (None, mut others) => {
+                // Another owner's definition counts only if there is no better one.
+                let user = self.owners.get(stack_of(owner));
+                let is_near = |place: &Place| {
+                    self.owners
+                        .get(stack_of(&place.0))
+                        .is_none_or(|of| Some(of) == user)
+                };
+                if others.iter().any(is_near) {
+                    others.retain(is_near);
+                }
+                let values = |place: &Place| {
+                    let settings = self.middlewares.get(place).into_iter().flatten();
+                    settings
+                        .map(|(name, set)| (name, set.value))
+                        .collect::<Vec<_>>()
+                };
+                let first = others.first().ok_or_else(unknown)?;
+                let differs = |other: &&Place| {
+                    stack_of(&other.0) != stack_of(&first.0) && values(other) != values(first)
+                };
+                if let Some(other) = others.iter().find(differs) {
                     return Err(format!(
                         "both {} and {} define middleware {wanted}",
-                        first.0, last.0
+                        first.0, other.0
                     ));
                 }
-                (first, _) => first.cloned().ok_or_else(unknown)?,
-            },
+                first.clone()
+            }
         };
         let mut options = middleware::Options::default();
         for (name, set) in self.middlewares.get(&place).into_iter().flatten() {

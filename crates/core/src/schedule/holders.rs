@@ -74,6 +74,11 @@ impl<'p> Placer<'p> {
         all.into_iter().map(id).collect()
     }
 
+    /// Whether one node has a new copy of an external volume that was given up. It gets a tie, which ends that state.
+    pub(super) fn replaces_given_up(&self, group: usize, volume: &str) -> bool {
+        self.cluster.volumes.contains_key(volume) && self.holders(group, volume).len() == 1
+    }
+
     /// Whether a task has written to an anonymous volume on a member.
     pub(super) fn is_anchored(&self, index: usize, slot: usize) -> bool {
         let project = &self.stack.project;
@@ -103,12 +108,16 @@ impl<'p> Placer<'p> {
         Some(self.previous[index][slot])
     }
 
-    /// Why a task that has written to an anonymous volume waits, if its node is not ready.
+    /// Why a task that has written to an anonymous volume waits, if its node is not ready or no longer fits.
     pub(super) fn awaited_anchor(&self, index: usize, slot: usize) -> Option<String> {
         let node = self
             .is_anchored(index, slot)
             .then(|| self.cluster.node(self.previous[index][slot]))?;
-        let why = node.readiness.why_not()?;
+        let rule = self
+            .capacity
+            .violated_constraint(self.previous[index][slot], &self.specs[index]);
+        let violation = rule.map(|rule| format!("does not satisfy {rule}"));
+        let why = node.readiness.why_not().or(violation.as_deref())?;
         Some(format!(
             "waits for node {}, which has {ANONYMOUS_DATA}: it {why}",
             node.name

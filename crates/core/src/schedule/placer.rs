@@ -126,13 +126,14 @@ impl<'p> Placer<'p> {
                     .any(|i| self.assigned[*i] != self.previous[*i])
             })
         };
-        let lacks = |(group, blocked): (&Group, &Option<String>)| {
+        let lacks = |(index, (group, blocked)): (usize, (&Group, &Option<String>))| {
             let i = group.members[0];
             if self.specs[i].global {
                 return self.missing(i).next().is_some();
             }
-            let unknown =
-                |(v, external): (&String, &bool)| !external && self.cluster.tie(v).is_none();
+            let unknown = |(v, external): (&String, &bool)| {
+                (!external || self.replaces_given_up(index, v)) && self.cluster.tie(v).is_none()
+            };
             group.volumes.iter().any(unknown)
                 || blocked.is_none()
                     && group
@@ -140,7 +141,7 @@ impl<'p> Placer<'p> {
                         .iter()
                         .any(|i| self.assigned[*i].contains(&NO_NODE))
         };
-        self.is_outdated || moved || self.groups.iter().zip(&self.blocked).any(lacks)
+        self.is_outdated || moved || self.groups.iter().zip(&self.blocked).enumerate().any(lacks)
     }
 
     /// Assigns a task to a node.
@@ -307,6 +308,16 @@ impl<'p> Placer<'p> {
         for (group, g) in self.groups.iter().enumerate() {
             let tasks = g.members.iter().flat_map(|i| &self.assigned[*i]);
             let Some(node) = tasks.copied().find(|n| *n < REMOVED_NODE) else {
+                // The tasks wait for the node with their volume, and must go on waiting if that is removed.
+                let untied = g
+                    .volumes
+                    .iter()
+                    .filter(|(v, external)| !**external && self.cluster.tie(v).is_none());
+                for (volume, _) in untied {
+                    if let [id] = self.holders(group, volume)[..] {
+                        placement.volumes.insert(volume.clone(), id.to_owned());
+                    }
+                }
                 continue;
             };
             if matches!(self.required_node(group), RequiredNode::Unavailable(_)) {
@@ -317,7 +328,8 @@ impl<'p> Placer<'p> {
                 self.cluster.is_ready(node) || !self.cluster.volumes.contains_key(volume)
             };
             for (volume, external) in &g.volumes {
-                if !external && self.cluster.tie(volume).is_none() && is_there(volume) {
+                let is_tied = !external || self.replaces_given_up(group, volume);
+                if is_tied && self.cluster.tie(volume).is_none() && is_there(volume) {
                     let id = self.cluster.node(node).id.clone();
                     placement.volumes.insert(volume.clone(), id);
                 }

@@ -391,7 +391,11 @@ fn a_volume_without_a_tie_is_found_where_it_is() {
     assert_eq!(world.place(&chosen, ""), "db/1 c");
     with_volume(&mut world, &["c"]);
     world.nodes[2].readiness = gone();
-    assert_eq!(world.place(&db(1), ""), "");
+    let placed = world.explain(&db(1), "");
+    assert_eq!(
+        (placed.tasks.len(), placed.volumes["shop_data"].as_str()),
+        (0, "id-c")
+    );
 }
 
 #[test]

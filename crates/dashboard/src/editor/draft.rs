@@ -129,6 +129,25 @@ fn load(
     Ok((loaded, seen, plan))
 }
 
+/// A warning for an admin whose draft would go into the stack of another user.
+async fn foreign_owner(view: &View) -> Option<String> {
+    let name = view.params.get("stack");
+    let path = format!("/v1/owners/{}", wharfie_api::percent_encode(name));
+    let owner = view
+        .api
+        .get::<wharfie_api::access::OwnerInfo>(&path)
+        .await
+        .ok()?
+        .ownership
+        .owner;
+    let me: wharfie_access::Principal = view.api.get("/v1/whoami").await.ok()?;
+    (!owner.is_empty() && !me.is(&owner)).then(|| {
+        format!(
+            "stack {name} belongs to {owner}, who can enter its containers and read their secrets"
+        )
+    })
+}
+
 impl Draft {
     pub(super) async fn read(view: &View) -> Result<Self, Failure> {
         if !view.may_deploy() {
@@ -219,6 +238,7 @@ impl Draft {
                 .collect(),
             notices: self.notices.clone(),
         };
+        description.notices.extend(foreign_owner(view).await);
         description.add(&planned);
         Ok(description)
     }

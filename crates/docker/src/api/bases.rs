@@ -8,7 +8,7 @@ use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::images::Copies;
+use super::images::{Copies, require_pullable};
 use crate::call::Call;
 use crate::error::{Error, Result};
 use crate::upstream::Payload;
@@ -20,18 +20,27 @@ const MAX_IMAGES: usize = 64;
 /// Contexts can be large, and `/tmp` may be in memory.
 const SPOOL_DIR: &str = "/var/tmp";
 
-/// Copies the images that the build needs and only other nodes have. Returns its context.
+/// Copies the images that the build needs and only other nodes have, or checks those that it pulls. Returns its context.
 pub(super) async fn bring(call: &Call<'_>) -> Result<Payload> {
     let (home, payload) = (call.home()?, call.archive());
     // BuildKit and remote builds get their context in another way.
     let has_context = call.query.get("remote").is_empty();
-    let is_needed = has_context && !call.query.is_set("pull") && call.nodes.len() > 1;
-    let (body, spool) = match (payload, is_needed.then(|| tempfile::tempfile_in(SPOOL_DIR))) {
-        (Payload::Archive(body), Some(Ok(spool))) => (body, spool),
-        (payload, _) => return Ok(payload),
+    let pulls = call.query.is_set("pull");
+    let is_needed = if pulls {
+        !call.is_admin()
+    } else {
+        call.nodes.len() > 1
     };
     let failed = |e: io::Error| {
         Error::unavailable(format!("cannot keep the build context in {SPOOL_DIR}: {e}"))
+    };
+    let (body, spool) = match (
+        payload,
+        (has_context && is_needed).then(|| tempfile::tempfile_in(SPOOL_DIR)),
+    ) {
+        (Payload::Archive(body), Some(Ok(spool))) => (body, spool),
+        (_, Some(Err(e))) if pulls => return Err(failed(e)),
+        (payload, _) => return Ok(payload),
     };
     let (mut file, mut chunks) = (tokio::fs::File::from_std(spool), body.into_data_stream());
     while let Some(chunk) = chunks.next().await {
@@ -56,11 +65,16 @@ pub(super) async fn bring(call: &Call<'_>) -> Result<Payload> {
         .flatten()
         .map_err(failed)?;
     let arguments = serde_json::from_str(call.query.get("buildargs")).unwrap_or_default();
-    for image in images_of(&dockerfile, &arguments)
-        .into_iter()
-        .take(MAX_IMAGES)
-    {
-        if let Ok(copies) = Copies::find(call, &image).await
+    let images = images_of(&dockerfile, &arguments);
+    if pulls && (dockerfile.is_empty() || images.len() > MAX_IMAGES) {
+        return Err(Error::admins_only(
+            "this build pulls images that cannot be checked",
+        ));
+    }
+    for image in images.into_iter().take(MAX_IMAGES) {
+        if pulls {
+            require_pullable(call, &image).await?;
+        } else if let Ok(copies) = Copies::find(call, &image).await
             && copies.on(home).is_none()
             && copies.source_for(home).is_some()
         {

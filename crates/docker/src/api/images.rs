@@ -286,6 +286,24 @@ pub(crate) async fn build(call: &Call<'_>) -> Result<Response> {
         .await
 }
 
+/// Refuses a pull that would give a name which others use another build.
+pub(super) async fn require_pullable(call: &Call<'_>, name: &str) -> Result<()> {
+    let refusal = match require_own_name(call, name).await {
+        Err(refusal) if !name.contains('@') => refusal,
+        _ => return Ok(()),
+    };
+    // Also if the request names a node, since other nodes copy images from there.
+    let (nodes, query) = (call.gateway.cluster.nodes(), Query::default());
+    let nodes: Vec<&Node> = nodes.iter().collect();
+    let copies = call.look_up(&nodes, Kind::Image, name, &query).await?;
+    let mut of_stacks = call.gateway.cluster.stack_images().into_iter();
+    let is_built = of_stacks.any(|image| image.is_built && image_name::replaces(name, &image.name));
+    match !is_built && (copies.is_empty() || is_up_to_date(call, name, &copies).await?) {
+        true => Ok(()),
+        false => Err(refusal),
+    }
+}
+
 /// Whether a pull would leave a name with the build that it has.
 async fn is_up_to_date(call: &Call<'_>, name: &str, copies: &[Found<'_>]) -> Result<bool> {
     let ask = Ask {
@@ -334,26 +352,7 @@ pub(crate) async fn pull_or_import(call: &Call<'_>) -> Result<Response> {
         {
             ask.query = ask.query.with("tag", "latest");
         }
-        // Also if the request names a node, since other nodes copy images from there.
-        let nodes = call.gateway.cluster.nodes();
-        let copies = call
-            .look_up(
-                &nodes.iter().collect::<Vec<_>>(),
-                Kind::Image,
-                &name,
-                &Query::default(),
-            )
-            .await?;
-        let mut of_stacks = call.gateway.cluster.stack_images().into_iter();
-        let is_built =
-            of_stacks.any(|image| image.is_built && image_name::replaces(&name, &image.name));
-        if (is_built || !copies.is_empty())
-            && !name.contains('@')
-            && let Err(refusal) = require_own_name(call, &name).await
-            && (is_built || !is_up_to_date(call, &name, &copies).await?)
-        {
-            return Err(refusal);
-        }
+        require_pullable(call, &name).await?;
     }
     let has_image = |node: &&Node| {
         node.id != home.id

@@ -145,6 +145,15 @@ impl Executor<'_> {
         former: Option<ReplacedContainer<'_>>,
         note: &Note<'_>,
     ) -> Result<String, Error> {
+        let orphaned = self
+            .context
+            .seen
+            .anonymous_volumes
+            .get(&wharfie_core::desired::task(service, number));
+        let orphaned = match orphaned.filter(|_| former.is_none()) {
+            Some(volumes) => self.inheritable_volumes(service, volumes.clone()).await?,
+            None => BTreeMap::new(),
+        };
         let project = self.project()?;
         let service = self.known_service(service)?;
         let others = self.shareable_containers(project, (&service.name, number));
@@ -152,7 +161,7 @@ impl Executor<'_> {
         let build = project.builds.get(&service.name).filter(|b| image.is(b));
         let (replaces, inherited) = match former {
             Some(former) => (Some(former.id), former.volumes),
-            None => (None, BTreeMap::new()),
+            None => (None, orphaned),
         };
         let spec = ContainerSpec {
             given: self.network_assignments(project, service)?,
@@ -394,7 +403,7 @@ impl Engine {
         }
         let labels = request.body.labels.as_ref();
         let owner = FileOwner::of(name, labels);
-        let kept = self.store_in_memory(owner, &request.injected).await?;
+        let kept = self.store_in_memory((owner, 0), &request.injected).await?;
         let host = request.body.host_config.get_or_insert_default();
         match &kept {
             Some(kept) => {

@@ -258,7 +258,9 @@ fn every_route_checks_the_role(viewer: &User, operator: &User) {
     assert_eq!(passed[1], set(OPEN_TO_ALL));
     assert_eq!(
         passed[2],
-        set(&format!("{OPEN_TO_ALL} image-fetch image-refresh"))
+        set(&format!(
+            "{OPEN_TO_ALL} image-fetch image-refresh secret-prepare"
+        ))
     );
 }
 

@@ -84,6 +84,8 @@ fn every_start_goes_to_the_node_with_the_data() {
     docker.refused(read, "several nodes have a volume found_data");
     h1.ok("volume rm --node h1 found_data");
     assert_eq!(h1.ok("run --rm -T db cat /data/f").lines(), ["orders"]);
+    let by_name = h1.ok("run --rm -T -v found_data:/d db cat /d/f");
+    assert_eq!(by_name.lines(), ["orders"]);
     h1.ok("up -d");
     assert_eq!(h1.sh("db", "cat /data/f").trim(), "orders");
 
@@ -188,6 +190,9 @@ fn long_an_absent_node_keeps_anonymous_data_and_the_volumes_of_a_down() {
         ensure!(tasks.contains("anonymous volume"), "{tasks}");
         Ok(())
     });
+    engine(h3, "rm -f absent-db-1").has_code(0);
+    wait_for_db(&cluster, &[h3]);
+    assert_eq!(h1.sh("db", "cat /data/f").trim(), "orders");
     h3.host.cut().unwrap();
     wait_for_status(
         h1,
@@ -211,6 +216,41 @@ fn long_an_absent_node_keeps_anonymous_data_and_the_volumes_of_a_down() {
     );
     h1.ok("up -d");
     wait_for_db(&cluster, &[h1, cluster.node(2)]);
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn long_volumes_that_no_stack_has_used_are_found_too() {
+    let compose =
+        database(NAMED).replace("{data: {}}", "{data: {external: true, name: unused_data}}");
+    let Some(cluster) = Cluster::new(3, "unused", &compose) else {
+        return;
+    };
+    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    leave_volume(h2, "orders");
+    h1.ok("up -d");
+    assert_eq!(h1.sh("db", "cat /data/f").trim(), "orders");
+    h1.ok("run --rm -T -v dumps:/d db true");
+    engine(h2, "volume inspect dumps").has_code(0);
+
+    engine(h3, "volume create later_data").has_code(0);
+    wait_until(|| {
+        ensure!(
+            h1.agent_get("/v1/nodes")?
+                .to_string()
+                .contains("later_data")
+        );
+        Ok(())
+    });
+    h3.host.power_off().unwrap();
+    h1.wait_to_see(h3, "down");
+    h1.write("later/compose.yaml", &database(NAMED));
+    h1.ok("-f later/compose.yaml up -d")
+        .says(["task db/1 waits for node h3"]);
+    h1.fails(1, "node rm h3")
+        .says(["the only copy of volume later_data"]);
+    h1.ok("node rm --yes h3");
+    wait_for_status(h1, "no longer a member, which has its volume later_data");
 }
 
 #[test]
@@ -308,11 +348,6 @@ fn long_dockers_clients_find_what_they_start() {
 
     // Its name leads to a closed port, so no registry has it.
     engine(h2, "tag busybox 127.0.0.1:1/base").has_code(0);
-    wait_until(|| {
-        ensure!(h1.ok("image ls").stdout.contains("127.0.0.1:1/base"));
-        Ok(())
-    });
-    docker
-        .shell("echo FROM 127.0.0.1:1/base | DOCKER_BUILDKIT=0 docker build -q -")
-        .has_code(0);
+    h1.write("base/Dockerfile", "FROM 127.0.0.1:1/base\nLABEL a=b");
+    docker.ok("build -q base");
 }

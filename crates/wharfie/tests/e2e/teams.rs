@@ -72,7 +72,8 @@ fn teams_stay_apart() {
 
     h1.write("password", "word");
     ada.run("secret create certificate.x/site password")
-        .has_code(2);
+        .has_code(4);
+    h1.ok("owner ls").never_says("certificate");
     h1.ok("secret ls").says(["the cluster's CA"]);
     h1.fails(1, "secret rm certificate.authority:")
         .says(["--force"]);
@@ -118,7 +119,14 @@ fn long_an_operator_leaves_the_images_of_others_alone() {
     ada.run("image pull --from h2 shared")
         .has_code(4)
         .says(["other owners use it"]);
-    h1.write("own/compose.yaml", "services: {web: {image: busybox}}");
+    h1.ok("down -t 0");
+    h1.write("own/Dockerfile", "FROM busybox");
+    h1.write(
+        "own/compose.yaml",
+        "services: {web: {image: shared, build: .}}",
+    );
+    ada.run("-f own/compose.yaml build")
+        .says(["which others use"]);
     // The name leads to a closed port of the host, so that a pull would go nowhere.
     let socket = format!("unix://{}", h1.host.engine().socket().display());
     h1.program(
@@ -131,6 +139,10 @@ fn long_an_operator_leaves_the_images_of_others_alone() {
     h1.ok("-f db/compose.yaml up -d");
     h1.write("own/compose.yaml", pulled);
     ada.run("-f own/compose.yaml pull")
+        .says(["which others use"]);
+    h1.write("own/Dockerfile", "FROM 127.0.0.1:1/db");
+    h1.write("own/compose.yaml", "services: {app: {build: .}}");
+    ada.run("-f own/compose.yaml build --pull")
         .says(["which others use"]);
 }
 

@@ -117,7 +117,7 @@ impl Import {
             (_, 0) => Ok(()),
             _ => Err(
                 Failure::failed(format!("{} cannot be imported", counted(failed, "stack"))).help(
-                    "no container was changed: fix the causes above, and run the command again",
+                    "these run on as they are: fix the causes above, and run the command again",
                 ),
             ),
         }

@@ -54,9 +54,9 @@ fn only_copies(node: &Node, remaining: &[&Node], tied: &[TiedVolume]) -> BTreeSe
             .unwrap_or_default()
     };
     let mut only = (*volumes(node)).clone();
-    // The last report of a lost node still has the volumes that were given up.
     only.retain(|name| {
-        node.may_answer() && !remaining.iter().any(|other| volumes(other).contains(name))
+        tied.iter().all(|t| t.name != *name)
+            && !remaining.iter().any(|other| volumes(other).contains(name))
     });
     only.extend(
         tied.iter()

@@ -136,6 +136,12 @@ impl<'a> Options<'a> {
                 permanent: self.flag("redirectregex.permanent"),
             },
             "headers" => return self.headers(),
+            "basicauth" if self.all.contains_key("basicauth.usersfile") => {
+                return Err(
+                    "basicauth.usersfile is not supported: list the users in basicauth.users"
+                        .to_owned(),
+                );
+            }
             "basicauth" => {
                 let users = split(self.need("basicauth.users")?);
                 Filter::BasicAuth(BasicAuth {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::super::certificates::is_name;
 use super::super::definition::LABEL_PRIORITY;
 use super::super::old_proxy::OldProxy;
-use super::super::{Filter, Ignored, Route, Rule, Tls, expression};
+use super::super::{Filter, Ignored, Route, Rule, Tls, expression, order};
 use super::{Labels, Obstacle, Setting, Settings, UNSUPPORTED, flag, local_name};
 
 /// The routes of one router.
@@ -27,6 +27,15 @@ struct EntryPoints {
     unknown: Vec<String>,
 }
 
+/// The most common one of the names for an entry point.
+fn usual_name(name: &str) -> &str {
+    match name {
+        "http" => "web",
+        "https" | "web-secure" => "websecure",
+        other => other,
+    }
+}
+
 impl EntryPoints {
     fn read(set: Option<&Setting<'_>>) -> Self {
         let names = set.map_or("", |set| set.value).split(',');
@@ -34,9 +43,9 @@ impl EntryPoints {
         let names: Vec<String> = names.filter(|name| !name.is_empty()).collect();
         let (mut plain, mut secure, mut unknown) = (names.is_empty(), names.is_empty(), Vec::new());
         for name in &names {
-            match name.as_str() {
-                "web" | "http" => plain = true,
-                "websecure" | "https" | "web-secure" => secure = true,
+            match usual_name(name) {
+                "web" => plain = true,
+                "websecure" => secure = true,
                 other => unknown.push(other.to_owned()),
             }
         }
@@ -49,7 +58,11 @@ impl EntryPoints {
     }
 
     fn includes(&self, name: &str) -> bool {
-        self.names.is_empty() || self.names.iter().any(|own| own == name)
+        self.names.is_empty()
+            || self
+                .names
+                .iter()
+                .any(|own| usual_name(own) == usual_name(name))
     }
 }
 
@@ -117,7 +130,25 @@ impl<'a> Labels<'a> {
             routes.extend(one.route);
             spares.extend(one.spares);
         }
-        // Then the unknown entry point is a third one.
+        // Traefik gives a router without `tls` no HTTPS. Here one for all entry points has it, and must not get these requests.
+        let for_both = routes
+            .iter()
+            .filter(|r| r.tls == Tls::Any && !r.is_closed());
+        let for_both: BTreeSet<&str> = for_both.map(Route::stack).collect();
+        let guards = |f: &Filter| matches!(f, Filter::Allow(_) | Filter::BasicAuth(_));
+        for route in routes
+            .iter()
+            .filter(|r| r.tls == Tls::Never && for_both.contains(r.stack()))
+        {
+            if route.is_closed() || route.filters.iter().any(guards) {
+                let spare = Route::closed(route.name.clone(), route.rule.clone(), route.priority);
+                spares.push(Route {
+                    tls: Tls::Only,
+                    ..spare
+                });
+            }
+        }
+        // Another router with the same rule is meant for these requests.
         spares.retain(|spare| {
             let is_twin =
                 |r: &Route| (r.stack(), r.tls, &r.rule) == (spare.stack(), spare.tls, &spare.rule);
@@ -171,6 +202,10 @@ impl<'a> Labels<'a> {
             .and_then(|set| set.value.trim().parse().ok());
         let given = given.filter(|priority: &i64| *priority != 0);
         lacks_priority &= given.is_none();
+        let rule = match given {
+            Some(_) => order::keep_priority(rule),
+            None => rule,
+        };
         let priority = given.unwrap_or(i64::try_from(length).unwrap_or(i64::MAX));
         let priority = LABEL_PRIORITY + priority.clamp(0, LABEL_PRIORITY - 1);
         let closed = Route {
@@ -251,7 +286,7 @@ impl<'a> Labels<'a> {
         {
             self.ignore(owner, set.label, UNSUPPORTED);
         }
-        let mut filters = self.filters_of_entry_points(owner, old, entry_points)?;
+        let mut filters = self.filters_of_entry_points(old, entry_points)?;
         if let Some(set) = settings.get("middlewares") {
             for name in set.value.split(',').filter(|n| !n.trim().is_empty()) {
                 let found = self.filters(owner, name, 0);
@@ -276,10 +311,10 @@ impl<'a> Labels<'a> {
         })
     }
 
-    /// The filters that the old Traefik has in front of all routers of some entry points.
+    /// The filters that the old Traefik has in front of all routers of some entry points. A router's own stack has no say in
+    /// what their names mean.
     fn filters_of_entry_points(
         &mut self,
-        owner: &str,
         old: &OldProxy,
         entry_points: &EntryPoints,
     ) -> Result<Vec<Filter>, Obstacle> {
@@ -295,7 +330,7 @@ impl<'a> Labels<'a> {
         }
         for (name, entry) in own {
             for middleware in entry.middlewares.iter().filter(|m| used.insert(*m)) {
-                let found = self.filters(owner, middleware, 0).map_err(|why| {
+                let found = self.filters("", middleware, 0).map_err(|why| {
                     let why =
                         format!("entry point {name} of the old traefik has middlewares, and {why}");
                     ("traefik.enable".to_owned(), why)

@@ -21,7 +21,7 @@ fn read_in(cluster: &ingress::Settings, labels: &[(&str, &str)]) -> (Vec<Route>,
         service: "web_app",
         labels: &labels,
     };
-    let (routes, ignored) = routes(&[one], cluster, &OldProxy::default());
+    let (routes, ignored) = routes(&[one], cluster, &OldProxy::default(), &BTreeMap::new());
     (routes, ignored.iter().map(ToString::to_string).collect())
 }
 
@@ -328,7 +328,12 @@ fn a_stack_cannot_replace_or_bypass_the_middlewares_of_another() {
             service,
             labels,
         });
-        let (mut found, _) = routes(&all, &ingress::Settings::default(), &OldProxy::default());
+        let (mut found, _) = routes(
+            &all,
+            &ingress::Settings::default(),
+            &OldProxy::default(),
+            &BTreeMap::new(),
+        );
         found.retain(|route| route.targets.iter().any(|t| t.service == "shop/web"));
         found
     };

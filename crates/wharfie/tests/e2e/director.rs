@@ -357,9 +357,10 @@ fn addresses_are_requested_probed_and_kept() {
     // A container that was started without Wharfie has an address under its own name.
     docker(h1, "run -d --name cadvisor busybox httpd -f -p 8080");
     // Its first address may be the one of the other machine, until the probe has found that.
-    wait_until(|| {
+    let own = wait_until(|| {
         let own = service_address(h1, "cadvisor")?;
-        user.http_get(&format!("http://{own}:8080/"))
+        user.http_get(&format!("http://{own}:8080/"))?;
+        Ok(own)
     });
     assert!(service_address(h1, "closed").is_err());
     docker(h1, "rm -f cadvisor");

@@ -258,7 +258,7 @@ impl IngressManager {
                 "{stack:?} is not the name of a stack"
             )));
         }
-        let mut hosts = self.context.route_surroundings().hosts;
+        let hosts = self.context.route_surroundings().hosts;
         let table = self.table(&self.context.ingress_settings().unwrap_or_default());
         let claim = hosts.claims.get(&host).cloned();
         let claim = claim.or_else(|| hosts.existing_claims(&table.routes).remove(&host));
@@ -280,10 +280,7 @@ impl IngressManager {
         if allowed {
             claim.allowed.insert(stack);
         } else if !(claim.allowed.remove(&stack) | claim.broad.remove(&stack) | is_released) {
-            let owner = hosts
-                .owners
-                .remove(&claim.stack)
-                .unwrap_or("the admins".to_owned());
+            let owner = hosts.describe_owner(&claim.stack);
             return Err(Failure::failed(format!(
                 "stack {stack} has no permission for {host}, which belongs to stack {} of {owner}",
                 claim.stack

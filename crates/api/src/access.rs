@@ -166,6 +166,16 @@ pub struct OwnerInfo {
     pub ownership: Ownership,
 }
 
+impl OwnerInfo {
+    /// The warning for a user who is about to deploy into the stack, if it belongs to somebody else.
+    pub fn warning_for(&self, user: &wharfie_access::Principal) -> Option<String> {
+        let (name, owner) = (&self.stack, &self.ownership.owner);
+        (!owner.is_empty() && !user.is(owner)).then(|| {
+            format!("stack {name} belongs to {owner}, who can enter its containers and read their secrets")
+        })
+    }
+}
+
 /// `POST /v1/owners/{name}`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]

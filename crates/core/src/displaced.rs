@@ -9,6 +9,8 @@
 //! | not ready | not ready | the same |
 //! | not ready | ready | the task returns to that node |
 //! | not ready | ready, but outdated | both stay until the successor is ready |
+//!
+//! No task returns while the report of either node may be outdated.
 
 use crate::assignment::{Assignment, Assignments, runs_isolated};
 use crate::desired::{Stack, task};
@@ -77,9 +79,13 @@ fn decide(
     if has_successor || stack.halted.contains(&task(owner, *number)) {
         return Verdict::Release;
     }
+    // The coordinator may be the node that has returned. Its report of the successor is then the outdated one.
+    let is_involved = |id| id == former || Some(id) == assignment.tasks.get(number);
+    let mut involved = snapshot.nodes.iter().filter(|n| is_involved(&n.id));
+    if involved.any(|n| n.is_back || n.is_suspected) {
+        return Verdict::Wait;
+    }
     match observe(former) {
-        // Its report may be from before it was lost.
-        _ if node.is_back => Verdict::Wait,
         old if !old.serves() => Verdict::Release,
         old if rollout::revision(stack, owner).as_ref() == Some(&old.revision) => Verdict::Return,
         _ => Verdict::Wait,

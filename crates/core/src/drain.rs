@@ -149,6 +149,7 @@ mod tests {
                 me: id == "h1",
                 reachable: true,
                 is_back: false,
+                is_suspected: false,
                 skew: 0,
                 report: Some(Arc::new(report)),
             }

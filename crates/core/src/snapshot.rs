@@ -9,7 +9,7 @@ use crate::desired::{Stack, task};
 use crate::displaced::{self, DISPLACED_LEVEL};
 use crate::heal::Millis;
 use crate::observed::{Container, State};
-use crate::presence::{Availability, Describe, Member, Partition, Presence, Times};
+use crate::presence::{Availability, Describe, Liveness, Member, Partition, Presence, Times};
 use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
 use crate::schedule::{self, Cluster, Port, Readiness, Tasks};
@@ -38,6 +38,8 @@ pub struct NodeSnapshot {
     pub reachable: bool,
     /// Whether it came back a moment ago. Its report may be from before it was away.
     pub is_back: bool,
+    /// Whether it is suspected to be down.
+    pub is_suspected: bool,
     /// By how many milliseconds its clock is ahead.
     pub skew: Millis,
     /// Its last report.
@@ -498,6 +500,7 @@ fn node(member: &Member<'_>, now: Millis) -> NodeSnapshot {
         me: member.me,
         reachable: member.may_answer(),
         is_back: member.is_back(now),
+        is_suspected: !member.me && member.liveness == Liveness::Suspect,
         skew: member.skew.unwrap_or(0),
         report: member.report.cloned(),
     }

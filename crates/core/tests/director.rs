@@ -9,7 +9,7 @@ use wharfie_core::director::{
     Address, Addresses, Candidate, Changes, Claim, Director, Families, Lan, NodeRange, Owner,
     Reachability, address_claims, allocate_addresses,
 };
-use wharfie_core::network::{Network, NetworkSnapshot, Networks};
+use wharfie_core::network::{Attachment, Network, NetworkSnapshot, Networks, Node, NodeContainer};
 
 const DAY: i64 = 24 * 3_600_000;
 
@@ -390,6 +390,51 @@ fn services_on_internal_networks_have_a_claim_only_on_request() {
     let both = [("shop_back", true), ("shop_front", false)];
     let both = both.map(|(name, internal)| (name.to_owned(), network(internal)));
     assert_eq!(claims_with(&both.into()), expected);
+}
+
+/// The bridge of a network outlives the node's last container on it.
+#[test]
+fn a_node_reaches_remote_tasks_only_while_it_takes_part_in_their_network() {
+    let reaches = |ports: serde_json::Value, has_container: bool| {
+        let project = serde_json::json!({
+            "name": "shop",
+            "networks": {"default": {"name": "shop_default"}},
+            "services": {"web": {"networks": {"default": null}, "ports": ports, "x-wharfie": {"address": true}}},
+        });
+        let stack = serde_json::json!({"project": {"project": project}, "active": ["web"]});
+        let stack: Stack = serde_json::from_value(stack).unwrap();
+        let attached = BTreeMap::from([("shop_default".to_owned(), Attachment::default())]);
+        let container = NodeContainer {
+            networks: attached.clone(),
+            ..NodeContainer::default()
+        };
+        let node = Node {
+            live: true,
+            own: attached,
+            containers: has_container.then_some(container).into_iter().collect(),
+            ..Node::default()
+        };
+        let snapshot = NetworkSnapshot {
+            me: "n1",
+            nodes: &[node],
+            stacks: &[&stack],
+            networks: &[("shop_default".to_owned(), Network::default())].into(),
+            local: &BTreeMap::new(),
+            vips: &BTreeMap::new(),
+            routed: &BTreeSet::new(),
+        };
+        let claims = address_claims(
+            &stack,
+            &BTreeMap::new(),
+            &snapshot,
+            &director(&["10.0.0.11-10.0.0.30"]),
+        );
+        claims[0].candidates[0].reaches
+    };
+    let published = serde_json::json!([{"target": 80, "published": "80", "protocol": "tcp", "mode": "ingress"}]);
+    assert!(!reaches(serde_json::json!([]), false));
+    assert!(reaches(serde_json::json!([]), true));
+    assert!(reaches(published, false));
 }
 
 proptest! {

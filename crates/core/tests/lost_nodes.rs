@@ -207,6 +207,25 @@ fn a_task_returns_to_its_healthy_container_unless_the_successor_is_ready() {
 }
 
 #[test]
+fn no_task_returns_on_an_outdated_report() {
+    let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+    scenario.c = (Liveness::Suspect, SILENT + 5_000);
+    assert_eq!(scenario.place(9_000), successor, "c may be gone again");
+
+    // Now c coordinates, and the successor's node has just come into its view.
+    scenario.c = (Liveness::Up, 0);
+    let mut snapshot = scenario.snapshot(9_000).seen_from("c");
+    let mut node_after = |is_back| {
+        let others = snapshot.nodes.iter_mut().filter(|n| !n.me);
+        others.for_each(|n| n.is_back = is_back);
+        let placement = snapshot.place(&scenario.stack, &scenario.assignments);
+        placement.assignments["web"].tasks[&1].clone()
+    };
+    assert_eq!(node_after(true), successor);
+    assert_eq!(node_after(false), "c");
+}
+
+#[test]
 fn an_outdated_container_serves_until_its_successor_is_ready() {
     let (mut scenario, successor) = Scenario::after_a_move(json!({}));
     scenario

@@ -209,6 +209,12 @@ impl Call<'_> {
         lock(self.notes).left_out.contains(&node.id)
     }
 
+    /// Whether a node that has failed to answer had a local volume when it last reported.
+    pub(crate) fn hides_volume(&self, node: &Node, name: &str) -> bool {
+        let volumes = node.report.as_ref().and_then(|r| r.volumes.as_ref());
+        self.is_left_out(node) && volumes.is_some_and(|all| all.contains(name))
+    }
+
     pub(crate) fn warnings(&self) -> Vec<String> {
         lock(self.notes).warnings.clone()
     }

@@ -101,9 +101,9 @@ impl Engine {
             .join(key.collect::<String>())
     }
 
-    /// Stores files in memory for a container, in a directory with its name and a free number. Returns `None` if that is not possible: without the
-    /// privileges to mount a tmpfs or to change owners, if the Engine remaps users, or if the
-    /// Engine is on another host.
+    /// Stores files in memory for a container, in a directory with its name and a free number. Returns `None` if that
+    /// is not possible: without the privileges to mount a tmpfs or to change owners, if the Engine remaps users, or if
+    /// the Engine is on another host.
     pub(crate) async fn store_in_memory(
         &self,
         (owner, first_number): (FileOwner, u32),

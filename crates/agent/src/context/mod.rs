@@ -176,7 +176,7 @@ impl Context {
         Ok(())
     }
 
-    /// What the routes depend on, besides the stacks and the settings.
+    /// The inputs of the routes, besides the stacks and the settings.
     pub(crate) fn route_surroundings(&self) -> ingress::Surroundings {
         let (objects, owners) = (self.cache.ingress(), self.access.owners());
         let owners = owners.0.iter().filter(|(_, o)| !o.owner.is_empty());

@@ -1,4 +1,4 @@
-//! What users are told about routes that do not work as their labels say.
+//! Warnings about routes that do not work as their labels say.
 
 use std::collections::BTreeMap;
 
@@ -73,7 +73,7 @@ impl IngressManager {
         counts
     }
 
-    /// What would not work as it is written if a stack were brought up.
+    /// The warnings about the routes of a stack, if it were brought up.
     pub(super) fn label_notes(&self, stack: &Stack) -> Vec<LabelNote> {
         let name = &stack.project.name;
         let all = self.context.cache.stacks();

@@ -1,4 +1,4 @@
-//! What a node does when it was removed from its cluster.
+//! Takes a node out of the cluster that has removed it.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

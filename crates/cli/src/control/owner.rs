@@ -21,21 +21,20 @@ impl Control {
         if self.direct {
             return Ok(());
         }
-        let owner = match self
+        let info = match self
             .agent
             .get::<OwnerInfo>(&format!("/v1/owners/{name}"))
             .await
         {
-            Ok(info) if !info.ownership.owner.is_empty() => info.ownership.owner,
+            Ok(info) if !info.ownership.owner.is_empty() => info,
             _ => return Ok(()),
         };
         let me: Principal = self.agent.get("/v1/whoami").await?;
-        if !me.is_admin() || me.is(&owner) {
+        let Some(warning) = info.warning_for(&me).filter(|_| me.is_admin()) else {
             return Ok(());
-        }
-        warn(&format!(
-            "stack {name} belongs to {owner}, who can enter its containers and read their secrets"
-        ));
+        };
+        warn(&warning);
+        let owner = &info.ownership.owner;
         let deployed = self
             .agent
             .get(&format!("/v1/stacks/{name}/definition"))

@@ -62,6 +62,7 @@ pub fn address_claims(
     director: &Director,
 ) -> Vec<Claim> {
     let mut claims = Vec::new();
+    let published = publish::ingress_networks(stack, snapshot.networks, snapshot.routed);
     for name in &stack.active {
         let Some(service) = stack.project.any_service(name) else {
             continue;
@@ -93,6 +94,14 @@ pub fn address_claims(
         let none = BTreeMap::new();
         let tasks = assignments.get(name).map_or(&none, |a| &a.tasks);
         let network = publish::ingress_network(stack, service, snapshot.networks);
+        // A bridge outlives the last container on it, but the node no longer follows the network.
+        let is_joined = |node: &Node, name: &str| {
+            let is_used = node
+                .containers
+                .iter()
+                .any(|c| c.networks.contains_key(name));
+            node.own.contains_key(name) && (is_used || published.contains(name))
+        };
         let candidate = |node: &Node, task: Option<u32>| {
             let own = |number: u32| task.is_none_or(|t| t == number);
             let containers = node.containers.iter();
@@ -105,7 +114,7 @@ pub fn address_claims(
                 node: node.id.clone(),
                 ready: ready.count(),
                 tasks: assigned.count(),
-                reaches: network.is_some_and(|n| node.own.contains_key(n)),
+                reaches: network.is_some_and(|name| is_joined(node, name)),
                 drained: node.drained,
             }
         };

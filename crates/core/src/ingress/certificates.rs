@@ -12,7 +12,7 @@ pub const FROM_FILES: &str = "certificate.file:";
 /// Secret with the cluster's own authority.
 pub const AUTHORITY: &str = "certificate.authority:";
 
-/// What Wharfie itself uses a secret for. Secrets of stacks have no such use, whatever their stack is called.
+/// The purpose of one of Wharfie's own secrets. Secrets of stacks have none, whatever their stack is called.
 #[must_use]
 pub fn purpose(secret: &str) -> Option<&'static str> {
     match secret {

@@ -33,7 +33,7 @@ pub struct Unread {
     pub closes: bool,
 }
 
-/// What is known of old proxies.
+/// The settings that were read from old proxies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OldProxy {
@@ -261,7 +261,7 @@ impl OldProxy {
         })
     }
 
-    /// What is taken over and what is not, one line each.
+    /// Lists the settings, one line each, and says whether they are taken over.
     #[must_use]
     pub fn describe(&self, tools: &BTreeSet<LabelKind>) -> Vec<String> {
         let mut lines = Vec::new();

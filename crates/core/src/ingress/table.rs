@@ -25,7 +25,7 @@ pub struct Table {
     pub old_proxy: OldProxy,
 }
 
-/// What the routes depend on, besides the stacks and the settings.
+/// The inputs of the routes, besides the stacks and the settings.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Surroundings {
     /// Routes that admins added.

@@ -133,19 +133,8 @@ fn load(
 async fn foreign_owner(view: &View) -> Option<String> {
     let name = view.params.get("stack");
     let path = format!("/v1/owners/{}", wharfie_api::percent_encode(name));
-    let owner = view
-        .api
-        .get::<wharfie_api::access::OwnerInfo>(&path)
-        .await
-        .ok()?
-        .ownership
-        .owner;
-    let me: wharfie_access::Principal = view.api.get("/v1/whoami").await.ok()?;
-    (!owner.is_empty() && !me.is(&owner)).then(|| {
-        format!(
-            "stack {name} belongs to {owner}, who can enter its containers and read their secrets"
-        )
-    })
+    let info: wharfie_api::access::OwnerInfo = view.api.get(&path).await.ok()?;
+    info.warning_for(&view.api.get("/v1/whoami").await.ok()?)
 }
 
 impl Draft {

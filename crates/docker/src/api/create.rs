@@ -155,13 +155,7 @@ fn tie_of_volume(
         return Ok(None);
     }
     let tied = call.gateway.cluster.volume_node(name);
-    let is_reported = |node: &&Node| {
-        let volumes = node
-            .report
-            .as_ref()
-            .and_then(|report| report.volumes.as_ref());
-        tied.is_none() && call.is_left_out(node) && volumes.is_some_and(|all| all.contains(name))
-    };
+    let is_reported = |node: &&Node| tied.is_none() && call.hides_volume(node, name);
     let id = match tied.as_deref().filter(|id| !id.is_empty()) {
         Some(id) => id,
         None => {

@@ -142,13 +142,7 @@ pub(crate) async fn create(call: &Call<'_>, kind: Kind) -> Result<Response> {
     {
         return Err(taken());
     }
-    let has_it = |node: &&Node| {
-        let volumes = node
-            .report
-            .as_ref()
-            .and_then(|report| report.volumes.as_ref());
-        call.is_left_out(node) && volumes.is_some_and(|all| all.contains(&name))
-    };
+    let has_it = |node: &&Node| call.hides_volume(node, &name);
     // A new one would be empty, and containers would take it for the same.
     if let Some(node) = call.nodes.iter().find(has_it)
         && kind == Kind::Volume

@@ -40,6 +40,21 @@ pub const ASSIGNMENT: &str = "assignment";
 /// partition that moves tasks does not overwrite a rollout that another partition started.
 pub const ROLLOUT: &str = "rollout";
 
+/// Whether two assignments differ at most in the state of their rollouts.
+#[must_use]
+pub fn is_same_placement(old: &Assignments, new: &Assignments) -> bool {
+    old.keys().eq(new.keys())
+        && old.values().zip(new.values()).all(|(old, new)| {
+            let Assignment {
+                tasks,
+                displaced,
+                anchored,
+                rollout: _,
+            } = new;
+            (tasks, displaced, anchored) == (&old.tasks, &old.displaced, &old.anchored)
+        })
+}
+
 /// The objects to write when the tasks or the rollout of a service change, by their kind. An object without a value is
 /// deleted.
 #[must_use]

@@ -93,6 +93,9 @@ pub(crate) fn changed_containers<'a>(
     let mut before = old.containers.iter().peekable();
     let mut changed = Vec::new();
     for container in &new.containers {
+        if before.next_if(|c| std::ptr::eq(*c, container)).is_some() {
+            continue;
+        }
         changed.extend(std::iter::from_fn(|| {
             before.next_if(|c| c.id < container.id)
         }));

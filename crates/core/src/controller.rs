@@ -42,8 +42,8 @@ pub struct StackController {
     pub history: TaskHistory,
     /// Services that sleep: repairs stop their tasks.
     pub asleep: BTreeSet<String>,
-    /// The local tasks at the last repair.
-    pub local: Option<LocalTasks>,
+    /// The result of [`Self::duties`] at the last repair.
+    pub repaired: Vec<LocalTasks>,
     /// Whether the Engine, the host or the agent was down since the last observation.
     pub interrupted: bool,
     /// Whether this agent has observed the stack.
@@ -302,6 +302,32 @@ impl StackController {
         rollout::begin(before, after, &mut placement.assignments, now);
         requested.placement = placement;
         Ok(requested)
+    }
+
+    /// The inputs that a repair takes from the cluster: the local tasks by the version that they run, and the containers
+    /// that they may wait for. While these and the stack stay the same, only the Engine gives reason for a repair.
+    #[must_use]
+    pub fn duties(&self, mut local: LocalTasks) -> Vec<LocalTasks> {
+        let Some(stack) = &self.stack else {
+            return Vec::new();
+        };
+        let services = stack
+            .active
+            .iter()
+            .filter_map(|s| stack.project.any_service(s));
+        let awaited: BTreeSet<&String> = services.flat_map(|s| s.depends_on.keys()).collect();
+        let unused = local
+            .elsewhere
+            .iter_mut()
+            .filter(|(s, _)| !awaited.contains(s));
+        unused
+            .flat_map(|(_, tasks)| tasks.values_mut())
+            .for_each(|c| *c = None);
+        if !self.assignments.values().any(is_going) {
+            return vec![local];
+        }
+        let parts = assignment::parts(stack, &self.assignments, &local);
+        parts.into_iter().map(|part| part.share).collect()
     }
 
     /// Plans the repairs of the local tasks.

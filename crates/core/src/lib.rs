@@ -40,6 +40,7 @@ pub mod scrape;
 pub mod secrets;
 pub mod share;
 pub mod shared;
+pub mod shared_list;
 pub mod snapshot;
 pub mod unused_resources;
 pub mod volumes;

@@ -18,6 +18,7 @@ use crate::network::encrypt::Encryption;
 use crate::network::{Attachment, Mac, cidr};
 use crate::observed::{Container, Health, PortBinding, State};
 use crate::scrape::Scrape;
+use crate::shared_list::SharedList;
 
 /// Observed state of one node. Only the node itself reports it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -60,7 +61,7 @@ pub struct Report {
     /// last observed.
     pub engine_away: Option<String>,
     /// All containers, sorted by id, including those of no project.
-    pub containers: Vec<ReportedContainer>,
+    pub containers: SharedList<ReportedContainer>,
     /// All images that have a name, sorted by id.
     pub images: Vec<ReportedImage>,
     /// Names of the Engine's local volumes, without anonymous ones. `None` from older versions.
@@ -77,7 +78,7 @@ pub struct Report {
     pub bridges: BTreeMap<String, String>,
     /// The host's own addresses on cluster networks.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub own: BTreeMap<String, Attachment>,
+    pub own: Arc<BTreeMap<String, Attachment>>,
     /// Underlay address: this host's address for packets between containers on different nodes.
     /// `None` if the node is alone, and from older versions.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -265,7 +266,7 @@ impl ReportedContainer {
 }
 
 /// A container in a [`Report`].
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ReportedContainer {
     /// Id.

@@ -57,8 +57,8 @@ impl ParsedReport {
         if keeps_own {
             report.own.clone_from(&known.own);
         }
-        let containers = read_list(&new.containers, &old.containers, &known.containers)?;
-        report.containers.extend(containers);
+        let containers = read_list(&new.containers, &old.containers, &known.containers.0)?;
+        report.containers.0.extend(containers);
         let images = read_list(&new.images, &old.images, &known.images)?;
         report.images.extend(images);
         Some(report)
@@ -202,7 +202,8 @@ mod tests {
                 own: own
                     .into_iter()
                     .map(|n| (n, Attachment::default()))
-                    .collect(),
+                    .collect::<std::collections::BTreeMap<_, _>>()
+                    .into(),
                 mtu: has_mtu.then_some(1500),
                 ..Report::default()
             }

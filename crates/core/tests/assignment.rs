@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use wharfie_compose::model::{Deploy, Project, Service, UpdateConfig};
+use wharfie_compose::model::{Dependency, Deploy, Project, Service, UpdateConfig};
 use wharfie_core::assignment::{Assignment, Assignments, Reported, share};
 use wharfie_core::report::ReportedContainer;
-use wharfie_core::{Container, Health, LocalTasks, Stack, State};
+use wharfie_core::{Container, Health, LocalTasks, Stack, StackController, State, rollout};
 
 fn stack(order: &str) -> Stack {
     let deploy = Deploy {
@@ -156,4 +156,45 @@ fn assignments_are_serialized_by_node() {
     assert_eq!(text, r#"{"tasks":{"a":[1,3],"b":[2]}}"#);
     let back: Assignment = serde_json::from_str(&text).unwrap();
     assert_eq!(back, assignments["web"]);
+}
+
+#[test]
+fn only_changes_that_a_repair_depends_on_change_the_duties_of_a_node() {
+    let (old, mut new) = (stack(""), stack(""));
+    new.project.services.get_mut("web").unwrap().image = "new".to_owned();
+    let mut assignments = assigned(&[(1, "me"), (2, "other")]);
+    rollout::begin(Some(&old), &new, &mut assignments, 0);
+    let duties = |stack: &Stack, updated: &[u32], other: Health| {
+        let mut assignments = assignments.clone();
+        let rollout = assignments.get_mut("web").unwrap().rollout.as_mut();
+        rollout.unwrap().updated.extend(updated);
+        let container = reported(&web(2, State::Running, other));
+        let other = Reported {
+            node: "other",
+            name: "other",
+            live: true,
+            container: &container,
+        };
+        let local = share(stack, &assignments, "me", &[], &[other]);
+        let controller = StackController {
+            stack: Some(stack.clone().into()),
+            assignments: assignments.into(),
+            ..StackController::default()
+        };
+        controller.duties(local)
+    };
+    let first = duties(&new, &[], Health::Healthy);
+    assert_eq!(duties(&new, &[2], Health::Starting), first);
+    assert_ne!(duties(&new, &[1], Health::Healthy), first);
+
+    let client = Service {
+        depends_on: [("web".to_owned(), Dependency::default())].into(),
+        ..Service::default()
+    };
+    new.project.services.insert("client".to_owned(), client);
+    new.active.insert("client".to_owned());
+    assert_ne!(
+        duties(&new, &[], Health::Starting),
+        duties(&new, &[], Health::Healthy)
+    );
 }

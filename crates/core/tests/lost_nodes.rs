@@ -81,7 +81,8 @@ impl Scenario {
             health,
             revision: shared::revision(project, &project.services["web"]),
             ..ReportedContainer::default()
-        }];
+        }]
+        .into();
     }
 
     /// The snapshot of node `a`, some time after `c` fell silent.

@@ -51,7 +51,7 @@ impl Cluster for Imitation {
                 away: (name == "new" && *lock(&self.is_away))
                     .then(|| "node new is away".to_owned()),
                 report: Some(Arc::new(Report {
-                    containers: vec![container],
+                    containers: vec![container].into(),
                     ..Report::default()
                 })),
                 ..Node::default()

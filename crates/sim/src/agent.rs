@@ -9,7 +9,7 @@ use serde_json::Value;
 use wharfie_cluster::roster::{MEMBER, REMOVED};
 use wharfie_cluster::{Key, Record};
 use wharfie_core::Stack;
-use wharfie_core::assignment::{ASSIGNMENT, Assignment, Assignments, ROLLOUT};
+use wharfie_core::assignment::{ASSIGNMENT, Assignment, Assignments, ROLLOUT, is_same_placement};
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::displaced::DISPLACED_LEVEL;
 use wharfie_core::presence::Presence;
@@ -375,6 +375,7 @@ impl Sim {
         let before = self.nodes[node].agent.as_ref();
         let runs = !by_report || before.is_some_and(reports);
         let old = before.and_then(|a| a.stacks.get(name)?.controller.stack.clone());
+        let placed = before.and_then(|a| Some(a.stacks.get(name)?.controller.assignments.clone()));
         let changed = self.read_stack(node, name);
         let host = &mut self.nodes[node];
         host.disk.note_taken(name);
@@ -391,7 +392,8 @@ impl Sim {
             host.disk.unfinished.insert(name.to_owned(), down.clone());
             state.unfinished = Some(down);
         }
-        state.needs_repair = true;
+        state.needs_repair |= old != state.controller.stack
+            || !is_same_placement(&placed.unwrap_or_default(), &state.controller.assignments);
     }
 
     /// Reads the desired state and the assignments of a stack. Returns whether they changed.

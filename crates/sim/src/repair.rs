@@ -53,7 +53,8 @@ impl Sim {
             }
             _ => (snapshot.cluster).local_tasks(stack, &controller.assignments),
         });
-        if !due && controller.local == local {
+        let duties = controller.duties(local.clone().unwrap_or_default());
+        if !due && controller.repaired == duties {
             return;
         }
         let Some(state) = self.stack_state(node, name) else {
@@ -87,7 +88,7 @@ impl Sim {
         if state.unfinished.is_some() {
             return self.finish_down(node, name);
         }
-        state.controller.local.clone_from(&local);
+        state.controller.repaired = state.controller.duties(local.clone().unwrap_or_default());
         let (Some(stack), Some(local)) = (state.controller.stack.clone(), local) else {
             return;
         };

@@ -186,7 +186,7 @@ pub(crate) fn without_containers(snapshot: &ClusterSnapshot, all: bool) -> Clust
     let mut snapshot = snapshot.clone();
     for node in snapshot.nodes.iter_mut().filter(|n| all || !n.me) {
         if let Some(report) = &mut node.report {
-            Arc::make_mut(report).containers.clear();
+            Arc::make_mut(report).containers.0.clear();
         }
     }
     snapshot

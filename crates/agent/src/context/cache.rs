@@ -54,6 +54,8 @@ struct Parsed {
     stacks: Arc<BTreeMap<String, StackEntry>>,
     /// Those of them that [`is_extended`].
     extended: Arc<BTreeMap<String, StackEntry>>,
+    /// Pairs of a network's or a volume's name and the name of a stack that uses it.
+    users: BTreeSet<(String, String)>,
     /// When stacks were removed.
     removed: BTreeMap<String, Millis>,
     drained: BTreeSet<String>,
@@ -79,6 +81,10 @@ impl StateCache {
         assignments: &Arc<Assignments>,
     ) -> bool {
         let mut parsed = self.lock();
+        let before = parsed
+            .stacks
+            .get(name)
+            .map(|entry| Arc::clone(&entry.stack));
         match (parsed.stacks.get(name), stack) {
             (None, None) => return false,
             (Some(known), Some(stack))
@@ -99,6 +105,13 @@ impl StateCache {
                 parsed.removed.insert(name.to_owned(), now());
             }
         }
+        for resource in before.iter().flat_map(|stack| resources(stack)) {
+            parsed.users.remove(&(resource.clone(), name.to_owned()));
+        }
+        let used = stack.into_iter().flat_map(|stack| resources(stack));
+        parsed
+            .users
+            .extend(used.map(|resource| (resource.clone(), name.to_owned())));
         match parsed
             .stacks
             .get(name)
@@ -130,6 +143,14 @@ impl StateCache {
     /// The stacks that have jobs or settings under `x-wharfie`. Loops that every change wakes search only these.
     pub(crate) fn extended_stacks(&self) -> Arc<BTreeMap<String, StackEntry>> {
         Arc::clone(&self.lock().extended)
+    }
+
+    /// The stacks that use a network or a volume of this name.
+    pub(crate) fn users_of(&self, resource: &str) -> Vec<String> {
+        let parsed = self.lock();
+        let from_first = parsed.users.range((resource.to_owned(), String::new())..);
+        let users = from_first.take_while(|(name, _)| name == resource);
+        users.map(|(_, stack)| stack.clone()).collect()
     }
 
     /// Where local volumes are.
@@ -231,6 +252,12 @@ impl StateCache {
         Arc::make_mut(&mut self.lock().networks).apply(&changes);
         Ok(())
     }
+}
+
+/// The names of a stack's networks and volumes.
+fn resources(stack: &Stack) -> impl Iterator<Item = &String> {
+    let networks = stack.project.networks.values().map(|n| &n.name);
+    networks.chain(stack.project.volumes.values().map(|v| &v.name))
 }
 
 /// Whether a stack has jobs, or settings under `x-wharfie` at its top or in a service.

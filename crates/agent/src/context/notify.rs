@@ -34,6 +34,8 @@ pub(crate) struct Notifications {
     pub(crate) jobs: Notify,
     /// Jobs whose ledgers have changed in the store.
     ledgers: Mutex<BTreeSet<String>>,
+    /// Stacks with a new revision whose images may not be kept yet.
+    revised: Mutex<BTreeSet<String>>,
     /// Events of single containers, which other nodes learn before the next report.
     pub(crate) containers: ContainerEvents,
 }
@@ -41,13 +43,28 @@ pub(crate) struct Notifications {
 /// Counts the reasons for a new report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReportChanges {
-    all: u64,
+    /// Events of the Engine.
+    events: u64,
+    /// Changes in the agent itself.
+    own: u64,
     /// Containers that ended. The Engine's lists show them as running for a moment.
     pub(crate) ends: u64,
     /// Changes of images.
     pub(crate) images: u64,
     /// Changes of volumes.
     pub(crate) volumes: u64,
+}
+
+impl ReportChanges {
+    /// Whether all changes since `earlier` are events that [`ContainerEvents`] brings into the report as well, or that
+    /// such an event follows.
+    pub(crate) fn are_routine_since(self, earlier: Self) -> bool {
+        earlier
+            == Self {
+                events: earlier.events,
+                ..self
+            }
+    }
 }
 
 /// Counts the reasons to check all stacks.
@@ -62,21 +79,18 @@ pub(crate) struct StackChanges {
 impl Notifications {
     /// Asks for a new report.
     pub(crate) fn report(&self) {
-        self.reports.send_modify(|changes| changes.all += 1);
+        self.reports.send_modify(|changes| changes.own += 1);
     }
 
     /// Asks for a new report that lists the images again.
     pub(crate) fn images(&self) {
-        self.reports.send_modify(|changes| {
-            changes.all += 1;
-            changes.images += 1;
-        });
+        self.reports.send_modify(|changes| changes.images += 1);
     }
 
     /// Asks for a new report after an event of the Engine.
     pub(crate) fn engine_event(&self, event: &WatchEvent) {
         self.reports.send_modify(|changes| {
-            changes.all += 1;
+            changes.events += 1;
             match event {
                 WatchEvent::Container { what, .. } => {
                     let ended = matches!(what, Change::Ended | Change::Stopped);
@@ -106,6 +120,20 @@ impl Notifications {
     /// Removes and returns the jobs whose ledgers have changed.
     pub(crate) fn take_ledgers(&self) -> BTreeSet<String> {
         std::mem::take(&mut self.ledgers.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Announces a new revision of a stack.
+    pub(crate) fn revision(&self, stack: &str) {
+        let revised = self.revised.lock();
+        revised
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(stack.to_owned());
+        self.revisions.send_replace(());
+    }
+
+    /// Removes and returns the stacks that have a new revision.
+    pub(crate) fn take_revised(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.revised.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Asks for a repair of all stacks.

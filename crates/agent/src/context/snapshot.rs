@@ -71,6 +71,12 @@ impl Context {
         }
     }
 
+    /// Drops the shared snapshot. While it refers to the cached stacks, a change of one copies all of them.
+    pub(crate) fn release_snapshot(&self) {
+        let last = self.last_snapshot.0.lock();
+        last.unwrap_or_else(PoisonError::into_inner).take();
+    }
+
     fn take_snapshot(&self, sources: &Sources) -> ClusterSnapshot {
         let (stored, nodes) = (self.cache.stored_state(), &sources.nodes);
         let describe = |member: &Member<'_>| {

@@ -62,7 +62,7 @@ impl NodeAccess for Nodes {
     fn containers(&self, node: &str) -> Vec<ReportedContainer> {
         let report = self.by_id(node).and_then(|node| self.report_of(&node));
         report
-            .map(|report| report.containers.clone())
+            .map(|report| report.containers.to_vec())
             .unwrap_or_default()
     }
 

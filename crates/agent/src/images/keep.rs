@@ -13,6 +13,7 @@ use wharfie_api::failure::Failure;
 use wharfie_compose::model::ImageBuild;
 use wharfie_core::builds::Needed;
 use wharfie_core::report::ReportedImage;
+use wharfie_core::snapshot::StackEntry;
 use wharfie_host::RemovedImages;
 
 use super::ImageManager;
@@ -31,11 +32,23 @@ pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
     let mut searches = tokio::time::interval_at(start, RELEASE_INTERVAL);
     searches.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut surplus = BTreeSet::new();
+    // Whether only revisions have changed since all images were protected.
+    let mut is_current = false;
     loop {
-        let report = manager.report();
-        if let Err(failure) = manager.protect(&report.images).await {
+        let (report, revised) = (manager.report(), manager.context.notify.take_revised());
+        let needed = match is_current {
+            true => manager.needed_by(
+                revised
+                    .iter()
+                    .filter_map(|name| manager.context.cache.stack(name)),
+            ),
+            false => manager.needed_now(),
+        };
+        let protected = manager.protect(&needed, &report.images).await;
+        if let Err(failure) = &protected {
             warn!("cannot keep an image for `undo`: {}", failure.text());
         }
+        is_current = false;
         let new_images = async {
             reports
                 .wait_for(|r| r.images != report.images)
@@ -43,7 +56,9 @@ pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
                 .is_ok()
         };
         tokio::select! {
-            Ok(()) = revisions.changed() => {}
+            Ok(()) = revisions.changed() => {
+                is_current = protected.is_ok() && manager.report().images == report.images;
+            }
             true = new_images => {}
             _ = searches.tick() => {
                 let earlier = std::mem::take(&mut surplus);
@@ -59,20 +74,28 @@ pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
 
 impl ImageManager {
     /// The builds of the current stacks and their rollouts.
-    fn needed_now(&self) -> Needed {
+    pub(super) fn needed_now(&self) -> Needed {
+        self.needed_by(self.context.cache.stacks().values().cloned())
+    }
+
+    fn needed_by(&self, stacks: impl Iterator<Item = StackEntry>) -> Needed {
         let (mut needed, report) = (Needed::default(), self.report());
-        for entry in self.context.cache.stacks().values() {
+        for entry in stacks {
             needed.add_stack(&entry.stack, &entry.assignments, &report);
         }
         needed
     }
 
     /// Keeps the images of the current stacks. Every version in a history was the current one before.
-    pub(super) async fn protect(&self, images: &[ReportedImage]) -> Result<(), Failure> {
+    pub(super) async fn protect(
+        &self,
+        needed: &Needed,
+        images: &[ReportedImage],
+    ) -> Result<(), Failure> {
         let Ok(engine) = self.context.engine() else {
             return Ok(());
         };
-        for image in self.needed_now().unprotected(images) {
+        for image in needed.unprotected(images) {
             match engine.keep_image(&image.id, &image.fingerprint).await {
                 // The image was removed after it was listed.
                 Err(e) if e.is_not_found() => {}

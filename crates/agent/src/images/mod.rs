@@ -278,7 +278,7 @@ async fn prune(
     let work = async {
         let engine = manager.transfer()?.engine;
         let images = engine.all_images().await?;
-        manager.protect(&images).await?;
+        manager.protect(&manager.needed_now(), &images).await?;
         let mut removed = manager.release(manager.surplus(&images).await?).await;
         removed.add(engine.remove_unused_images(body.named).await?);
         Ok(removed)

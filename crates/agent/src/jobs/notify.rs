@@ -49,6 +49,10 @@ impl ProblemWatcher {
                 .unwrap_or_default();
             self.searched = Some(Instant::now());
         }
+        // Receivers are settings under `x-wharfie`.
+        if self.known.is_empty() && manager.context.cache.extended_stacks().is_empty() {
+            return None;
+        }
         let snapshot = manager.context.snapshot();
         let mut problems = alarm::problems(&snapshot);
         problems.extend(self.overdue.clone());

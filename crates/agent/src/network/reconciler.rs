@@ -143,7 +143,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
             state = manager.state();
             manager.context.notify.report();
         }
-        if manager.own_addresses() != manager.context.nodes.report().borrow().own {
+        if manager.own_addresses() != *manager.context.nodes.report().borrow().own {
             // After a boot, the Engine recreates its bridges without an event. The other nodes need their new
             // MAC addresses.
             manager.context.notify.report();

@@ -282,7 +282,7 @@ impl NetworkManager {
             // This node's own report is empty until the Engine has answered.
             heard: report.is_some_and(|r| !node.me || !r.engine.is_empty()),
             drained: self.context.cache.is_drained(&node.id),
-            own: report.map(|r| r.own.clone()).unwrap_or_default(),
+            own: report.map(|r| (*r.own).clone()).unwrap_or_default(),
             containers: containers.unwrap_or_default(),
         }
     }

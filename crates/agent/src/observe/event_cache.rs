@@ -74,24 +74,34 @@ impl EventCache {
             .retain(|_, since| since.elapsed() < STOPPING_RETENTION);
         self.inspected
             .retain(|_, (at, _)| began.is_none_or(|began| *at > began));
-        let containers = &mut report.containers;
+        let containers = &mut report.containers.0;
         for (id, (_, container)) in &self.inspected {
             let place = containers.binary_search_by(|c| c.id.cmp(id));
             match (place, container) {
-                (Ok(place), Some(container)) => containers[place].clone_from(container),
+                (Ok(place), Some(container)) => {
+                    // Only an observation knows whether anonymous volumes were written to.
+                    let anonymous = containers[place].anonymous;
+                    containers[place] = Arc::new(ReportedContainer {
+                        anonymous,
+                        ..container.clone()
+                    });
+                }
                 (Ok(place), None) => drop(containers.remove(place)),
-                (Err(place), Some(container)) => containers.insert(place, container.clone()),
+                (Err(place), Some(container)) => {
+                    containers.insert(place, Arc::new(container.clone()))
+                }
                 (Err(_), None) => {}
             }
         }
         let mut was_outdated = false;
-        for container in containers {
-            if self.ended.contains_key(&container.id) && container.is_running() {
-                container.state = State::Exited;
-                was_outdated = true;
-            }
-            container.dying = container.is_running() && self.stopping.contains_key(&container.id);
-        }
+        let has_ended = |c: &ReportedContainer| self.ended.contains_key(&c.id) && c.is_running();
+        report.containers.update(has_ended, |c| {
+            (c.state, was_outdated) = (State::Exited, true)
+        });
+        let is_dying = |c: &ReportedContainer| c.is_running() && self.stopping.contains_key(&c.id);
+        report
+            .containers
+            .update(|c| c.dying != is_dying(c), |c| c.dying = !c.dying);
         was_outdated
     }
 }
@@ -145,7 +155,7 @@ mod tests {
             ..ReportedContainer::default()
         };
         Report {
-            containers: vec![container("a"), container("b"), container("c")],
+            containers: vec![container("a"), container("b"), container("c")].into(),
             ..Report::default()
         }
     }
@@ -182,6 +192,23 @@ mod tests {
         let mut observed = report();
         events.apply(&mut observed, Some(Instant::now()));
         assert_eq!(states(&observed)[2], (false, false));
+    }
+
+    #[tokio::test]
+    async fn an_event_does_not_hide_data_in_an_anonymous_volume() {
+        use wharfie_core::report::AnonymousVolumes::{Unwritten, Written};
+        let mut observed = report();
+        let inspected = ReportedContainer {
+            anonymous: Some(Unwritten),
+            ..observed.containers[0].clone()
+        };
+        observed
+            .containers
+            .update(|_| true, |c| c.anonymous = Some(Written));
+        let mut events = EventCache::default();
+        events.add_inspected(["a".to_owned()].into(), vec![inspected], Instant::now());
+        events.apply(&mut observed, None);
+        assert_eq!(observed.containers[0].anonymous, Some(Written));
     }
 
     #[tokio::test]

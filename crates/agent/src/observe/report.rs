@@ -63,7 +63,7 @@ fn last_report(report: &Report, going: bool) -> Report {
         going,
         ..report.clone()
     };
-    last.containers.iter_mut().for_each(|c| c.dying |= going);
+    last.containers.update(|_| going, |c| c.dying = true);
     last
 }
 
@@ -144,6 +144,7 @@ async fn observe_loop(
     let mut next_resync = started;
     // Time of the next observation, and the earliest time that the pause after the last one allows.
     let (mut next, mut earliest) = (Instant::now(), Instant::now());
+    let mut observed = started;
     loop {
         tokio::select! {
             // Both senders outlive this loop.
@@ -152,7 +153,9 @@ async fn observe_loop(
                 next = Instant::now();
             }
             Ok(()) = changes.changed() => {
-                next = next.min((Instant::now() + DEBOUNCE).max(earliest));
+                let is_routine = changes.borrow().are_routine_since(handled);
+                let rested = if is_routine { observed + MAX_REST } else { earliest };
+                next = next.min((Instant::now() + DEBOUNCE).max(rested));
             }
             () = routes_changed(context, report) => next = next.min(Instant::now().max(earliest)),
             () = cache.anonymous.due() => {
@@ -203,7 +206,7 @@ async fn observe_loop(
         new.unwritable = context.is_unwritable().await;
         new.routes = crate::network::host_routes();
         new.bridges = cache.bridges(&engine, &new.routes).await;
-        new.own = observer.networks.own_addresses();
+        new.own = Arc::new(observer.networks.own_addresses());
         new.underlay = observer.networks.underlay();
         new.mtu = observer.networks.link_mtu();
         new.encryption = Some(observer.networks.own_encryption());
@@ -225,7 +228,8 @@ async fn observe_loop(
         }
         replace_report(report, new);
         drop(recent);
-        earliest = Instant::now() + DEBOUNCE.max(began.elapsed() * REST_FACTOR).min(MAX_REST);
+        observed = Instant::now();
+        earliest = observed + DEBOUNCE.max(began.elapsed() * REST_FACTOR).min(MAX_REST);
         let pause = match rechecks {
             _ if failed || report.borrow().unwritable => Duration::from_secs(1),
             0 => resync,
@@ -306,7 +310,7 @@ async fn read_engine(
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
         level: DISPLACED_LEVEL,
-        containers: cache.anonymous.report(engine, containers).await,
+        containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,
         ..host
@@ -322,7 +326,7 @@ mod tests {
     #[test]
     fn tasks_on_a_host_that_shuts_down_are_dying() {
         let report = Report {
-            containers: vec![ReportedContainer::default()],
+            containers: vec![ReportedContainer::default()].into(),
             ..Report::default()
         };
         let flags = |going| {

@@ -214,6 +214,16 @@ impl StackManager {
             ..
         } = &state.controller;
         let known = self.context.cache.stack(name);
+        let pointers = known
+            .as_ref()
+            .map(|e| (Arc::as_ptr(&e.stack), Arc::as_ptr(&e.assignments)));
+        if pointers
+            != stack
+                .as_ref()
+                .map(|s| (Arc::as_ptr(s), Arc::as_ptr(assignments)))
+        {
+            self.context.release_snapshot();
+        }
         if !self.context.cache.set(name, stack.as_ref(), assignments) {
             return;
         }

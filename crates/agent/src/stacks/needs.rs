@@ -74,7 +74,7 @@ pub(super) fn with_waits(mut troubles: Vec<Trouble>, state: &StackState) -> Vec<
     for (service, reason) in &state.waits {
         troubles.retain(|trouble| desired::service_of(&trouble.task) != service);
         let tasks = controller
-            .local
+            .repaired
             .iter()
             .flat_map(|local| local.here(service))
             .map(|n| desired::task(service, n));

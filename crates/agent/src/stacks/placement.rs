@@ -169,10 +169,11 @@ impl StackManager {
             state.set_version(record.revision, record.stamp);
             state.controller.stack = Some(Arc::new(stack));
             records.push(record);
+            worker.wake.notify_one();
         }
         self.show(worker, state);
         self.context.nodes.send_records(records);
-        worker.wake.notify_one();
+        worker.check.notify_one();
         Ok(())
     }
 

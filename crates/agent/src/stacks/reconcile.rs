@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
@@ -21,6 +22,8 @@ use crate::context::{now, with_replica};
 
 /// First pause between the observations after a container ended. It doubles each time.
 const FIRST_RECHECK: Duration = Duration::from_millis(10);
+/// Debounce after a repair: its own events and the next step of a rollout lead to one observation.
+const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
 /// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a repair that could not be planned.
@@ -46,20 +49,23 @@ impl StackManager {
                 }
                 () = tokio::time::sleep_until(repair_at.min(place_at)) => repair_at <= place_at,
             };
-            if worker.is_requested() {
-                // The end of the request wakes this loop.
-                repair_at = Instant::now() + Duration::from_secs(60);
-                place_at = repair_at;
-                continue;
-            }
+            worker.unrequested().await;
             let mut state = worker.lock().await;
             if self.context.is_closing() {
                 return;
             }
             place_at = Instant::now() + self.coordinate(&worker, &mut state).await;
-            if !repair && !self.has_other_tasks(&state) {
+            let is_debounced = state
+                .debounced_until
+                .filter(|until| Instant::now() < *until);
+            if (!repair || is_debounced.is_some()) && !self.has_other_duties(&state) {
+                if let Some(until) = is_debounced.filter(|_| repair) {
+                    repair_at = until;
+                }
                 continue;
             }
+            // This observation covers the events so far.
+            worker.wake.notified().now_or_never();
             let (give_up, given_up) = watch::channel(false);
             let pause = {
                 let mut repair = std::pin::pin!(self.repair(&worker, &mut state, given_up));
@@ -67,6 +73,7 @@ impl StackManager {
                     pause = &mut repair => pause,
                     () = worker.requested() => {
                         give_up.send_replace(true);
+                        worker.wake.notify_one();
                         repair.await
                     }
                     _ = tokio::time::timeout(REPAIR_TIMEOUT, held_up(&worker, changes.clone(), place_at)) => {
@@ -85,12 +92,12 @@ impl StackManager {
         }
     }
 
-    /// Whether the local tasks have changed since the last repair.
-    fn has_other_tasks(&self, state: &StackState) -> bool {
+    /// Whether the cluster has given reason for a repair since the last one.
+    fn has_other_duties(&self, state: &StackState) -> bool {
         let controller = &state.controller;
         let stack = controller.stack.as_deref();
         let local = stack.map(|s| self.snapshot_for(s).local_tasks(s, &controller.assignments));
-        controller.local != local
+        controller.repaired != controller.duties(local.unwrap_or_default())
             || controller.asleep != self.context.sleepers.asleep(&controller.name)
     }
 
@@ -121,13 +128,13 @@ impl StackManager {
             };
         }
         let Some(stack) = state.controller.stack.clone() else {
-            state.controller.local = None;
+            state.controller.repaired.clear();
             return resync;
         };
         let snapshot = self.snapshot_for(&stack);
         let local = snapshot.local_tasks(&stack, &state.controller.assignments);
         let nothing = local.is_empty() && !self.has_containers(&worker.name);
-        state.controller.local = Some(local.clone());
+        state.controller.repaired = state.controller.duties(local.clone());
         if nothing {
             return resync;
         }
@@ -185,6 +192,7 @@ impl StackManager {
             let work = self.carry_out(worker, state, repair, &prepared, &backoff, cancel.clone());
             next = next.min(work.await);
         }
+        state.debounced_until = Some(Instant::now() + REPAIR_DEBOUNCE);
         next
     }
 
@@ -382,7 +390,7 @@ impl StackManager {
             builds: std::collections::BTreeMap::new(),
         });
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
-            self.context.notify.revisions.send_replace(());
+            self.context.notify.revision(&worker.name);
         }
         let troubles = |info: Option<&StackInfo>| info.map_or(Vec::new(), |i| i.troubles.clone());
         if troubles(worker.shown().as_ref()) != troubles(info.as_ref()) {

@@ -10,7 +10,7 @@ use tracing::{info, warn};
 use wharfie_api::failure::Failure;
 use wharfie_cluster::{Cluster, Event, Key, Lost, Options, Record};
 use wharfie_core::Stack;
-use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT};
+use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT, is_same_placement};
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::secrets::Kind;
 
@@ -158,11 +158,16 @@ impl StackManager {
     /// Reads a stack that another node changed.
     pub(crate) async fn take_over_stack(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
         let worker = self.worker(name);
-        let _request = worker.request();
+        let mut request = worker.request();
         let mut state = worker.lock().await;
         let old = state.controller.stack.clone();
+        let old_assignments = Arc::clone(&state.controller.assignments);
         // Read after locking: a request that held the lock may have written a later version.
-        if !self.reload(&mut state).await? {
+        let has_changed = self.reload(&mut state).await?;
+        // A step of a rollout concerns few nodes. The reconcile loop finds out whether this is one.
+        request.needs_repair = old != state.controller.stack
+            || !is_same_placement(&old_assignments, &state.controller.assignments);
+        if !has_changed {
             self.note_taken(&state).await;
             return Ok(());
         }
@@ -177,7 +182,6 @@ impl StackManager {
             state.unfinished = Some(down);
         }
         self.show(&worker, &state);
-        worker.wake.notify_one();
         self.note_taken(&state).await;
         Ok(())
     }
@@ -202,11 +206,18 @@ impl StackManager {
             }
         };
         let controller = &mut state.controller;
+        let is_same_stack = controller.stack.as_deref() == stack.as_ref();
+        let are_same_assignments = *controller.assignments == assignments;
         let same = state.revision == record.revision
-            && controller.stack.as_deref() == stack.as_ref()
-            && (*controller.assignments == assignments || self.context.is_alone());
-        controller.stack = stack.map(Arc::new);
-        controller.assignments = Arc::new(assignments);
+            && is_same_stack
+            && (are_same_assignments || self.context.is_alone());
+        // The cache takes a new pointer for a change.
+        if !is_same_stack || state.revision != record.revision {
+            controller.stack = stack.map(Arc::new);
+        }
+        if !are_same_assignments {
+            controller.assignments = Arc::new(assignments);
+        }
         state.set_version(record.revision, record.stamp);
         self.cache(state);
         Ok(!same)

@@ -50,15 +50,9 @@ impl StackManager {
 
     /// Handles the removal of a network or a volume from the Engine, or of a container from a network.
     pub(super) fn resource_changed(&self, name: &str) {
-        let workers = self.lock();
-        for (stack, entry) in self.context.cache.stacks().iter() {
-            let project = &entry.stack.project;
-            if project.networks.values().any(|n| n.name == name)
-                || project.volumes.values().any(|v| v.name == name)
-            {
-                workers.get(stack).inspect(|w| w.wake.notify_one());
-            }
-        }
+        let (users, workers) = (self.context.cache.users_of(name), self.lock());
+        let workers = users.iter().filter_map(|stack| workers.get(stack));
+        workers.for_each(|worker| worker.wake.notify_one());
     }
 
     /// Handles a new report of a node.
@@ -101,23 +95,12 @@ impl StackManager {
         if changed.any(|key| network::may_conflict(&key.name, &known.networks)) {
             self.context.notify.place_stacks();
         }
-        let workers = self.lock();
-        for (name, entry) in self.context.cache.stacks().iter() {
-            let project = &entry.stack.project;
-            let mut used_networks = project.networks.values().map(|n| &n.name);
-            // Containers on a changed network may have to be recreated.
-            if used_networks.clone().any(|n| networks.contains(n.as_str())) {
-                workers.get(name).inspect(|worker| worker.wake.notify_one());
-            } else if used_networks.any(|n| addressed.contains(n))
-                || project
-                    .volumes
-                    .values()
-                    .any(|v| volumes.contains(v.name.as_str()))
-            {
-                workers
-                    .get(name)
-                    .inspect(|worker| worker.check.notify_one());
-            }
+        // Containers on a changed network may have to be recreated.
+        networks
+            .into_iter()
+            .for_each(|name| self.resource_changed(name));
+        for name in addressed.iter().map(String::as_str).chain(volumes) {
+            self.check(self.context.cache.users_of(name).iter().map(String::as_str));
         }
     }
 }

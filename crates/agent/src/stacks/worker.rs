@@ -42,6 +42,8 @@ pub(crate) struct StackState {
     pub(crate) self_restarting: BTreeMap<String, bool>,
     /// Since when overlay networks of the stack are missing.
     pub(crate) lacks_networks: Option<Millis>,
+    /// Until when events of the Engine are collected, after a repair that has changed containers.
+    pub(crate) debounced_until: Option<tokio::time::Instant>,
 }
 
 impl StackState {
@@ -237,6 +239,7 @@ impl StackWorker {
     pub(crate) fn request(self: &Arc<Self>) -> Requested {
         self.requests.send_modify(|n| *n += 1);
         Requested {
+            needs_repair: true,
             worker: Arc::clone(self),
             _busy: self.busy.enter(&self.name),
         }
@@ -245,6 +248,11 @@ impl StackWorker {
     /// Whether there is a request.
     pub(super) fn is_requested(&self) -> bool {
         *self.requests.borrow() > 0
+    }
+
+    /// Waits until there is no request.
+    pub(super) async fn unrequested(&self) {
+        let _ = self.requests.subscribe().wait_for(|n| *n == 0).await;
     }
 
     /// Waits until there is a request.
@@ -268,6 +276,8 @@ impl StackWorker {
 
 /// An announced request. Repairs wait until it is dropped.
 pub(crate) struct Requested {
+    /// Whether the Engine has to be observed afterwards.
+    pub(super) needs_repair: bool,
     worker: Arc<StackWorker>,
     _busy: Busy,
 }
@@ -275,8 +285,10 @@ pub(crate) struct Requested {
 impl Drop for Requested {
     fn drop(&mut self) {
         self.worker.requests.send_modify(|n| *n -= 1);
-        // Let repairs continue.
-        self.worker.wake.notify_one();
+        match self.needs_repair {
+            true => self.worker.wake.notify_one(),
+            false => self.worker.check.notify_one(),
+        }
     }
 }
 

@@ -140,7 +140,8 @@ mod tests {
                 project: project.to_owned(),
                 attachments: [(network.to_owned(), Attachment::default())].into(),
                 ..ReportedContainer::default()
-            }],
+            }]
+            .into(),
             ..Report::default()
         };
         let (empty, apart) = (Report::default(), with("other", "there"));

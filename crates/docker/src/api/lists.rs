@@ -53,7 +53,7 @@ fn homes_of(nodes: &[&Node], ids: &[String]) -> Option<Vec<String>> {
             let containers = node
                 .report
                 .as_ref()
-                .map_or(&[][..], |report| &report.containers);
+                .map_or(&[][..], |report| &report.containers.0);
             node.away.is_none() && containers.binary_search_by(|c| c.id.cmp(id)).is_ok()
         };
         nodes.iter().find(has_it).map(|node| node.id.clone())

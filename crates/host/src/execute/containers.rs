@@ -270,8 +270,13 @@ impl Executor<'_> {
     /// Gives a container its final name. If another container that is also being replaced still has
     /// the name, that one gets a temporary name first. This allows two services to swap their
     /// container names.
-    async fn assign_name(&self, id: &str, name: &str) -> Result<(), Error> {
-        let seen = self.context.seen.containers.iter();
+    async fn assign_name(&self, id: &str, name: &str, removed: &str) -> Result<(), Error> {
+        let seen = self
+            .context
+            .seen
+            .containers
+            .iter()
+            .filter(|c| c.id != removed);
         let holder = seen
             .filter(|c| c.name == name && self.replaced.contains(c.id.as_str()))
             .map(|c| c.id.as_str());
@@ -344,7 +349,7 @@ impl Executor<'_> {
                 self.stop(old, timeout).await?;
             }
             engine.remove_only(old, renew_volumes, true).await?;
-            self.assign_name(&id, name).await
+            self.assign_name(&id, name, old).await
         };
         if let Err(error) = swap.await {
             // The old container still exists. Remove the new one, so that there are not two of

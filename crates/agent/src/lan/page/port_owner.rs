@@ -23,11 +23,11 @@ pub(super) struct PortUsers {
 impl PortUsers {
     /// Finds the service or container that is to have a port of this host, and describes it for messages.
     /// `containers` are those of this host.
-    pub(super) fn find_owner<'s>(
+    pub(super) fn find_owner<'s, 'c>(
         &mut self,
         port: u16,
         stacks: impl IntoIterator<Item = &'s Stack>,
-        containers: &[ReportedContainer],
+        containers: impl IntoIterator<Item = &'c ReportedContainer>,
         now: Millis,
     ) -> Option<String> {
         if self.port != port {
@@ -37,7 +37,7 @@ impl PortUsers {
             };
         }
         // For stacks the desired state counts, so that the port is free before their containers start.
-        for container in containers.iter().filter(|c| c.revision.is_empty()) {
+        for container in containers.into_iter().filter(|c| c.revision.is_empty()) {
             let mut ports = container.ports.iter();
             let publishes =
                 ports.any(|p| p.public == Some(port) && p.protocol == "tcp" && is_reachable(&p.ip));

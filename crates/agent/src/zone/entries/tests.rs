@@ -176,7 +176,8 @@ fn containers_get_names_by_node_or_project() {
             container("jenkins", "", ""),
             container("old-web-1", "old", "web"),
             container("old-web-2", "old", "web"),
-        ],
+        ]
+        .into(),
         ..Report::default()
     };
     let h1 = ZoneNode {
@@ -227,7 +228,8 @@ fn each_owner_is_listed_with_a_name_that_resolves_to_it() {
                 container("cadvisor", "", ""),
                 container("old-web-1", "old", "web"),
                 container("h2", "", ""),
-            ],
+            ]
+            .into(),
             ..Report::default()
         };
         ZoneNode {

@@ -76,7 +76,7 @@ pub(crate) struct StackWorker {
     /// Wakes the reconcile loop: the containers may need a repair.
     pub(crate) wake: Notify,
     /// Wakes the reconcile loop: the placement or the local tasks may have changed.
-    pub(super) check: Notify,
+    pub(crate) check: Notify,
     /// Number of requests that wait for the state or hold it. They interrupt repairs.
     requests: watch::Sender<usize>,
     /// Whether the Engine was away since the last observation.

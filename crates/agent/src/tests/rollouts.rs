@@ -57,10 +57,12 @@ async fn a_waiting_rollout_does_not_wake_the_worker() {
     let worker = StackWorker::new("shop", state, agent.context.busy.clone());
     let mut state = worker.lock().await;
     agent.stacks.coordinate(&worker, &mut state).await;
-    let woken = worker.wake.notified().now_or_never();
+    let woken = worker.check.notified().now_or_never();
     assert!(woken.is_some(), "the first task is not updated");
     // The container does not exist yet.
     agent.stacks.coordinate(&worker, &mut state).await;
-    let woken = worker.wake.notified().now_or_never();
-    assert!(woken.is_none(), "the stack is repaired again at once");
+    for reason in [&worker.check, &worker.wake] {
+        let woken = reason.notified().now_or_never();
+        assert!(woken.is_none(), "the stack is checked again at once");
+    }
 }

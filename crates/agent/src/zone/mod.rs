@@ -40,7 +40,7 @@ use versions::StoredVersions;
 
 pub(crate) use entries::zone_params;
 pub(crate) use records::describe_replaced_records;
-pub(crate) use routes::routes as api;
+pub(crate) use routes::{challenge_name, routes as api};
 
 /// Manages the DNS zone on this node.
 pub(crate) struct ZoneManager {

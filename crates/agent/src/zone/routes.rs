@@ -28,6 +28,11 @@ use crate::zone::ZoneManager;
 /// TTL of records for authorities, in seconds.
 const CHALLENGE_TTL: u32 = 5;
 
+/// Name of the record that an authority asks for, to check a name.
+pub(crate) fn challenge_name(name: &str) -> String {
+    format!("_acme-challenge.{}.", name.trim_start_matches("*."))
+}
+
 /// Routes of the zone.
 pub(crate) fn routes(manager: &Arc<ZoneManager>) -> Router {
     Router::new()
@@ -223,7 +228,7 @@ impl ZoneManager {
         name: &str,
         value: Option<&str>,
     ) -> Result<(), Failure> {
-        let name = format!("_acme-challenge.{}.", name.trim_start_matches("*."));
+        let name = challenge_name(name);
         let kind = "TXT".to_owned();
         let change = |before: &RecordSets, zone: &Name| {
             let after = match value {

@@ -142,10 +142,7 @@ impl CertificateManager {
             }
             next = now();
             let replaces = own.filter(|_| is_current).and_then(|c| c.id.clone());
-            orders.push(
-                self.order(name, (acme, wanted.http_port), &stored, replaces)
-                    .boxed(),
-            );
+            orders.push(self.order(name, acme, &stored, replaces).boxed());
         }
         let mut done = futures_util::stream::iter(orders).buffer_unordered(MAX_ORDERS);
         while done.next().await.is_some() {}
@@ -156,12 +153,12 @@ impl CertificateManager {
     async fn order(
         &self,
         name: &str,
-        (acme, http_port): (&Acme, u16),
+        acme: &Acme,
         stored: &Stored,
         replaces: Option<CertificateIdentifier<'static>>,
     ) {
         let mut order = stored.orders.get(name).cloned().unwrap_or_default();
-        let done = self.obtain_and_store(name, &mut order, (acme, http_port), stored, replaces);
+        let done = self.obtain_and_store(name, &mut order, acme, stored, replaces);
         let done = done.await;
         if let Err(why @ (OrderError::Delayed(_) | OrderError::NoAccount)) = done {
             warn!("the certificate for {name} is delayed: {why}");
@@ -208,14 +205,12 @@ impl CertificateManager {
         &self,
         name: &str,
         order: &mut Order,
-        (acme, http_port): (&Acme, u16),
+        acme: &Acme,
         stored: &Stored,
         replaces: Option<CertificateIdentifier<'static>>,
     ) -> Result<(), OrderError> {
         let account = self.account(acme, stored).await?;
-        let chain = self
-            .obtain(name, order, (&account, replaces), http_port)
-            .await?;
+        let chain = self.obtain(name, order, (&account, replaces)).await?;
         let pem = format!("{}\n{}", chain.trim_end(), order.key);
         Ok(self.store_certificate(name, &pem, "certificate").await?)
     }

@@ -7,6 +7,7 @@ mod delays;
 mod due;
 mod files;
 mod order;
+mod self_check;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -46,7 +47,6 @@ const FAULT_SOURCE: &str = "certificates";
 pub(super) struct Wanted {
     pub(super) names: BTreeSet<String>,
     pub(super) acme: Option<Acme>,
-    pub(super) http_port: u16,
     pub(super) files: Vec<CertificateFiles>,
 }
 
@@ -59,7 +59,6 @@ impl Wanted {
                 _ => wharfie_core::ingress::certificates::names(routes),
             },
             acme: settings.acme.clone(),
-            http_port: settings.http,
             files: settings.certificate_files.clone(),
         }
     }

@@ -1,9 +1,7 @@
 //! One order of a certificate by ACME. Each step is stored before the next one, so that another node can finish it.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use instant_acme::{
     Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier,
     KeyAuthorization, NewOrder, OrderStatus, Problem, RetryPolicy,
@@ -14,13 +12,7 @@ use wharfie_api::failure::Failure;
 use wharfie_core::ingress::certificates::{Challenge, Order};
 
 use super::CertificateManager;
-use super::client::get;
 
-/// Time in which all proxies answer a new challenge.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-const ANSWER_INTERVAL: Duration = Duration::from_millis(50);
-/// Time until all nodes serve a new DNS record or a certificate for a challenge.
-const SPREAD_TIME: Duration = Duration::from_secs(2);
 /// Time that the authority has to check a name, and to issue the certificate.
 const AUTHORITY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
 
@@ -103,7 +95,6 @@ impl CertificateManager {
         name: &str,
         order: &mut Order,
         (account, replaces): (&Account, Option<CertificateIdentifier<'_>>),
-        http_port: u16,
     ) -> Result<String, OrderError> {
         if order.key.is_empty() {
             let key = KeyPair::generate()?;
@@ -143,7 +134,7 @@ impl CertificateManager {
             }
         };
         if remote.state().status == OrderStatus::Pending {
-            self.prove(name, order, &mut remote, http_port).await?;
+            self.prove(name, order, &mut remote).await?;
         }
         if remote.state().status == OrderStatus::Ready {
             let key = KeyPair::from_pem(&order.key)?;
@@ -161,9 +152,10 @@ impl CertificateManager {
         name: &str,
         order: &mut Order,
         remote: &mut instant_acme::Order,
-        http_port: u16,
     ) -> Result<(), OrderError> {
-        let wanted = challenge_type(name, http_port);
+        // The ports may have changed since the order became due.
+        let settings = self.context.ingress_settings().unwrap_or_default();
+        let wanted = challenge_type(name, settings.http);
         order.challenges.clear();
         let mut authorizations = remote.authorizations();
         while let Some(authorization) = authorizations.next().await {
@@ -185,7 +177,7 @@ impl CertificateManager {
             });
         }
         self.store_order(name, order).await?;
-        self.publish(name, order, http_port).await?;
+        self.publish(name, order).await?;
         let mut authorizations = remote.authorizations();
         while let Some(authorization) = authorizations.next().await {
             let mut authorization = authorization?;
@@ -214,45 +206,18 @@ impl CertificateManager {
     }
 
     /// Returns when the nodes give the answers that the authority will ask for.
-    async fn publish(&self, name: &str, order: &Order, http_port: u16) -> Result<(), OrderError> {
+    async fn publish(&self, name: &str, order: &Order) -> Result<(), OrderError> {
         for challenge in &order.challenges {
-            match challenge {
-                Challenge::Http(token, answer) => {
-                    self.await_answers(name, (token, answer), http_port).await;
-                }
-                Challenge::Dns(value) => {
-                    let set = self.zone.set_challenge(name, Some(value)).await;
-                    set.map_err(|e| match e {
-                        // The name is not in the cluster's zone, which only people can change.
-                        Failure::Usage(_) => OrderError::Refused(e.text()),
-                        _ => OrderError::from(e),
-                    })?;
-                    tokio::time::sleep(SPREAD_TIME).await;
-                }
-                Challenge::Tls(_) => tokio::time::sleep(SPREAD_TIME).await,
+            if let Challenge::Dns(value) = challenge {
+                let set = self.zone.set_challenge(name, Some(value)).await;
+                set.map_err(|e| match e {
+                    // The name is not in the cluster's zone, which only people can change.
+                    Failure::Usage(_) => OrderError::Refused(e.text()),
+                    _ => OrderError::from(e),
+                })?;
             }
+            self.await_answers(name, challenge).await;
         }
         Ok(())
-    }
-
-    /// Waits until the proxies of all nodes that are up answer a challenge. Any of them may be asked.
-    async fn await_answers(&self, name: &str, (token, answer): (&str, &str), port: u16) {
-        let path = format!("{}{token}", super::CHALLENGE_PATH);
-        let nodes = self.context.nodes.members();
-        let up = nodes.iter().filter(|n| n.may_answer());
-        let addresses = up.filter_map(|n| n.addresses.first()?.parse::<SocketAddr>().ok());
-        let all = addresses.map(|address| {
-            let (address, path) = (SocketAddr::new(address.ip(), port), path.as_str());
-            async move {
-                while !get(address, name, path)
-                    .await
-                    .is_ok_and(|text| text == answer)
-                {
-                    tokio::time::sleep(ANSWER_INTERVAL).await;
-                }
-            }
-        });
-        // A node that does not answer this one may still answer the authority.
-        let _ = tokio::time::timeout(ANSWER_TIMEOUT, join_all(all)).await;
     }
 }

@@ -48,7 +48,9 @@ pub enum Change {
     Started,
     /// It has exited.
     Ended,
-    /// It was removed or renamed, ran out of memory, or its health changed.
+    /// It was removed.
+    Removed,
+    /// It was renamed, ran out of memory, or its health changed.
     Unwell,
     /// A signal that ends processes was sent to it.
     Signalled,
@@ -141,7 +143,8 @@ impl Engine {
                 "kill" if signal.is_some_and(|s| FATAL_SIGNALS.contains(&s)) => Change::Signalled,
                 "update" => Change::Updated,
                 "die" => Change::Ended,
-                "destroy" | "oom" | "rename" => Change::Unwell,
+                "destroy" => Change::Removed,
+                "oom" | "rename" => Change::Unwell,
                 a if a.starts_with("health_status") => Change::Unwell,
                 _ => Change::Other,
             };

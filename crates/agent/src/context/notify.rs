@@ -167,8 +167,10 @@ impl Notifications {
 /// Something that happened to a container of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum ContainerEvent {
-    /// It changed, or was removed.
+    /// It changed.
     Changed(String),
+    /// It was removed.
+    Removed(String),
     /// Its main process ended.
     Ended(String),
     /// It is about to be stopped.
@@ -198,6 +200,7 @@ impl ContainerEvents {
                 // The container may ignore the signal.
                 Change::Signalled => {}
                 Change::Ended | Change::Stopped => self.add(ContainerEvent::Ended(id.clone())),
+                Change::Removed => self.add(ContainerEvent::Removed(id.clone())),
                 _ => self.add(ContainerEvent::Changed(id.clone())),
             }
         }

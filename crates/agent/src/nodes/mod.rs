@@ -180,6 +180,14 @@ impl Nodes {
         }
     }
 
+    /// The last report of the node with an id.
+    pub(crate) fn report_by_id(&self, id: &str) -> Option<Arc<Report>> {
+        match id == self.id() {
+            true => Some(Arc::clone(&self.report.borrow())),
+            false => self.peers.report(id),
+        }
+    }
+
     /// Id of this node. Empty while it has none.
     pub(crate) fn id(&self) -> String {
         self.peers.id()

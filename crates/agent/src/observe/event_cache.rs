@@ -40,6 +40,13 @@ impl EventCache {
                     self.ended.remove(&id);
                     to_inspect.insert(id);
                 }
+                ContainerEvent::Removed(id) => {
+                    to_inspect.remove(&id);
+                    self.inspected.insert(id, (now, None));
+                }
+                // The Engine may send `stop` after `destroy`.
+                ContainerEvent::Ended(id) if matches!(self.inspected.get(&id), Some((_, None))) => {
+                }
                 ContainerEvent::Ended(id) => {
                     self.stopping.remove(&id);
                     self.inspected.remove(&id);
@@ -192,6 +199,22 @@ mod tests {
         let mut observed = report();
         events.apply(&mut observed, Some(Instant::now()));
         assert_eq!(states(&observed)[2], (false, false));
+    }
+
+    #[tokio::test]
+    async fn a_removed_container_leaves_the_report_without_a_query() {
+        let mut events = EventCache::default();
+        let each = [
+            ContainerEvent::Changed,
+            ContainerEvent::Removed,
+            ContainerEvent::Ended,
+        ];
+        let to_inspect = events.add_events(each.map(|event| event("a".to_owned())).into());
+        assert_eq!(to_inspect, BTreeSet::new());
+        let mut observed = report();
+        events.apply(&mut observed, None);
+        let ids: Vec<&str> = observed.containers.iter().map(|c| c.id.as_str()).collect();
+        assert_eq!(ids, ["b", "c"]);
     }
 
     #[tokio::test]

@@ -61,10 +61,7 @@ pub(crate) async fn follow(
             }
             Ok(Event::Liveness) => notify.place_stacks(),
             Ok(Event::Report(id)) => {
-                if let Some(new) = nodes
-                    .by_id(&id.to_string())
-                    .and_then(|n| nodes.report_of(&n))
-                {
+                if let Some(new) = nodes.report_by_id(&id.to_string()) {
                     let old = reports.insert(id, Arc::clone(&new));
                     stacks.report_changed(old.as_deref(), &new);
                 }

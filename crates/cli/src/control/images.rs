@@ -7,7 +7,6 @@ use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::builds::{self, Candidates, Choice};
 use wharfie_core::report::Report;
 use wharfie_core::{Image, Observed, names};
-use wharfie_host::Scope;
 
 use super::Control;
 use crate::commands::image::look;
@@ -21,7 +20,7 @@ impl Control {
         project: &Project,
         fresh: &BTreeSet<String>,
     ) -> Result<Observed, Failure> {
-        let mut seen = self.engine.observe(Scope::Up(project)).await?;
+        let (mut seen, all) = self.observe_nodes(project).await?;
         if self.several() {
             let services = project.services.values();
             let services = services.chain(project.disabled_services.values());
@@ -30,7 +29,7 @@ impl Control {
                 self.choose_image(name, &mut seen.images).await;
             }
         }
-        self.add_cluster(seen, project).await
+        self.add_cluster(seen, all, project).await
     }
 
     async fn choose_image(&self, name: &str, images: &mut BTreeMap<String, Image>) {

@@ -12,6 +12,22 @@ mod owner;
 mod places;
 mod protect;
 mod report;
+/// Adds the project's containers on other nodes. Each Engine has its own ids of networks and images, so these are not
+/// compared.
+fn add_others(seen: &mut Observed, all: Vec<Container>, project: &Project) {
+    let known: BTreeSet<String> = seen.containers.iter().map(|c| c.id.clone()).collect();
+    for mut container in all.into_iter().filter(|c| !known.contains(&c.id)) {
+        container.networks.values_mut().for_each(String::clear);
+        let service = project.any_service(&container.service);
+        let image = service.map(|s| wharfie_core::names::image(project, s));
+        let image = image.and_then(|image| seen.images.get(&image));
+        if let Some(image) = image.filter(|_| container.fingerprint.is_empty()) {
+            container.image_id.clone_from(&image.id);
+        }
+        seen.containers.push(container);
+    }
+}
+
 #[cfg(test)]
 mod tests;
 
@@ -336,18 +352,34 @@ impl Control {
 
     /// Observes a project, with its images and its external networks and volumes.
     pub(crate) async fn observe(&self, project: &Project) -> Result<Observed, Failure> {
-        let seen = self.engine.observe(Scope::Up(project)).await?;
-        self.add_cluster(seen, project).await
+        let (seen, all) = self.observe_nodes(project).await?;
+        self.add_cluster(seen, all, project).await
+    }
+
+    /// Observes a project on the main node. In a cluster, also lists its containers on all nodes.
+    async fn observe_nodes(
+        &self,
+        project: &Project,
+    ) -> Result<(Observed, Vec<Container>), Failure> {
+        let all = async {
+            match self.several() {
+                true => self.containers(&project.name).await,
+                false => Ok(Vec::new()),
+            }
+        };
+        let (seen, all) = tokio::join!(self.engine.observe(Scope::Up(project)), all);
+        Ok((seen?, all?))
     }
 
     /// Adds what the other nodes have of a project to the observation of the main node.
     async fn add_cluster(
         &self,
         mut seen: Observed,
+        all: Vec<Container>,
         project: &Project,
     ) -> Result<Observed, Failure> {
         if self.several() {
-            self.add_others(&mut seen, project).await?;
+            add_others(&mut seen, all, project);
             // Tasks go to the node that has their external volume.
             let external = project.volumes.values().filter(|v| v.external);
             for name in external.map(|v| &v.name) {
@@ -383,24 +415,6 @@ impl Control {
             }
         }
         Ok(seen)
-    }
-
-    /// Adds the project's containers on other nodes. Each Engine has its own ids of networks and images, so these are not
-    /// compared.
-    async fn add_others(&self, seen: &mut Observed, project: &Project) -> Result<(), Failure> {
-        let known: BTreeSet<String> = seen.containers.iter().map(|c| c.id.clone()).collect();
-        let all = self.containers(&project.name).await?;
-        for mut container in all.into_iter().filter(|c| !known.contains(&c.id)) {
-            container.networks.values_mut().for_each(String::clear);
-            let service = project.any_service(&container.service);
-            let image = service.map(|s| wharfie_core::names::image(project, s));
-            let image = image.and_then(|image| seen.images.get(&image));
-            if let Some(image) = image.filter(|_| container.fingerprint.is_empty()) {
-                container.image_id.clone_from(&image.id);
-            }
-            seen.containers.push(container);
-        }
-        Ok(())
     }
 
     /// Observes everything with the label of a project.

@@ -330,6 +330,18 @@ impl StackController {
         parts.into_iter().map(|part| part.share).collect()
     }
 
+    /// Whether tasks of the stack are being updated or rolled back. A paused rollout does not count.
+    #[must_use]
+    pub fn is_rolling_out(&self) -> bool {
+        let mut rollouts = self.assignments.values().flat_map(|a| &a.rollout);
+        rollouts.any(|r| {
+            matches!(
+                r.phase,
+                rollout::Phase::Updating | rollout::Phase::RollingBack(_)
+            )
+        })
+    }
+
     /// Plans the repairs of the local tasks.
     fn repair(&mut self, observation: &Observation<'_>, now: Millis) -> Action {
         let Observation {

@@ -50,7 +50,9 @@ pub enum Change {
     Ended,
     /// It was removed.
     Removed,
-    /// It was renamed, ran out of memory, or its health changed.
+    /// It was renamed.
+    Renamed,
+    /// It ran out of memory, or its health changed.
     Unwell,
     /// A signal that ends processes was sent to it.
     Signalled,
@@ -144,7 +146,8 @@ impl Engine {
                 "update" => Change::Updated,
                 "die" => Change::Ended,
                 "destroy" => Change::Removed,
-                "oom" | "rename" => Change::Unwell,
+                "rename" => Change::Renamed,
+                "oom" => Change::Unwell,
                 a if a.starts_with("health_status") => Change::Unwell,
                 _ => Change::Other,
             };

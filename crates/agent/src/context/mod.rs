@@ -43,7 +43,9 @@ pub(crate) use audit::keep_latest;
 pub(crate) use cache::StateCache;
 pub(crate) use director::{DirectorObjects, is_of_director};
 pub(crate) use networks::{NetworkObjects, addressed, holder_of, is_of_networks};
-pub(crate) use notify::{Busy, BusyStacks, ContainerEvent, Notifications, ReportChanges};
+pub(crate) use notify::{
+    Busy, BusyStacks, ContainerEvent, Notifications, ROLLOUT_DEBOUNCE, ReportChanges,
+};
 pub(crate) use ports::PORT_OWNER_PATH;
 pub(crate) use reached::{Reached, ReachedServices, ServiceName};
 pub(crate) use sleep::{Sleeper, Sleepers};

@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
+use tokio::time::Instant;
 use wharfie_cluster::Key;
 use wharfie_core::jobs::LEDGER;
 use wharfie_core::network::interest::Interest;
@@ -38,7 +40,20 @@ pub(crate) struct Notifications {
     revised: Mutex<BTreeSet<String>>,
     /// Events of single containers, which other nodes learn before the next report.
     pub(crate) containers: ContainerEvents,
+    rollout_step: Mutex<Option<RolloutStep>>,
 }
+
+/// The last step of a rollout on this node.
+#[derive(Debug)]
+struct RolloutStep {
+    began: Instant,
+    /// Ids of the containers that it replaces. Their exit codes do not matter.
+    replaced: BTreeSet<String>,
+}
+
+/// The expected events of a rollout lead to an observation only this often. The report gets those that matter from
+/// [`ContainerEvents`] at once.
+pub(crate) const ROLLOUT_DEBOUNCE: Duration = Duration::from_secs(1);
 
 /// Counts the reasons for a new report.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -82,6 +97,32 @@ impl Notifications {
         self.reports.send_modify(|changes| changes.own += 1);
     }
 
+    fn rollout_step(&self) -> MutexGuard<'_, Option<RolloutStep>> {
+        self.rollout_step
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes that this node begins a step of a rollout, which replaces the containers with these ids.
+    pub(crate) fn begin_rollout_step(&self, replaced: BTreeSet<String>) {
+        let began = Instant::now();
+        *self.rollout_step() = Some(RolloutStep { began, replaced });
+    }
+
+    /// Whether a step of a rollout began here within [`ROLLOUT_DEBOUNCE`].
+    pub(crate) fn is_in_rollout_step(&self) -> bool {
+        let step = self.rollout_step();
+        step.as_ref()
+            .is_some_and(|step| step.began.elapsed() < ROLLOUT_DEBOUNCE)
+    }
+
+    fn is_replaced(&self, id: &str) -> bool {
+        let step = self.rollout_step();
+        step.as_ref().is_some_and(|step| {
+            step.began.elapsed() < ROLLOUT_DEBOUNCE && step.replaced.contains(id)
+        })
+    }
+
     /// Asks for a new report that lists the images again.
     pub(crate) fn images(&self) {
         self.reports.send_modify(|changes| changes.images += 1);
@@ -92,16 +133,27 @@ impl Notifications {
         self.reports.send_modify(|changes| {
             changes.events += 1;
             match event {
-                WatchEvent::Container { what, .. } => {
+                WatchEvent::Container { id, what, .. } => {
                     let ended = matches!(what, Change::Ended | Change::Stopped);
-                    changes.ends += u64::from(ended);
+                    changes.ends += u64::from(ended && !self.is_replaced(id));
                 }
                 WatchEvent::InventoryChanged { image } => changes.images += u64::from(*image),
                 WatchEvent::Volume { .. } => changes.volumes += 1,
                 WatchEvent::Resource { .. } => {}
             }
         });
-        self.containers.engine_event(event);
+        match event {
+            // The start of its replacement follows, and one report tells of both.
+            WatchEvent::Container {
+                id,
+                what: Change::Removed,
+                ..
+            } if self.is_replaced(id) => {
+                self.containers
+                    .add_with_next(ContainerEvent::Removed(id.clone()));
+            }
+            _ => self.containers.engine_event(event),
+        }
     }
 
     /// Notes the ledgers among objects that have changed in the store.
@@ -188,9 +240,14 @@ pub(crate) struct ContainerEvents {
 impl ContainerEvents {
     /// Adds an event.
     pub(crate) fn add(&self, event: ContainerEvent) {
+        self.add_with_next(event);
+        self.some.notify_one();
+    }
+
+    /// Adds an event that waits for the next one, or for the next observation.
+    fn add_with_next(&self, event: ContainerEvent) {
         let queue = self.queue.lock();
         queue.unwrap_or_else(PoisonError::into_inner).push(event);
-        self.some.notify_one();
     }
 
     /// Adds an event of the Engine, if it concerns a container.
@@ -199,6 +256,8 @@ impl ContainerEvents {
             match what {
                 // The container may ignore the signal.
                 Change::Signalled => {}
+                // Mostly a start follows. Otherwise the next observation finds the name.
+                Change::Renamed => {}
                 Change::Ended | Change::Stopped => self.add(ContainerEvent::Ended(id.clone())),
                 Change::Removed => self.add(ContainerEvent::Removed(id.clone())),
                 _ => self.add(ContainerEvent::Changed(id.clone())),
@@ -275,5 +334,29 @@ impl Drop for Busy {
         if operations.count == 0 && busy.remove(&self.stack).is_some_and(|o| o.are_awaited) {
             self.stacks.0.released.notify_one();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_the_expected_ends_of_a_rollout_wait_for_the_next_observation() {
+        let notify = Notifications::default();
+        let is_routine = |id: &str| {
+            let before = *notify.reports.borrow();
+            notify.engine_event(&WatchEvent::Container {
+                project: "shop".to_owned(),
+                id: id.to_owned(),
+                what: Change::Ended,
+            });
+            notify.reports.borrow().are_routine_since(before)
+        };
+        notify.begin_rollout_step(["old".to_owned()].into());
+        assert!(is_routine("old"));
+        assert!(!is_routine("new"), "the rollout needs its exit code");
+        tokio::time::sleep(ROLLOUT_DEBOUNCE).await;
+        assert!(!is_routine("old"));
     }
 }

@@ -132,8 +132,14 @@ pub(super) async fn apply_events(
     };
     loop {
         context.notify.containers.some.notified().await;
-        let ids = lock().add_events(context.notify.containers.take());
-        patch();
+        let new = context.notify.containers.take();
+        let stops_traffic =
+            |e| matches!(e, &ContainerEvent::Ended(_) | &ContainerEvent::Stopping(_));
+        let is_urgent = new.iter().any(stops_traffic);
+        let ids = lock().add_events(new);
+        if is_urgent || ids.is_empty() {
+            patch();
+        }
         if let (false, Ok(engine)) = (ids.is_empty(), context.engine()) {
             let at = Instant::now();
             match engine.some_containers(&ids).await {

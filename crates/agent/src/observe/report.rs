@@ -16,7 +16,7 @@ use super::Observer;
 use super::anonymous::AnonymousWatch;
 use super::event_cache::{EventCache, apply_events};
 use super::shutdown::host_shuts_down;
-use crate::context::{Context, ReportChanges, now};
+use crate::context::{Context, ROLLOUT_DEBOUNCE, ReportChanges, now};
 use crate::network::ENGINE_STARTUP_TIMEOUT;
 
 /// Debounce: several events lead to one observation.
@@ -154,7 +154,8 @@ async fn observe_loop(
             }
             Ok(()) = changes.changed() => {
                 let is_routine = changes.borrow().are_routine_since(handled);
-                let rested = if is_routine { observed + MAX_REST } else { earliest };
+                let rest = if context.notify.is_in_rollout_step() { ROLLOUT_DEBOUNCE } else { MAX_REST };
+                let rested = if is_routine { observed + rest } else { earliest };
                 next = next.min((Instant::now() + DEBOUNCE).max(rested));
             }
             () = routes_changed(context, report) => next = next.min(Instant::now().max(earliest)),

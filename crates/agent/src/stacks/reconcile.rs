@@ -18,11 +18,11 @@ use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared}
 use super::needs::{hold_back, update_restart_policies, with_waits};
 use super::worker::{RECHECKS, StackState, StackWorker};
 use super::{StackManager, history_key};
-use crate::context::{now, with_replica};
+use crate::context::{ROLLOUT_DEBOUNCE, now, with_replica};
 
 /// First pause between the observations after a container ended. It doubles each time.
 const FIRST_RECHECK: Duration = Duration::from_millis(10);
-/// Debounce after a repair: its own events and the next step of a rollout lead to one observation.
+/// Debounce after a repair: its own events lead to one observation. The next step of a rollout does not wait for it.
 const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
 /// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -187,12 +187,22 @@ impl StackManager {
         };
         state.trouble = None;
         worker.rechecks.store(0, Ordering::SeqCst);
+        let mut debounce = REPAIR_DEBOUNCE;
+        if state.controller.is_rolling_out() {
+            let steps = repairs.iter().flat_map(|repair| &repair.healing.plan.steps);
+            let replaced = steps.filter_map(|step| match &step.operation {
+                Operation::RecreateContainer { old, .. } => Some(old.clone()),
+                _ => None,
+            });
+            self.context.notify.begin_rollout_step(replaced.collect());
+            debounce = ROLLOUT_DEBOUNCE;
+        }
         let mut next = resync;
         for repair in &repairs {
             let work = self.carry_out(worker, state, repair, &prepared, &backoff, cancel.clone());
             next = next.min(work.await);
         }
-        state.debounced_until = Some(Instant::now() + REPAIR_DEBOUNCE);
+        state.debounced_until = Some(Instant::now() + debounce);
         next
     }
 

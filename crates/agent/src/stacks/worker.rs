@@ -185,7 +185,7 @@ impl StackWorker {
                 self.rechecks.store(RECHECKS, Ordering::SeqCst);
             }
             // The Engine updates its lists before it sends these.
-            Change::Removed | Change::Unwell | Change::Other => {}
+            Change::Removed | Change::Renamed | Change::Unwell | Change::Other => {}
         }
         if what != Change::Signalled {
             self.wake.notify_one();

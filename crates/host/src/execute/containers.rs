@@ -20,6 +20,8 @@ pub(super) struct ReplacedContainer<'a> {
     id: &'a str,
     /// Anonymous volumes that the new container takes over: mount target to volume name.
     volumes: BTreeMap<String, String>,
+    /// The image for the new container, as [`Executor::find_image`] returns it.
+    image: (String, Image),
 }
 
 /// Receives output lines of a step.
@@ -157,12 +159,11 @@ impl Executor<'_> {
         let project = self.project()?;
         let service = self.known_service(service)?;
         let others = self.shareable_containers(project, (&service.name, number));
-        let (reference, image) = self.find_image(project, service).await?;
-        let build = project.builds.get(&service.name).filter(|b| image.is(b));
-        let (replaces, inherited) = match former {
-            Some(former) => (Some(former.id), former.volumes),
-            None => (None, orphaned),
+        let (replaces, inherited, (reference, image)) = match former {
+            Some(former) => (Some(former.id), former.volumes, former.image),
+            None => (None, orphaned, self.find_image(project, service).await?),
         };
+        let build = project.builds.get(&service.name).filter(|b| image.is(b));
         let spec = ContainerSpec {
             given: self.network_assignments(project, service)?,
             project,
@@ -307,7 +308,9 @@ impl Executor<'_> {
             start_first,
             timeout,
         } = how;
-        let inspected = match engine.inspect(old).await {
+        let image = self.find_image(self.project()?, self.known_service(service)?);
+        let (inspected, image) = tokio::join!(engine.inspect(old), image);
+        let inspected = match inspected {
             // The old container has just been removed by someone else.
             Err(e) if e.is_not_found() => {
                 let made = self.create(service, (number, name), name, None, note);
@@ -332,6 +335,7 @@ impl Executor<'_> {
         let former = ReplacedContainer {
             id: old,
             volumes: inherited,
+            image: image?,
         };
         let made = self.create(service, (number, name), &temporary, Some(former), note);
         let id = made.await?;

@@ -516,3 +516,30 @@ pub struct NodePlan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub away: Option<String>,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rollout_with_failed_tasks_can_be_read() {
+        let sent = Rollout {
+            over: false,
+            status: Status {
+                service: "web".to_owned(),
+                from: "a".to_owned(),
+                to: "b".to_owned(),
+                tasks: 2,
+                updated: 1,
+                well: 0,
+                failed: [(1, "it is unhealthy".to_owned())].into(),
+                away: vec![2],
+                phase: wharfie_core::rollout::Phase::Paused("web/1 failed".to_owned()),
+                began: 1,
+                stepped: 2,
+            },
+        };
+        let read: Rollout = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();
+        assert_eq!(read.status, sent.status);
+    }
+}

@@ -9,7 +9,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::failure::{Failure, Message as Words};
+use wharfie_api::failure::Failure;
 use wharfie_api::{Change, Fault, Message, Rollout, RolloutChange};
 use wharfie_core::StackController;
 use wharfie_core::assignment::{Assignment, Assignments};
@@ -94,20 +94,21 @@ impl StackManager {
                 match &of.phase {
                     Phase::Updating | Phase::RollingBack(_) if self.is_in_minority() => {
                         let why = "less than half of the nodes answer; it continues on the side with the majority";
-                        faults.push(halted(name, &rollout.status.service, "waits", why));
+                        let help = "`wharfie status` names the nodes that are down".to_owned();
+                        faults.push(halted(service, "waits", why, help));
                     }
                     Phase::Updating | Phase::RollingBack(_) => left = true,
                     Phase::Completed => {}
                     Phase::Paused(why) => {
-                        faults.push(halted(name, &rollout.status.service, "is paused", why));
+                        let help = format!(
+                            "`wharfie -p {name} logs {service}` shows the output; continue with `wharfie -p {name} \
+                             rollout resume`, or roll back with `wharfie -p {name} rollout undo`"
+                        );
+                        faults.push(halted(service, "is paused", why, help));
                     }
                     Phase::RolledBack(why) => {
-                        faults.push(halted(
-                            name,
-                            &rollout.status.service,
-                            "was rolled back",
-                            why,
-                        ));
+                        let help = "the previous version is deployed again: fix the cause, and run `wharfie up`";
+                        faults.push(halted(service, "was rolled back", why, help.to_owned()));
                     }
                 }
             }
@@ -190,15 +191,9 @@ fn replaced(stack: &str, service: &str) -> Fault {
     .into()
 }
 
-fn halted(stack: &str, service: &str, what: &str, why: &str) -> Fault {
-    Failure::Failed(Words {
-        what: format!("the rollout of {service} {what}: {why}"),
-        help: Some(format!(
-            "`wharfie -p {stack} rollout status` shows details; continue with `rollout resume`, or roll back with \
-             `rollout undo`"
-        )),
-    })
-    .into()
+fn halted(service: &str, what: &str, why: &str, help: String) -> Fault {
+    let failure = Failure::failed(format!("the rollout of {service} {what}: {why}"));
+    failure.help(help).into()
 }
 
 /// The services whose rollout to change: the named ones or, without names, all to which the change applies.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::observe::NO_CONTAINER;
 use super::rollback::roll_back;
@@ -67,6 +67,7 @@ pub struct Status {
     /// Number of tasks that run at the new revision and are healthy.
     pub well: usize,
     /// Tasks that failed at the new revision, with the reason.
+    #[serde(deserialize_with = "by_task_number")]
     pub failed: BTreeMap<u32, String>,
     /// Tasks whose node is away.
     pub away: Vec<u32>,
@@ -76,6 +77,14 @@ pub struct Status {
     pub began: Millis,
     /// When tasks were last updated, in milliseconds since 1970.
     pub stepped: Millis,
+}
+
+/// The API flattens [`Status`] into another type, and serde then no longer reads the keys of a map as numbers.
+fn by_task_number<'de, D: Deserializer<'de>>(d: D) -> Result<BTreeMap<u32, String>, D::Error> {
+    let entries = BTreeMap::<String, String>::deserialize(d)?.into_iter();
+    let entries = entries.map(|(number, why)| Ok((number.parse()?, why)));
+    let read: Result<_, std::num::ParseIntError> = entries.collect();
+    read.map_err(serde::de::Error::custom)
 }
 
 impl std::fmt::Display for Status {

@@ -86,7 +86,8 @@ fn an_update_runs_in_steps_and_rolls_back_by_itself() {
         .replace("sleep 1000", "sh -c 'exit 7'");
     h1.write("compose.yaml", &bad);
     let up = h1.fails(1, "up -d");
-    up.says(["the rollout of app was rolled back", "exited with code 7"]);
+    up.says(["the rollout of app was rolled back", "exited with code 7"])
+        .never_says("rollout resume");
     wait_until(|| {
         ensure!(running_versions(&cluster, "rolled") == ["VERSION=2".to_owned()].into());
         run(6)

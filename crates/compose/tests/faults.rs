@@ -805,3 +805,65 @@ fn a_negative_wait_is_refused() {
     let found = faults("negative-wait", text).concat();
     assert!(found.contains("cannot be negative"), "{found}");
 }
+
+fn warnings(name: &str, text: &str) -> Vec<String> {
+    let folder = Folder::new(name, &[("compose.yaml", text.as_bytes())]);
+    folder.load().expect("the file has no faults").warnings
+}
+
+#[test]
+fn settings_without_effect_get_a_warning() {
+    let misplaced = "compose.yaml:4:14: `x-wharfie` has no effect in `services.a.deploy`: it belongs directly in a \
+                     service, a secret or a config, or at the top of the file";
+    let misspelt =
+        |key| format!("compose.yaml:4:5: `{key}` has no effect: did you mean `x-wharfie`?");
+    for (attribute, expected) in [
+        ("deploy: {x-wharfie: {heal: never}}", Some(misplaced.into())),
+        ("x-warfie: {heal: never}", Some(misspelt("x-warfie"))),
+        ("x-Wharfie: {heal: never}", Some(misspelt("x-Wharfie"))),
+        ("x-wharfie: {heal: never}", None),
+        ("x-wharfie2: {heal: never}", None),
+        ("x-casaos: {title: a}", None),
+    ] {
+        let text = format!("services:\n  a:\n    image: x\n    {attribute}\n");
+        assert_eq!(warnings("ignored", &text), Vec::from_iter(expected));
+    }
+}
+
+#[test]
+fn jobs_that_ofelia_ran_at_other_times_get_a_warning() {
+    let denver = "environment: {TZ: America/Denver}";
+    for (ofelia, schedule, expected) in [
+        (
+            denver,
+            "0 0 3 * * *",
+            Some("`CRON_TZ=America/Denver 0 0 3 * * *`"),
+        ),
+        (denver, "CRON_TZ=America/Denver 0 0 3 * * *", None),
+        (denver, "@every 1h", None),
+        (
+            "volumes: ['/etc/localtime:/etc/localtime']",
+            "@daily",
+            Some("runs in UTC"),
+        ),
+        (
+            "init: true",
+            "0 3 * * *",
+            Some("as `0 0 3 * * *`, but Ofelia 0.3 as `0 3 * * * *`"),
+        ),
+        ("init: true", "0 0 3 * * *", None),
+    ] {
+        let text = format!(
+            "x-wharfie: {{job-labels: ofelia}}
+services:
+  ofelia: {{image: mcuadros/ofelia, {ofelia}}}
+  a: {{image: x, labels: {{ofelia.job-exec.x.command: ls, ofelia.job-exec.x.schedule: '{schedule}'}}}}"
+        );
+        let found = warnings("ofelia", &text);
+        assert_eq!(found.len(), usize::from(expected.is_some()), "{found:?}");
+        assert!(
+            found.concat().contains(expected.unwrap_or_default()),
+            "{found:?}"
+        );
+    }
+}

@@ -102,6 +102,9 @@ impl Checker<'_> {
                 self.within(&key, |this| this.check(entry.node, shape))
             } else if key.starts_with("x-") && object.extensions {
                 let shape = schema::extension(object, &key);
+                if matches!(shape, Shape::Any) {
+                    self.warn_of_ignored_settings(&key, entry.key);
+                }
                 self.within(&key, |this| this.check(entry.node, &shape))
             } else {
                 self.unknown(&key, entry.key, object);
@@ -116,6 +119,25 @@ impl Checker<'_> {
             );
         }
         Node::new(Value::Map(out), mark)
+    }
+
+    /// Warns of an extension that is ignored, but was probably meant as Wharfie's settings. Names such as
+    /// `x-wharfie2` or `x-wharfie-defaults` hold anchors.
+    fn warn_of_ignored_settings(&mut self, key: &str, mark: Mark) {
+        const KEY: &str = "x-wharfie";
+        let is_near = key.len() <= KEY.len() + 2 && edit_distance(&key.to_lowercase(), KEY) <= 2;
+        let message = if key == KEY {
+            format!(
+                "`{KEY}` has no effect in `{}`: it belongs directly in a service, a secret or a config, or at the top \
+                 of the file",
+                self.path()
+            )
+        } else if is_near && !key.starts_with(KEY) {
+            format!("`{key}` has no effect: did you mean `{KEY}`?")
+        } else {
+            return;
+        };
+        self.findings.warnings.push((mark, message));
     }
 
     pub(super) fn unknown(&mut self, key: &str, mark: Mark, object: &Object) {

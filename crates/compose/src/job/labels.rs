@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 
-use super::{Schedule, entries};
+use super::{Schedule, entries, jobs_of};
 use crate::model::{Project, Service};
 use crate::short::split_command;
 
@@ -105,6 +105,40 @@ pub fn unread_labels(project: &Project) -> BTreeSet<&'static str> {
         .into_iter()
         .filter(|(tool, prefix)| !is_read(project, tool) && has(prefix));
     unread.map(|(tool, _)| tool).collect()
+}
+
+/// Warnings about jobs that run at other times than Ofelia ran them. Its time zone is not taken over, since that would
+/// change again when its service is removed.
+pub(crate) fn shifted_times(project: &Project) -> Vec<String> {
+    let services = || project.services.values();
+    let zone = services()
+        .filter(|s| s.image.contains(OFELIA))
+        .find_map(|ofelia| {
+            let variable = ofelia.environment.get("TZ").cloned().flatten();
+            let has_host_zone = ofelia.volumes.iter().any(|m| m.target == "/etc/localtime");
+            variable.or_else(|| has_host_zone.then(|| "HOST_ZONE".to_owned()))
+        });
+    let zone = zone.filter(|zone| !matches!(zone.as_str(), "" | "UTC" | "Etc/UTC"));
+    let mut warnings = Vec::new();
+    for job in services().flat_map(jobs_of) {
+        let (name, cron) = (&job.name, job.cron.trim());
+        // Ofelia 0.3 knows no prefix, so such a schedule was written for another reader.
+        let has_zone = cron.contains("TZ=") || !job.time_zone.is_empty();
+        if job.unless_running != OFELIA || cron.starts_with("@every") || has_zone {
+            continue;
+        }
+        if cron.split_whitespace().count() == 5 {
+            warnings.push(format!(
+                "job {name}: Wharfie reads `{cron}` as `0 {cron}`, but Ofelia 0.3 as `{cron} *`: write six fields, the second first"
+            ));
+        }
+        if let Some(zone) = &zone {
+            warnings.push(format!(
+                "job {name} runs in UTC, but Ofelia has another time zone: when you remove Ofelia, write `CRON_TZ={zone} {cron}`"
+            ));
+        }
+    }
+    warnings
 }
 
 /// Adds the jobs that labels define.

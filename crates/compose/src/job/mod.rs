@@ -9,6 +9,7 @@ use serde_json::Value;
 
 pub use check::is_name;
 pub(crate) use check::{check_stack, is_url};
+pub(crate) use labels::shifted_times;
 pub use labels::unread_labels;
 pub use schedule::{Schedule, format_instant};
 

@@ -241,6 +241,7 @@ impl<'a> Loader<'a> {
             shown.help = fault.help;
             self.faults.push(shown);
         }
+        self.warnings.extend(crate::job::shifted_times(&project));
         Some(project)
     }
 

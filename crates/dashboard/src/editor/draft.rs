@@ -6,7 +6,7 @@ use std::sync::Arc;
 use wharfie_api::failure::Failure;
 use wharfie_api::status::Status;
 use wharfie_api::{Node, Request, What};
-use wharfie_compose::model::Project;
+use wharfie_compose::model::{Project, SealedContent, StoredContent};
 use wharfie_compose::{Fault, Faults, Loaded};
 use wharfie_core::desired::Definition;
 use wharfie_core::reconcile::{self, UpOptions};
@@ -71,6 +71,19 @@ fn assume_cluster(project: &Project, nodes: &[Node]) -> Observed {
             .map(|v| (v.name.clone(), Default::default())),
     );
     seen
+}
+
+/// A project whose external secrets and configs count as found: the agent checks those.
+fn assume_secrets(project: &Project) -> Project {
+    let mut project = project.clone();
+    let objects = project
+        .secrets
+        .values_mut()
+        .chain(project.configs.values_mut());
+    for object in objects.filter(|object| object.external) {
+        object.stored = Some(StoredContent::Sealed(SealedContent::default()));
+    }
+    project
 }
 
 /// The stack that a form is about, unless it is new.
@@ -165,7 +178,12 @@ impl Draft {
             .find(|node| node.me)
             .ok_or_else(|| Failure::failed("this node is not in a cluster"))?;
         let engine = view.engine(me).await?;
-        let findings = support::check(&loaded.project, &plan, engine.api(), engine.builder());
+        let findings = support::check(
+            &assume_secrets(&loaded.project),
+            &plan,
+            engine.api(),
+            engine.builder(),
+        );
         invalid(findings.refused.iter().map(|finding| {
             loaded.fault_at(
                 &finding.path,

@@ -145,6 +145,10 @@ fn nobody_gets_in_without_a_link_and_roles_hold() {
         "stack=new&source=services: {a: {image: absent}}",
         "pull image absent for a",
     );
+    let external = "stack=new&source={services: {a: {image: busybox, secrets: [typed]}}, secrets: {typed: {external: true}}}";
+    root.posts(h1, "check", external, "wharfie secret create");
+    h1.ok("secret create typed --random 8");
+    root.posts(h1, "check", external, "create container new-a-1");
     root.posts(
         h1,
         "scale",

@@ -12,7 +12,8 @@ use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 
 use super::path;
 use crate::context::Context;
-use crate::output;
+use crate::control::Control;
+use crate::{output, terminal};
 
 /// Most random bytes that `--random` accepts.
 const MAX_RANDOM_BYTES: i64 = 1024;
@@ -50,10 +51,13 @@ pub(crate) struct Set {
 
 /// Where the content comes from.
 #[derive(Debug, Args)]
-#[group(required = true, multiple = false)]
 struct Source {
-    /// File with the content ("-" is standard input)
-    #[arg(value_name = "FILE")]
+    /// File with the content ("-" is standard input; on a terminal a secret is typed without echo)
+    #[arg(
+        value_name = "FILE",
+        required_unless_present = "random",
+        conflicts_with = "random"
+    )]
     file: Option<String>,
     /// Generate the content from this many random bytes, encoded as letters, digits, "-" and "_"
     #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(i64).range(1..=MAX_RANDOM_BYTES))]
@@ -62,7 +66,7 @@ struct Source {
 
 impl Source {
     /// Reads the content.
-    fn content(&self) -> Result<Vec<u8>, Failure> {
+    fn content(&self, kind: Kind) -> Result<Vec<u8>, Failure> {
         if let Some(bytes) = self.random {
             let mut random = vec![0; usize::try_from(bytes).unwrap_or(0)];
             let filled =
@@ -75,6 +79,9 @@ impl Source {
         let most = MAX_CONTENT_BYTES as u64 + 1;
         let mut content = Vec::new();
         let read = match file {
+            "-" if kind == Kind::Secret && terminal::is_terminal(std::io::stdin()) => {
+                read_typed(most, &mut content)
+            }
             "-" => std::io::stdin().take(most).read_to_end(&mut content),
             _ => std::fs::File::open(file).and_then(|f| f.take(most).read_to_end(&mut content)),
         };
@@ -85,7 +92,33 @@ impl Source {
             ))
             .help("keep large files in a volume, and their key in a secret"));
         }
+        if let Some(warning) = near_miss(&content).filter(|_| kind == Kind::Secret) {
+            output::warn(&format!("{name} {warning}"));
+        }
         Ok(content)
+    }
+}
+
+/// Reads a secret from the terminal: one line without its end, or pasted lines up to Ctrl-D.
+fn read_typed(max_bytes: u64, content: &mut Vec<u8>) -> std::io::Result<usize> {
+    content.extend(terminal::read_hidden_line("Secret: ")?.bytes());
+    // Otherwise the shell would run the other lines.
+    if rustix::io::ioctl_fionread(std::io::stdin())? > 0 {
+        output::say("Several lines were pasted: press Ctrl-D to finish");
+        content.push(b'\n');
+        std::io::stdin().take(max_bytes).read_to_end(content)?;
+    }
+    Ok(content.len())
+}
+
+/// Describes a content that is rarely meant as a secret.
+fn near_miss(content: &[u8]) -> Option<&'static str> {
+    match content {
+        [] => Some("is empty, and so is the secret"),
+        [line @ .., b'\r', b'\n'] if !line.contains(&b'\n') => {
+            Some("ends with CRLF, and many programs take the CR as part of the secret")
+        }
+        _ => None,
     }
 }
 
@@ -104,7 +137,7 @@ impl Create {
     ) -> Result<(), Failure> {
         let request = PutSecret {
             name: self.name.clone(),
-            content: STANDARD.encode(self.source.content()?),
+            content: STANDARD.encode(self.source.content(kind)?),
             change: false,
             labels: self.labels.iter().map(|l| label(l)).collect(),
         };
@@ -114,6 +147,10 @@ impl Create {
                 kind.word(),
                 self.name
             )])?);
+        }
+        if agent.info().await?.is_none() {
+            // Secrets come before the first `up`, which would start the agent.
+            Control::acting(context).await?;
         }
         let _: PutReply = agent.post_json(&path(kind, ""), &request).await?;
         // Like docker, which prints the id.
@@ -130,7 +167,7 @@ impl Set {
     ) -> Result<(), Failure> {
         let request = PutSecret {
             name: self.name.clone(),
-            content: STANDARD.encode(self.source.content()?),
+            content: STANDARD.encode(self.source.content(kind)?),
             change: true,
             labels: Default::default(),
         };
@@ -148,6 +185,20 @@ impl Set {
                 output::say("nothing to change: it has this content already");
                 Ok(())
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn empty_secrets_and_windows_line_ends_are_named() {
+        assert!(near_miss(b"").is_some_and(|text| text.contains("empty")));
+        assert!(near_miss(b"pass\r\n").is_some_and(|text| text.contains("CRLF")));
+        for content in ["pass", "pass\n", "BEGIN\r\nkey\r\n"] {
+            assert_eq!(near_miss(content.as_bytes()), None);
         }
     }
 }

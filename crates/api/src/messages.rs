@@ -362,6 +362,9 @@ pub enum Message {
         /// What the request has left undone, and will not do later.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         warnings: Vec<String>,
+        /// Changes that may take effect without a step of a plan, such as those of routes.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        changes: Vec<String>,
     },
     /// A node does not answer. It carries out its part of the change when it is back.
     Noted {
@@ -499,6 +502,9 @@ impl From<Fault> for Failure {
 pub struct Planned {
     /// The plan of each node that has a part in it.
     pub nodes: Vec<NodePlan>,
+    /// Changes that may take effect without a step of a plan, such as those of routes.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub changes: Vec<String>,
     /// Why the request would be refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,

@@ -9,6 +9,7 @@ use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
 
 use crate::adoption::Adopted;
+pub use crate::changes::{changes, setting_changes};
 use crate::jobs::JobVersion;
 use crate::observed::Observed;
 use crate::reconcile::{Refusal, UpOptions, selection};
@@ -340,70 +341,4 @@ impl Stack {
             ..UpOptions::default()
         }
     }
-}
-
-/// Describes how the image of a service differs between two versions of a stack; `None` if it is
-/// the same.
-fn describe_image_change(old: &Stack, new: &Stack, service: &str) -> Option<String> {
-    let image = |stack: &Stack| {
-        let of = stack.project.any_service(service)?;
-        let id = stack.project.builds.get(service).map(|b| b.id.clone());
-        Some((crate::names::image(&stack.project, of), id))
-    };
-    let (before, after) = (image(old)?, image(new)?);
-    match (before.0 == after.0, before.1 == after.1) {
-        (false, _) => Some(format!("image {} → {}", before.0, after.0)),
-        (true, false) => Some(format!("image {} rebuilt", after.0)),
-        (true, true) => None,
-    }
-}
-
-/// Describes what differs between two versions of a stack. `before` is `None` for the first one,
-/// `after` for a stack that was taken down.
-#[must_use]
-pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
-    let none = Stack::default();
-    let (Some(old), Some(new)) = (before.or(Some(&none)), after) else {
-        return vec!["taken down".to_owned()];
-    };
-    let mut changes = Vec::new();
-    for name in new.active.difference(&old.active) {
-        changes.push(format!("{name} added"));
-    }
-    for name in old.active.difference(&new.active) {
-        changes.push(format!("{name} removed"));
-    }
-    for name in new.active.intersection(&old.active) {
-        let revision = |stack: &Stack| {
-            let service = stack.project.any_service(name);
-            service.map(|s| shared::revision(&stack.project, s))
-        };
-        if revision(old) != revision(new) {
-            let what =
-                describe_image_change(old, new, name).unwrap_or_else(|| "changed".to_owned());
-            changes.push(format!("{name} {what}"));
-        }
-        let (from, to) = (old.count(name), new.count(name));
-        if from != to {
-            changes.push(format!("{name} scaled from {from} to {to}"));
-        }
-    }
-    for name in new.jobs.union(&old.jobs) {
-        let change = match (old.jobs.contains(name), new.jobs.contains(name)) {
-            (false, _) => "added",
-            (_, false) => "removed",
-            _ if old.project.any_service(name) != new.project.any_service(name) => "changed",
-            _ => continue,
-        };
-        changes.push(format!("job {name} {change}"));
-    }
-    for task in new.halted.difference(&old.halted) {
-        changes.push(format!("{task} stopped"));
-    }
-    for task in old.halted.difference(&new.halted) {
-        if new.active.contains(service_of(task)) {
-            changes.push(format!("{task} started"));
-        }
-    }
-    changes
 }

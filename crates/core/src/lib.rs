@@ -8,6 +8,7 @@ pub mod adoption;
 pub mod assignment;
 pub mod boot;
 pub mod builds;
+mod changes;
 pub mod concerned;
 pub mod controller;
 pub mod desired;

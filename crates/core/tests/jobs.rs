@@ -18,7 +18,7 @@ use wharfie_core::{Intent, LocalTasks, Observed, Stack};
 const START: i64 = 1_800_000_000_000;
 const MINUTE: i64 = 60_000;
 
-fn project(text: &str) -> Project {
+pub(crate) fn project(text: &str) -> Project {
     let name = format!(
         "wharfie-jobs-{}-{:?}.yaml",
         std::process::id(),

@@ -4,6 +4,7 @@
 
 mod adoption;
 mod assignment;
+mod changes;
 mod desired;
 mod director;
 mod growth;

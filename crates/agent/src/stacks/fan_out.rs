@@ -274,6 +274,7 @@ pub(crate) async fn share(
                 revision: None,
                 durable: None,
                 warnings: Vec::new(),
+                changes: Vec::new(),
             },
             Err(failures) => Message::Failed { failures },
         };

@@ -8,6 +8,7 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::join_all;
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
+use wharfie_core::desired::setting_changes;
 use wharfie_core::{Plan, Stack};
 
 use super::StackManager;
@@ -41,32 +42,21 @@ pub(super) async fn plan(
     if let What::Intent(intent) = &mut asked.what
         && let Err(faults) = manager.secrets.protect_intent(intent, false).await
     {
-        let refused = Planned {
-            nodes: Vec::new(),
-            faults,
-        };
-        return Json(refused).into_response();
+        return Json(refused(faults)).into_response();
     }
-    Json(match manager.plan(&name, asked).await {
-        Ok(nodes) => Planned {
-            nodes,
-            faults: Vec::new(),
-        },
-        Err(faults) => Planned {
-            nodes: Vec::new(),
-            faults,
-        },
-    })
-    .into_response()
+    Json(manager.plan(&name, asked).await.unwrap_or_else(refused)).into_response()
+}
+
+fn refused(faults: Vec<Fault>) -> Planned {
+    Planned {
+        faults,
+        ..Planned::default()
+    }
 }
 
 impl StackManager {
     /// Plans a request for every node that has a part in it.
-    async fn plan(
-        self: &Arc<Self>,
-        name: &str,
-        request: Request,
-    ) -> Result<Vec<NodePlan>, Vec<Fault>> {
+    async fn plan(self: &Arc<Self>, name: &str, request: Request) -> Result<Planned, Vec<Fault>> {
         // A plan for an unknown stack leaves nothing behind.
         let unknown = StackState::new(name);
         let worker = self.lock().get(name).cloned();
@@ -110,7 +100,11 @@ impl StackManager {
         }
         planned.sort_by(|a, b| a.node.cmp(&b.node));
         match faults.is_empty() {
-            true => Ok(planned),
+            true => Ok(Planned {
+                nodes: planned,
+                changes: setting_changes(before.as_deref(), decided.after.as_ref()),
+                faults,
+            }),
             false => Err(faults),
         }
     }

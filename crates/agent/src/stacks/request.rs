@@ -15,6 +15,7 @@ use wharfie_api::failure::Failure;
 use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Request, What};
 use wharfie_cluster::Record;
 use wharfie_core::controller::Requested;
+use wharfie_core::desired::setting_changes;
 use wharfie_core::{Intent, rollout};
 
 use super::local::Work;
@@ -34,6 +35,7 @@ pub(super) struct Done {
     revision: Option<u64>,
     durable: Option<Durable>,
     warnings: Vec<String>,
+    changes: Vec<String>,
     /// Revisions that the services are rolled out to.
     goals: BTreeMap<String, String>,
 }
@@ -154,11 +156,13 @@ impl StackManager {
                 revision,
                 durable,
                 warnings,
+                changes,
                 ..
             }) => Message::Done {
                 revision,
                 durable,
                 warnings,
+                changes,
             },
             Err(failures) => {
                 span.fail(failures.first().map_or("cancelled", |fault| &fault.what));
@@ -243,6 +247,7 @@ impl StackManager {
         let puts = std::mem::take(&mut decided.networks);
         let networks = self.networks.put_networks(puts, word).await.map_err(one)?;
         let before = state.controller.stack.clone();
+        let changes = setting_changes(before.as_deref(), decided.after.as_ref());
         let planned = match decided.seen.take() {
             Some(seen) => {
                 let local = decided.local_tasks();
@@ -350,6 +355,7 @@ impl StackManager {
             revision: state.controller.stack.as_ref().map(|_| state.revision),
             durable,
             warnings,
+            changes,
             goals: rollout::target_revisions(&state.controller.assignments),
         })
     }

@@ -77,7 +77,7 @@ impl Plan {
             return Ok(output::json(&plan)?);
         }
         output::lines(placement.iter().map(ToString::to_string))?;
-        if plan.steps.is_empty() && !placement.iter().any(|task| task.moves) {
+        if plan.lines().next().is_none() && !placement.iter().any(|task| task.moves) {
             say("Nothing to do: all containers match the compose file");
         }
         Ok(output::lines(plan.lines())?)

@@ -40,7 +40,7 @@ impl Undo {
             to: self.to.clone(),
         };
         let revision = tokio::select! {
-            done = control.ask(&stack, what, None, &progress) => done?,
+            done = control.ask(&stack, what, None, &progress) => done?.revision,
             () = interrupts.next() => {
                 progress.finish();
                 return Err(Failure::Interrupted(Message::new("interrupted; the agent continues to restore the stack")));

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use wharfie_api::StackInfo;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::{StackInfo, What};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::Intent;
@@ -269,10 +269,19 @@ async fn bring_up(
     };
     let name = &loaded.project.name;
     let control = control.prepared(&ready.seen);
-    control
-        .act(name, intent, Some(loaded), &ready.plan, progress)
-        .await?;
-    if control.several() && !control.dry_run() {
+    if control.dry_run() {
+        return control
+            .act(name, intent, Some(loaded), &ready.plan, progress)
+            .await;
+    }
+    let what = What::Intent(Box::new(intent));
+    let applied = control.ask(name, what, Some(loaded), progress).await?;
+    if wharfie_core::jobs::first_service(&loaded.project).is_some() {
+        progress.line("The agent runs the jobs: `wharfie job ls` lists them");
+    } else if ready.plan.is_empty() && !applied.has_changed_settings {
+        progress.line("Nothing to do: all containers match the compose file");
+    }
+    if control.several() {
         let placed = control.placement(&loaded.project, options, &ready.seen);
         for task in placed.await?.iter().filter(|t| t.node.is_none()) {
             let why = task.why.strip_prefix("waits").unwrap_or(&task.why);
@@ -307,11 +316,6 @@ fn show_unchanged(ready: &Ready, project: &Project, services: &[String], progres
         if meant && !subjects.contains(&subject) {
             progress.update(&subject, "Running", State::Done);
         }
-    }
-    if wharfie_core::jobs::first_service(project).is_some() {
-        progress.line("The agent runs the jobs: `wharfie job ls` lists them");
-    } else if ready.plan.is_empty() {
-        progress.line("Nothing to do: all containers match the compose file");
     }
 }
 

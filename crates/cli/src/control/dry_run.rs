@@ -14,6 +14,9 @@ use crate::output::warn;
 pub(crate) struct ClusterPlan {
     /// The steps of all nodes.
     pub(crate) steps: Vec<NodeStep>,
+    /// Changes that may take effect without a step.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) changes: Vec<String>,
     /// Notices for the user.
     pub(crate) notices: Vec<String>,
 }
@@ -50,12 +53,13 @@ impl ClusterPlan {
         self.steps.extend(steps);
     }
 
-    /// One line for each step.
+    /// One line for each change and each step.
     pub(crate) fn lines(&self) -> impl Iterator<Item = String> {
-        self.steps.iter().map(|step| match &step.node {
+        let steps = self.steps.iter().map(|step| match &step.node {
             Some(node) => format!("{node}: {}", step.operation),
             None => step.operation.to_string(),
-        })
+        });
+        self.changes.iter().cloned().chain(steps)
     }
 }
 
@@ -88,7 +92,12 @@ impl Control {
             true => None,
             false => self.agent.plan_stack(stack, &request).await?,
         };
-        let Some(Planned { nodes, faults }) = planned else {
+        let Some(Planned {
+            nodes,
+            changes,
+            faults,
+        }) = planned
+        else {
             return Ok(ClusterPlan::local(here));
         };
         if !faults.is_empty() {
@@ -99,7 +108,10 @@ impl Control {
                 "{away}: its part of {stack} is done when it is back"
             ));
         }
-        Ok(joined(here, &nodes))
+        Ok(ClusterPlan {
+            changes,
+            ..joined(here, &nodes)
+        })
     }
 }
 

@@ -104,6 +104,15 @@ pub(crate) struct Execution {
     pub(crate) quiet_build: bool,
 }
 
+/// The result of a request.
+#[derive(Debug, Default)]
+pub(crate) struct Applied {
+    /// Revision of the new desired state, if an agent has stored one.
+    pub(crate) revision: Option<u64>,
+    /// Whether something has changed that needs no step of a plan, such as a route.
+    pub(crate) has_changed_settings: bool,
+}
+
 impl Control {
     /// Makes changes wait until they are durable on this many nodes.
     pub(crate) fn replicated(mut self, nodes: Option<usize>) -> Self {
@@ -229,7 +238,7 @@ impl Control {
         what: What,
         loaded: Option<&Loaded>,
         progress: &Progress,
-    ) -> Result<Option<u64>, Failure> {
+    ) -> Result<Applied, Failure> {
         if self.direct {
             let What::Intent(intent) = &what else {
                 return Err(Failure::usage(format!(
@@ -239,7 +248,7 @@ impl Control {
                 .help("run wharfie on that host"));
             };
             let done = self.act_directly(stack, intent, loaded, progress);
-            return done.await.map(|()| None);
+            return done.await.map(|()| Applied::default());
         }
         let request = Request {
             parallel: self.parallel,
@@ -248,7 +257,7 @@ impl Control {
         };
         let execution = Execution::default();
         let mut reporters: BTreeMap<String, Reporter> = BTreeMap::new();
-        let mut durable = None;
+        let (mut durable, mut has_changed_settings) = (None, false);
         let work = self.agent.change_stack(stack, &request, |told| match told {
             Told::Waiting => warn(&format!(
                 "another command is changing project {stack}: waiting until it ends"
@@ -284,9 +293,11 @@ impl Control {
             Told::Done {
                 durable: on,
                 warnings,
+                changes,
                 ..
             } => {
-                durable = on;
+                (durable, has_changed_settings) = (on, !changes.is_empty());
+                changes.iter().for_each(|text| progress.line(text));
                 warnings.iter().for_each(|text| warn(text));
             }
             Told::Failed { .. } => {}
@@ -295,7 +306,10 @@ impl Control {
         let revision = outcome
             .map_err(|faults| Failure::all(faults.into_iter().map(|fault| place(fault, loaded))))?;
         self.tell_durable(durable)?;
-        Ok(revision)
+        Ok(Applied {
+            revision,
+            has_changed_settings,
+        })
     }
 
     /// A request with the stack's main node and the prepared images.

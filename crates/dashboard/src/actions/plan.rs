@@ -33,6 +33,7 @@ pub(crate) struct Description {
 
 impl Description {
     pub(crate) fn add(&mut self, planned: &Planned) {
+        self.lines.extend(planned.changes.iter().cloned());
         for NodePlan { node, plan, away } in &planned.nodes {
             let prefix = if planned.nodes.len() > 1 {
                 format!("{node}: ")

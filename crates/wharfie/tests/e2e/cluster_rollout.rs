@@ -66,6 +66,17 @@ fn an_update_runs_in_steps_and_rolls_back_by_itself() {
     wait_until(|| run(6));
     assert_eq!(rollout_state(h1).0, "");
 
+    // A change that replaces no container is named all the same.
+    h1.write(
+        "compose.yaml",
+        &format!("{APP}\nx-wharfie: {{move-after: 20s}}\n"),
+    );
+    for command in ["plan", "up -d", "history"] {
+        h1.ok(command)
+            .says(["x-wharfie.move-after of the stack added"])
+            .never_says("Nothing to do");
+    }
+
     h1.write("compose.yaml", &APP.replace("\"1\"", "\"2\""));
     let up = h1.ok("up -d");
     up.says([

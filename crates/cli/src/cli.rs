@@ -31,7 +31,7 @@ pub(crate) struct Cli {
     pub(crate) command: Command,
 }
 
-/// Options that come before the command. Those marked `global` may also follow it.
+/// Options that come before the command. [`crate::arguments`] also accepts them after it.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
     /// Compose file (repeatable: later files override earlier ones; "-" is standard input)

@@ -3,6 +3,7 @@
 //! [`main`] parses the arguments, [`commands::run`] runs the command, and the result becomes the
 //! exit code. Commands access containers only through [`control`].
 
+mod arguments;
 mod carried_files;
 mod cli;
 mod clusters;
@@ -26,7 +27,6 @@ mod terminal;
 
 use std::process::ExitCode;
 
-use clap::Parser;
 use futures_util::future::BoxFuture;
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::Start;
@@ -39,10 +39,12 @@ pub type RunAgent = fn(Start) -> BoxFuture<'static, Result<(), Failure>>;
 #[must_use]
 pub fn main(agent: RunAgent) -> ExitCode {
     let args: Vec<_> = std::env::args_os().collect();
-    let parsed = cli::Cli::try_parse_from(&args);
+    let parsed = arguments::parse(&args);
     let cli = match parsed.or_else(|e| commands::config::of_service(&args).ok_or(e)) {
         Ok(cli) => cli,
-        Err(error) => match refused::explain(&error, std::env::args_os()) {
+        Err(error) => match refused::explain(&error, std::env::args_os())
+            .or_else(|| arguments::redirect(&error, &args))
+        {
             Some(failure) => {
                 output::failure::report(&failure);
                 return failure.exit_code();

@@ -7,10 +7,11 @@ use std::process::Command;
 
 fn help(command: &str) -> String {
     let mut wharfie = Command::new(env!("CARGO_BIN_EXE_wharfie"));
-    wharfie
-        .env_clear()
-        .args(command.split_whitespace())
-        .arg("--help");
+    match command {
+        "" => wharfie.args(["help", "--all"]),
+        _ => wharfie.args(command.split_whitespace()).arg("--help"),
+    };
+    wharfie.env_clear();
     let output = wharfie.output().expect("the binary runs");
     assert!(
         output.status.success(),

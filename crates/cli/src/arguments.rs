@@ -1,0 +1,167 @@
+//! Parses the arguments, with the short help and the leniency that the definition in [`crate::cli`] cannot express.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::{CommandFactory, FromArgMatches, Parser};
+use wharfie_api::failure::Failure;
+
+use crate::cli::Cli;
+
+/// `wharfie --help`. It has to fit on a screen of 80 by 24.
+const OVERVIEW: &str = "\
+Runs applications described in Compose files on Docker hosts
+
+Usage: wharfie [-f FILE] [-p PROJECT] <COMMAND>
+
+Applications  up, plan, down        deploy, preview the changes, remove
+              status, ps, logs      what is wrong, what runs, its output
+              exec, run, job        run a command now, or on a schedule
+              scale, restart, stop  change what runs
+              history, undo         list earlier versions, restore one
+Cluster       node, token, join     add, drain, upgrade and remove hosts
+              top, dashboard        load, and everything in a browser
+Network       ingress, ambassador   HTTP routes and certificates, other ports
+              network, forward      who reaches whom, a local port to a service
+              director, dns         LAN addresses and DNS names
+Data          volume, image         list them, move them between nodes
+              secret, config        change them in running containers
+              backup, restore       the cluster's stacks, secrets and settings
+Access        user, team, audit     who may do what, and who did what
+              context               work on a cluster from this machine
+Set-up        install, doctor       set up a host, check it
+              import                take over from compose, Portainer or Swarm
+
+Example: `wharfie up -d` starts the application in ./compose.yaml
+More:    `wharfie COMMAND --help`; `wharfie help --all` lists every command";
+
+/// Commands of other tools, and what to use instead.
+const OTHER_NAMES: [(&[&str], &str); 2] = [
+    (
+        &["deploy", "apply", "stack"],
+        "`wharfie up -d` deploys the compose file, and `wharfie plan` shows the changes first",
+    ),
+    (
+        &["rollback", "revert"],
+        "`wharfie undo` restores the previous version, and `wharfie rollout undo` reverts a running update",
+    ),
+];
+
+/// Parses the arguments. A global option may follow a command that has no option of that name.
+pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
+    if args.get(1..).is_some_and(|rest| rest == ["help", "--all"]) {
+        return Cli::try_parse_from([args[0].clone(), "--help".into()]);
+    }
+    let command = Cli::command().override_help(OVERVIEW);
+    match command.try_get_matches_from(args) {
+        Ok(matches) => Cli::from_arg_matches(&matches),
+        Err(error) => match move_global_option(args, &error) {
+            Some(moved) => parse(&moved),
+            None => Err(error),
+        },
+    }
+}
+
+fn unknown_option(error: &clap::Error) -> Option<&str> {
+    match (error.kind(), error.get(ContextKind::InvalidArg)?) {
+        (ErrorKind::UnknownArgument, ContextValue::String(option)) => Some(option),
+        _ => None,
+    }
+}
+
+/// The position of the command. A value of an option may look like one.
+fn command_position(args: &[OsString]) -> Option<usize> {
+    let definition = Cli::command();
+    (1..args.len()).find(|&i| {
+        let before = || Cli::try_parse_from(&args[..i]).err().map(|e| e.kind());
+        definition.find_subcommand(&args[i]).is_some() && before() != Some(ErrorKind::InvalidValue)
+    })
+}
+
+/// The arguments with the global option that a command has rejected in front of that command.
+fn move_global_option(args: &[OsString], error: &clap::Error) -> Option<Vec<OsString>> {
+    let (name, definition) = (unknown_option(error)?, Cli::command());
+    let option = definition.get_arguments().find(|option| {
+        let long = option.get_long().map(|long| format!("--{long}"));
+        let short = option.get_short().map(|short| format!("-{short}"));
+        option.get_id() != "version" && [long, short].contains(&Some(name.to_owned()))
+    })?;
+    let command = command_position(args)?;
+    // In a group such as `-df` the option is not moved, and the error stays.
+    let start = (command + 1..args.len()).find(|&i| {
+        let error = || Cli::try_parse_from(&args[..=i]).err();
+        args[i].as_encoded_bytes().starts_with(name.as_bytes())
+            && error().is_some_and(|e| unknown_option(&e) == Some(name))
+    })?;
+    let length = 1 + usize::from(option.get_action().takes_values() && args[start] == name);
+    let mut moved = args.to_vec();
+    moved.get_mut(command..start + length)?.rotate_right(length);
+    Some(moved)
+}
+
+/// Names the command to use instead of one that other tools have.
+pub(crate) fn redirect(error: &clap::Error, args: &[OsString]) -> Option<Failure> {
+    let Some(ContextValue::String(name)) = error.get(ContextKind::InvalidSubcommand) else {
+        return None;
+    };
+    let (_, help) = OTHER_NAMES
+        .iter()
+        .find(|(names, _)| names.contains(&name.as_str()))?;
+    let position = args.iter().position(|arg| arg == name.as_str())?;
+    let is_top_level = command_position(&args[..position]).is_none();
+    is_top_level.then(|| Failure::usage(format!("there is no command `{name}`")).help(*help))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn args(line: &str) -> Vec<OsString> {
+        let words = ["wharfie"].into_iter().chain(line.split_whitespace());
+        words.map(OsString::from).collect()
+    }
+
+    #[test]
+    fn the_overview_fits_on_a_screen_and_names_real_commands() {
+        assert!(OVERVIEW.lines().count() <= 24);
+        assert!(OVERVIEW.lines().all(|line| line.len() < 80));
+        let rows = OVERVIEW.lines().skip(4).take_while(|line| !line.is_empty());
+        for name in rows.flat_map(|row| row[14..36].trim().split(", ")) {
+            assert!(Cli::command().find_subcommand(name).is_some(), "{name}");
+        }
+    }
+
+    #[test]
+    fn global_options_may_follow_the_command() {
+        let parsed = |line| format!("{:?}", parse(&args(line)).unwrap());
+        for (after, before) in [
+            ("up -d -p shop web", "-p shop up -d web"),
+            ("-f a up -f b --file=c -fd", "-f a -f b -f c -f d up"),
+            ("-p up down --all-resources", "-p up --all-resources down"),
+            ("logs -f -p shop", "-p shop logs -f"),
+            (
+                "rollout status --project-name shop",
+                "-p shop rollout status",
+            ),
+        ] {
+            assert_eq!(parsed(after), parsed(before), "{after}");
+        }
+        for own in ["run -p 80:80 web", "exec web ls -p x"] {
+            assert_eq!(parse(&args(own)).unwrap().global.project_name, None);
+        }
+        for wrong in ["up -p", "up --nope", "up -v"] {
+            assert!(parse(&args(wrong)).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn commands_of_other_tools_lead_to_ours() {
+        let help = |line| match redirect(&parse(&args(line)).unwrap_err(), &args(line))? {
+            Failure::Usage(message) => message.help,
+            _ => None,
+        };
+        assert!(help("deploy").is_some_and(|text| text.contains("`wharfie up -d`")));
+        assert!(help("-p shop rollback").is_some_and(|text| text.contains("`wharfie undo`")));
+        assert_eq!(help("node rollback"), None);
+    }
+}

@@ -143,7 +143,7 @@ impl Notifications {
             }
         });
         match event {
-            // The start of its replacement follows, and one report tells of both.
+            // The start of the new container follows these, and one report tells of all three.
             WatchEvent::Container {
                 id,
                 what: Change::Removed,
@@ -151,6 +151,14 @@ impl Notifications {
             } if self.is_replaced(id) => {
                 self.containers
                     .add_with_next(ContainerEvent::Removed(id.clone()));
+            }
+            WatchEvent::Container {
+                id,
+                what: Change::Renamed,
+                ..
+            } if self.is_in_rollout_step() => {
+                self.containers
+                    .add_with_next(ContainerEvent::Changed(id.clone()));
             }
             _ => self.containers.engine_event(event),
         }
@@ -256,8 +264,6 @@ impl ContainerEvents {
             match what {
                 // The container may ignore the signal.
                 Change::Signalled => {}
-                // Mostly a start follows. Otherwise the next observation finds the name.
-                Change::Renamed => {}
                 Change::Ended | Change::Stopped => self.add(ContainerEvent::Ended(id.clone())),
                 Change::Removed => self.add(ContainerEvent::Removed(id.clone())),
                 _ => self.add(ContainerEvent::Changed(id.clone())),

@@ -1,5 +1,6 @@
 //! The reconcile loop of a stack: coordinates the stack if this node is its coordinator, and repairs the local tasks.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -16,13 +17,13 @@ use wharfie_host::{Error, Progress, WatchEvent};
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
 use super::needs::{hold_back, update_restart_policies, with_waits};
-use super::worker::{RECHECKS, StackState, StackWorker};
+use super::worker::{RECHECKS, RolloutDebounce, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{ROLLOUT_DEBOUNCE, now, with_replica};
 
 /// First pause between the observations after a container ended. It doubles each time.
 const FIRST_RECHECK: Duration = Duration::from_millis(10);
-/// Debounce after a repair: its own events lead to one observation. The next step of a rollout does not wait for it.
+/// Debounce after a repair: its own events lead to one observation.
 const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
 /// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
@@ -55,9 +56,7 @@ impl StackManager {
                 return;
             }
             place_at = Instant::now() + self.coordinate(&worker, &mut state).await;
-            let is_debounced = state
-                .debounced_until
-                .filter(|until| Instant::now() < *until);
+            let is_debounced = debounced_until(&worker, &state);
             if (!repair || is_debounced.is_some()) && !self.has_other_duties(&state) {
                 if let Some(until) = is_debounced.filter(|_| repair) {
                     repair_at = until;
@@ -187,22 +186,25 @@ impl StackManager {
         };
         state.trouble = None;
         worker.rechecks.store(0, Ordering::SeqCst);
-        let mut debounce = REPAIR_DEBOUNCE;
-        if state.controller.is_rolling_out() {
-            let steps = repairs.iter().flat_map(|repair| &repair.healing.plan.steps);
-            let replaced = steps.filter_map(|step| match &step.operation {
-                Operation::RecreateContainer { old, .. } => Some(old.clone()),
-                _ => None,
-            });
-            self.context.notify.begin_rollout_step(replaced.collect());
-            debounce = ROLLOUT_DEBOUNCE;
+        let replaced = state
+            .controller
+            .is_rolling_out()
+            .then(|| stopped_first(&repairs))
+            .flatten();
+        if let Some(replaced) = &replaced {
+            self.context.notify.begin_rollout_step(replaced.clone());
         }
         let mut next = resync;
         for repair in &repairs {
             let work = self.carry_out(worker, state, repair, &prepared, &backoff, cancel.clone());
             next = next.min(work.await);
         }
-        state.debounced_until = Some(Instant::now() + debounce);
+        state.debounced_until = Some(Instant::now() + REPAIR_DEBOUNCE);
+        state.rollout_debounce = replaced.map(|replaced| RolloutDebounce {
+            until: Instant::now() + ROLLOUT_DEBOUNCE,
+            stack,
+            replaced,
+        });
         next
     }
 
@@ -409,6 +411,33 @@ impl StackManager {
         }
         worker.show(info);
     }
+}
+
+/// The ids of the containers that repairs replace. `None` if one of them starts its successor first: no start follows
+/// its end then, which would bring the report up to date.
+fn stopped_first(repairs: &[Repair]) -> Option<BTreeSet<String>> {
+    let steps = repairs.iter().flat_map(|repair| &repair.healing.plan.steps);
+    let replaced = steps.filter_map(|step| match &step.operation {
+        Operation::RecreateContainer {
+            old, start_first, ..
+        } => Some((!start_first).then(|| old.clone())),
+        _ => None,
+    });
+    replaced.collect()
+}
+
+/// Until when events of the Engine are collected instead of observed. A rollback or a crash does not wait for the
+/// debounce of a rollout.
+fn debounced_until(worker: &StackWorker, state: &StackState) -> Option<Instant> {
+    let of_rollout = state.rollout_debounce.as_ref().filter(|debounce| {
+        let stack = state.controller.stack.as_ref();
+        stack.is_some_and(|stack| Arc::ptr_eq(stack, &debounce.stack))
+            && worker.unobserved_ends().is_subset(&debounce.replaced)
+    });
+    let until = state
+        .debounced_until
+        .max(of_rollout.map(|debounce| debounce.until));
+    until.filter(|until| Instant::now() < *until)
 }
 
 /// Completes when a repair that only waits for dependencies holds up other work: another repair, or a placement.

@@ -44,6 +44,18 @@ pub(crate) struct StackState {
     pub(crate) lacks_networks: Option<Millis>,
     /// Until when events of the Engine are collected, after a repair that has changed containers.
     pub(crate) debounced_until: Option<tokio::time::Instant>,
+    /// The same after a step of a rollout.
+    pub(crate) rollout_debounce: Option<RolloutDebounce>,
+}
+
+/// After a step of a rollout, the observation for the next step mostly covers its events.
+#[derive(Debug)]
+pub(crate) struct RolloutDebounce {
+    pub(super) until: tokio::time::Instant,
+    /// The version of the stack that was rolled out.
+    pub(super) stack: Arc<wharfie_core::Stack>,
+    /// Ids of the containers that were replaced.
+    pub(super) replaced: BTreeSet<String>,
 }
 
 impl StackState {

@@ -7,6 +7,7 @@ use serde_json::Value;
 use wharfie_compose::model::Extensions;
 
 use crate::desired::{Stack, service_of};
+use crate::jobs::before_rollout;
 use crate::{extension, shared};
 
 /// Describes how the image of a service differs between two versions of a stack; `None` if it is
@@ -55,7 +56,7 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
             changes.push(format!("{name} scaled from {from} to {to}"));
         }
     }
-    changes.extend(job_changes(old, new));
+    changes.extend(job_changes(old, new, |_| true));
     changes.extend(before.iter().flat_map(|old| extension_changes(old, new)));
     for task in new.halted.difference(&old.halted) {
         changes.push(format!("{task} stopped"));
@@ -74,12 +75,19 @@ pub fn setting_changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<Str
     let Some((old, new)) = before.zip(after) else {
         return Vec::new();
     };
-    [job_changes(old, new), extension_changes(old, new)].concat()
+    // The agent adds these jobs when it carries out a request, so a plan lacks them.
+    let added = old
+        .active
+        .union(&new.active)
+        .map(|name| before_rollout::job_name(name));
+    let added: BTreeSet<String> = added.collect();
+    let jobs = job_changes(old, new, |name| !added.contains(name));
+    [jobs, extension_changes(old, new)].concat()
 }
 
-fn job_changes(old: &Stack, new: &Stack) -> Vec<String> {
+fn job_changes(old: &Stack, new: &Stack, is_shown: impl Fn(&str) -> bool) -> Vec<String> {
     let mut changes = Vec::new();
-    for name in new.jobs.union(&old.jobs) {
+    for name in new.jobs.union(&old.jobs).filter(|name| is_shown(name)) {
         let change = match (old.jobs.contains(name), new.jobs.contains(name)) {
             (false, _) => "added",
             (_, false) => "removed",

@@ -16,7 +16,7 @@ use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Request, What};
 use wharfie_cluster::Record;
 use wharfie_core::controller::Requested;
 use wharfie_core::desired::setting_changes;
-use wharfie_core::{Intent, rollout};
+use wharfie_core::{Intent, Stack, rollout};
 
 use super::local::Work;
 use super::status::Coordinator;
@@ -35,7 +35,8 @@ pub(super) struct Done {
     revision: Option<u64>,
     durable: Option<Durable>,
     warnings: Vec<String>,
-    changes: Vec<String>,
+    /// The desired state after the request.
+    stack: Option<Arc<Stack>>,
     /// Revisions that the services are rolled out to.
     goals: BTreeMap<String, String>,
 }
@@ -130,6 +131,8 @@ impl StackManager {
         mut cancel: watch::Receiver<bool>,
     ) {
         let since = now();
+        // A `before-rollout` job stores a part of the change in a version of its own.
+        let before = self.context.cache.stack(&name).map(|entry| entry.stack);
         let word = match &request.what {
             What::Intent(intent) => intent.word(),
             What::Undo { .. } => "undo",
@@ -156,13 +159,13 @@ impl StackManager {
                 revision,
                 durable,
                 warnings,
-                changes,
+                stack,
                 ..
             }) => Message::Done {
                 revision,
                 durable,
                 warnings,
-                changes,
+                changes: setting_changes(before.as_deref(), stack.as_deref()),
             },
             Err(failures) => {
                 span.fail(failures.first().map_or("cancelled", |fault| &fault.what));
@@ -247,7 +250,6 @@ impl StackManager {
         let puts = std::mem::take(&mut decided.networks);
         let networks = self.networks.put_networks(puts, word).await.map_err(one)?;
         let before = state.controller.stack.clone();
-        let changes = setting_changes(before.as_deref(), decided.after.as_ref());
         let planned = match decided.seen.take() {
             Some(seen) => {
                 let local = decided.local_tasks();
@@ -355,7 +357,7 @@ impl StackManager {
             revision: state.controller.stack.as_ref().map(|_| state.revision),
             durable,
             warnings,
-            changes,
+            stack: state.controller.stack.clone(),
             goals: rollout::target_revisions(&state.controller.assignments),
         })
     }

@@ -63,7 +63,8 @@ fn jobs_have_the_networks_secrets_and_volumes_of_their_stack() {
     h1.ok("job logs twice").says(["| 1", "| 2"]);
 
     let web = h3.id("web-1");
-    h1.ok("up -d");
+    h1.ok("plan").never_says("removed");
+    h1.ok("up -d").never_says("changed");
     h1.write(".env", "WORD=other\nCODE=4");
     for _ in 0..2 {
         h1.fails(1, "up -d")

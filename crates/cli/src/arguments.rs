@@ -47,7 +47,16 @@ const OTHER_NAMES: [(&[&str], &str); 2] = [
     ),
 ];
 
-/// Parses the arguments. A global option may follow a command that has no option of that name.
+/// The options that select a project, and the commands that they may follow. After other commands they would be ignored:
+/// `volume ls -f dangling=true` would list all volumes.
+const PROJECT_OPTIONS: &str =
+    "files project_name project_directory profiles env_files all_resources";
+const PROJECT_COMMANDS: &str = "attach build commit config cp create down events exec export forward history images job \
+    kill logs pause plan port ps pull push restart rm rollout run scale start stats stop top undo unpause up volumes wait watch";
+/// The options that select a cluster. They may follow every command that works on one.
+const CLUSTER_OPTIONS: &str = "host socket context";
+
+/// Parses the arguments. A global option may follow a command that uses it and has no option of that name.
 pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     if args.get(1..).is_some_and(|rest| rest == ["help", "--all"]) {
         return Cli::try_parse_from([args[0].clone(), "--help".into()]);
@@ -56,7 +65,10 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     match command.try_get_matches_from(args) {
         Ok(matches) => Cli::from_arg_matches(&matches),
         Err(error) => match move_global_option(args, &error) {
-            Some(moved) => parse(&moved),
+            Some(moved) => match parse(&moved)? {
+                cli if cli.command.is_local() => Err(error),
+                cli => Ok(cli),
+            },
             None => Err(error),
         },
     }
@@ -84,9 +96,17 @@ fn move_global_option(args: &[OsString], error: &clap::Error) -> Option<Vec<OsSt
     let option = definition.get_arguments().find(|option| {
         let long = option.get_long().map(|long| format!("--{long}"));
         let short = option.get_short().map(|short| format!("-{short}"));
-        option.get_id() != "version" && [long, short].contains(&Some(name.to_owned()))
+        [long, short].contains(&Some(name.to_owned()))
     })?;
     let command = command_position(args)?;
+    let has = |list: &str, word: &str| list.split(' ').any(|listed| listed == word);
+    let (id, is_of_project) = (
+        option.get_id().as_str(),
+        has(PROJECT_COMMANDS, args[command].to_str()?),
+    );
+    if !(has(CLUSTER_OPTIONS, id) || is_of_project && has(PROJECT_OPTIONS, id)) {
+        return None;
+    }
     // In a group such as `-df` the option is not moved, and the error stays.
     let start = (command + 1..args.len()).find(|&i| {
         let error = || Cli::try_parse_from(&args[..=i]).err();
@@ -126,7 +146,8 @@ mod tests {
         assert!(OVERVIEW.lines().count() <= 24);
         assert!(OVERVIEW.lines().all(|line| line.len() < 80));
         let rows = OVERVIEW.lines().skip(4).take_while(|line| !line.is_empty());
-        for name in rows.flat_map(|row| row[14..36].trim().split(", ")) {
+        let listed = rows.flat_map(|row| row[14..36].trim().split(", "));
+        for name in listed.chain(PROJECT_COMMANDS.split(' ')) {
             assert!(Cli::command().find_subcommand(name).is_some(), "{name}");
         }
     }
@@ -138,6 +159,7 @@ mod tests {
             ("up -d -p shop web", "-p shop up -d web"),
             ("-f a up -f b --file=c -fd", "-f a -f b -f c -f d up"),
             ("-p up down --all-resources", "-p up --all-resources down"),
+            ("node ls --context prod", "--context prod node ls"),
             ("logs -f -p shop", "-p shop logs -f"),
             (
                 "rollout status --project-name shop",
@@ -149,7 +171,14 @@ mod tests {
         for own in ["run -p 80:80 web", "exec web ls -p x"] {
             assert_eq!(parse(&args(own)).unwrap().global.project_name, None);
         }
-        for wrong in ["up -p", "up --nope", "up -v"] {
+        for wrong in [
+            "up -p",
+            "up --nope",
+            "up -v",
+            "volume ls -f dangling=true",
+            "uninstall --context prod",
+            "build --parallel 2",
+        ] {
             assert!(parse(&args(wrong)).is_err(), "{wrong}");
         }
     }

@@ -31,7 +31,7 @@ fn markdown() -> String {
         );
     }
     text.push_str(
-        "\n## Global options\n\nGlobal options come before the command, or after one that has no option of the same name. Those marked * work after every command.\n\n",
+        "\n## Global options\n\nGlobal options come before the command, or after one that uses them and has no option of the same name. Those marked * may follow every command.\n\n",
     );
     let own = program.get_arguments().filter(|a| a.get_id() != "help");
     table(

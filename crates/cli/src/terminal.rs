@@ -77,6 +77,37 @@ pub(crate) fn read_hidden_line(prompt: &str) -> io::Result<String> {
         .to_owned())
 }
 
+/// Reads a line from the terminal without echo, and the further lines that were pasted with it. The shell would run
+/// those otherwise.
+pub(crate) fn read_hidden_text(prompt: &str, max_bytes: u64) -> io::Result<Vec<u8>> {
+    /// A paste has ended after this long without input, in tenths of a second.
+    const PASTE_PAUSE: u8 = 5;
+    let stdin = rustix::stdio::stdin();
+    let mut hidden = termios::tcgetattr(stdin)?;
+    let _restore = RawMode {
+        before: hidden.clone(),
+    };
+    hidden
+        .local_modes
+        .remove(LocalModes::ECHO | LocalModes::ISIG);
+    termios::tcsetattr(stdin, OptionalActions::Drain, &hidden)?;
+    let mut text = read_hidden_line(prompt)?.into_bytes();
+    // The last line may have no end. A read returns nothing after the pause (termios(3), MIN == 0, TIME > 0).
+    hidden.local_modes.remove(LocalModes::ICANON);
+    hidden.special_codes[SpecialCodeIndex::VMIN] = 0;
+    hidden.special_codes[SpecialCodeIndex::VTIME] = PASTE_PAUSE;
+    termios::tcsetattr(stdin, OptionalActions::Drain, &hidden)?;
+    let mut rest = Vec::new();
+    io::stdin().take(max_bytes).read_to_end(&mut rest)?;
+    // Ctrl-D arrives as itself, or as a zero if it was typed before the change of mode.
+    while rest.pop_if(|byte| matches!(byte, 0 | 0x04)).is_some() {}
+    if !rest.is_empty() {
+        text.push(b'\n');
+        text.append(&mut rest);
+    }
+    Ok(text)
+}
+
 /// Receives changes of the terminal's size.
 pub(crate) struct Resizes(Signal);
 

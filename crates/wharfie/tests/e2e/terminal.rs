@@ -262,3 +262,26 @@ services:
     terminal.ends_with(130);
     assert_eq!(stack.inspect("after-1")["State"]["Running"], false);
 }
+
+#[test]
+fn a_secret_is_typed_or_pasted_without_echo() {
+    let file = "
+services:
+  show: {image: busybox, network_mode: none, secrets: [typed, pasted], command: cat /run/secrets/typed /run/secrets/pasted}
+secrets: {typed: {external: true}, pasted: {external: true}}
+";
+    let Some(stack) = terminal_stack("typing", file) else {
+        return;
+    };
+    for (name, keys) in [
+        ("typed", &["sesame", "Enter"][..]),
+        ("pasted", &["open", "Enter", "sesame"]),
+    ] {
+        let terminal = Terminal::run(&stack, &format!("secret create {name} -"));
+        terminal.says("Secret:");
+        terminal.press(keys);
+        let screen = terminal.ends_with(0);
+        assert!(!screen.contains("sesame"), "{screen}");
+    }
+    stack.ok("run --rm -T show").says(["sesameopen\nsesame"]);
+}

@@ -80,7 +80,12 @@ impl Source {
         let mut content = Vec::new();
         let read = match file {
             "-" if kind == Kind::Secret && terminal::is_terminal(std::io::stdin()) => {
-                read_typed(most, &mut content)
+                match terminal::read_hidden_text("Secret: ", most) {
+                    Err(e) if e.kind() == std::io::ErrorKind::Interrupted => {
+                        return Err(Failure::Exit(130));
+                    }
+                    typed => typed.and_then(|typed| typed.as_slice().read_to_end(&mut content)),
+                }
             }
             "-" => std::io::stdin().take(most).read_to_end(&mut content),
             _ => std::fs::File::open(file).and_then(|f| f.take(most).read_to_end(&mut content)),
@@ -97,18 +102,6 @@ impl Source {
         }
         Ok(content)
     }
-}
-
-/// Reads a secret from the terminal: one line without its end, or pasted lines up to Ctrl-D.
-fn read_typed(max_bytes: u64, content: &mut Vec<u8>) -> std::io::Result<usize> {
-    content.extend(terminal::read_hidden_line("Secret: ")?.bytes());
-    // Otherwise the shell would run the other lines.
-    if rustix::io::ioctl_fionread(std::io::stdin())? > 0 {
-        output::say("Several lines were pasted: press Ctrl-D to finish");
-        content.push(b'\n');
-        std::io::stdin().take(max_bytes).read_to_end(content)?;
-    }
-    Ok(content.len())
 }
 
 /// Describes a content that is rarely meant as a secret.

@@ -33,7 +33,8 @@ Set-up        install, doctor       set up a host, check it
               import                take over from compose, Portainer or Swarm
 
 Example: `wharfie up -d` starts the application in ./compose.yaml
-More:    `wharfie COMMAND --help`; `wharfie help --all` lists every command";
+More:    `wharfie COMMAND --help`; `wharfie help --all` lists every command
+";
 
 /// Commands of other tools, and what to use instead.
 const OTHER_NAMES: [(&[&str], &str); 2] = [

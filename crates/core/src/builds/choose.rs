@@ -54,8 +54,11 @@ fn replaces(image: &Image, current: &ImageBuild, was_deployed: impl Fn(&str) -> 
         return image.created > current.since;
     }
     // The older image store does not note when it pulls or loads an image.
-    let is_newer = image.created >= current.created && !was_deployed(&image.fingerprint);
-    is_newer || image.named_at() > current.since
+    let was_there = (1..current.since).contains(&image.tagged);
+    // Times are whole seconds, and reproducible builds all have the same one.
+    let is_newer =
+        image.created > current.created || image.created == current.created && !was_there;
+    is_newer && !was_deployed(&image.fingerprint) || image.named_at() > current.since
 }
 
 #[cfg(test)]
@@ -99,6 +102,7 @@ mod tests {
             image("v1", 10, 30),
             image("v3", 30, 40),
             image("unrelated", 5, 5),
+            image("reproducible", 20, 40),
             arm,
         ];
         for image in &left {
@@ -114,6 +118,8 @@ mod tests {
         let wanted = [
             image("built", 60, 60),
             image("pulled", 25, 0),
+            image("reproducible", 20, 0),
+            image("reproducible", 20, 50),
             image("v1", 10, 60),
             // Rolled back, and deployed again.
             image("v3", 55, 55),

@@ -134,8 +134,14 @@ services:
     };
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));
     build_on(h2, "old");
+    let built = jiff::Timestamp::now().as_second();
     build_on(h1, "new");
     h1.ok("node label h1 web=yes");
+    // In whole seconds, the old image has to be there before the deployment.
+    wait_until(|| {
+        ensure!(jiff::Timestamp::now().as_second() > built);
+        Ok(())
+    });
     h1.ok("up -d");
     wait_for_versions(&[h1], &["new"]);
     let ids = h1.ids();

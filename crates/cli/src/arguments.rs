@@ -22,7 +22,7 @@ Applications  up, plan, down        deploy, preview the changes, remove
 Cluster       node, token, join     add, drain, upgrade and remove hosts
               top, dashboard        load, and everything in a browser
 Network       ingress, ambassador   HTTP routes and certificates, other ports
-              network, forward      who reaches whom, a local port to a service
+              network, forward      inspect networks, forward a local port
               director, dns         LAN addresses and DNS names
 Data          volume, image         list them, move them between nodes
               secret, config        change them in running containers

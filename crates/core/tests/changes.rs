@@ -1,4 +1,4 @@
-//! What `plan`, `up` and `history` say of two versions of a stack.
+//! Descriptions of the changes between two versions of a stack, for `plan`, `up` and `history`.
 
 use proptest::prelude::*;
 use wharfie_core::desired::{changes, setting_changes};

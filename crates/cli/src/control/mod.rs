@@ -12,22 +12,6 @@ mod owner;
 mod places;
 mod protect;
 mod report;
-/// Adds the project's containers on other nodes. Each Engine has its own ids of networks and images, so these are not
-/// compared.
-fn add_others(seen: &mut Observed, all: Vec<Container>, project: &Project) {
-    let known: BTreeSet<String> = seen.containers.iter().map(|c| c.id.clone()).collect();
-    for mut container in all.into_iter().filter(|c| !known.contains(&c.id)) {
-        container.networks.values_mut().for_each(String::clear);
-        let service = project.any_service(&container.service);
-        let image = service.map(|s| wharfie_core::names::image(project, s));
-        let image = image.and_then(|image| seen.images.get(&image));
-        if let Some(image) = image.filter(|_| container.fingerprint.is_empty()) {
-            container.image_id.clone_from(&image.id);
-        }
-        seen.containers.push(container);
-    }
-}
-
 #[cfg(test)]
 mod tests;
 
@@ -677,5 +661,21 @@ fn place(fault: Fault, loaded: Option<&Loaded>) -> Failure {
             Failure::Refused(loaded.fault_at(path, fault.what.clone()).into())
         }
         _ => fault.into(),
+    }
+}
+
+/// Adds the project's containers on other nodes. Each Engine has its own ids of networks and images, so these are not
+/// compared.
+fn add_others(seen: &mut Observed, all: Vec<Container>, project: &Project) {
+    let known: BTreeSet<String> = seen.containers.iter().map(|c| c.id.clone()).collect();
+    for mut container in all.into_iter().filter(|c| !known.contains(&c.id)) {
+        container.networks.values_mut().for_each(String::clear);
+        let service = project.any_service(&container.service);
+        let image = service.map(|s| wharfie_core::names::image(project, s));
+        let image = image.and_then(|image| seen.images.get(&image));
+        if let Some(image) = image.filter(|_| container.fingerprint.is_empty()) {
+            container.image_id.clone_from(&image.id);
+        }
+        seen.containers.push(container);
     }
 }

@@ -54,7 +54,7 @@ test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 	@scripts/prerequisites nodes
 	$(CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
 
-test-packages: package ## install the packages on bare Debian 12 systems, and time the README's four commands
+test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation
 	@scripts/prerequisites test-packages
 	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
 	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::

@@ -133,7 +133,24 @@ def bad_deploy(shop: Shop) -> None:
         h2.wharfie("build", "web")
         output = h2.wharfie("up", "-d", "--wait", code=1)
         expect("rolled back" in output, f"`up` does not mention the rollback:\n{output}")
+        expect("No module named 'reddis'" in output, f"`up` does not show the cause:\n{output}")
+        previous = shop.lab.hosts["h3"].wharfie("logs", "--previous", "web")
+        expect("No module named 'reddis'" in previous, f"the output of the removed container is gone:\n{previous}")
     shop.edit("web/app.py", "import reddis\n", "import redis\n")
+
+
+@step
+def wrong_port(shop: Shop) -> None:
+    """The route names a port on which nothing listens. `status` names the right one."""
+    host = shop.hosts()[0]
+    host.wharfie("build", "web")
+    shop.version = "2" if 'VERSION = "2"' in (shop.lab.project / "web/app.py").read_text() else "1"
+    with shop.untouched("db", "cache"), shop.outage("the route leads to a closed port"):
+        shop.edit("compose.yaml", "port: 8000, tls", "port: 8001, tls")
+        host.wharfie("up", "-d", "web")
+        shop.wait_until_reported("refuses connections on port 8001", "it listens on port 8000")
+        shop.edit("compose.yaml", "port: 8001, tls", "port: 8000, tls")
+        host.wharfie("up", "-d", "--wait", "web")
 
 
 @step

@@ -191,6 +191,7 @@ impl Agent {
             observe::follow_engine(Arc::clone(&stacks)),
         );
         loops.spawn("jobs", Arc::clone(&agent.jobs).run());
+        loops.spawn("kept logs", Arc::clone(&stacks).prune_kept_logs());
         loops.spawn("kept images", images::keep_images(images));
         loops.spawn("identity tokens", Arc::clone(&secrets.identity).run());
         loops.spawn("secrets", secrets::run(secrets));

@@ -247,4 +247,7 @@ pub struct Event {
     pub node: String,
     /// The new state, such as `down`, `revision 4`, `running` or `removed`.
     pub state: String,
+    /// Whether it is a container of a job or of `run`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub oneoff: bool,
 }

@@ -24,12 +24,20 @@ pub struct IngressStatus {
 /// Something that the owner of a stack has to know about its routes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RouteFinding {
-    /// The stack.
+    /// The stack. Empty for a route that an admin added.
     pub stack: String,
     /// Description in one line.
     pub text: String,
     /// The next step, if requests are refused. Otherwise it is no problem.
     pub fix: Option<String>,
+}
+
+/// Query of `GET /v1/ingress/check`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CheckRoutes {
+    /// A node whose tasks all accepted connections within this time need not try again.
+    #[serde(default)]
+    pub max_age_ms: u32,
 }
 
 /// One item in the answer to `POST /v1/stacks/{name}/routes`: a label or variable that is not followed.
@@ -80,6 +88,9 @@ pub struct IngressLine {
     pub targets: Vec<String>,
     /// Number of ready tasks that this node reaches.
     pub tasks: usize,
+    /// The URLs at which browsers reach it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub urls: Vec<String>,
     /// Changes to requests and responses.
     #[schemars(with = "Vec<serde_json::Value>")]
     pub filters: Vec<Filter>,

@@ -13,11 +13,13 @@ pub mod jobs;
 mod messages;
 pub mod network;
 pub mod nodes;
+pub mod outcomes;
 pub mod schema;
 pub mod secrets;
 pub mod settings;
 pub mod status;
 pub mod template;
+pub mod time;
 pub mod usage;
 mod volumes;
 

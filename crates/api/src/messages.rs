@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
+use wharfie_core::crashes::CrashLoop;
 use wharfie_core::heal::Trouble;
 use wharfie_core::reconcile::Refusal;
 use wharfie_core::rollout::Status;
@@ -43,7 +44,7 @@ fn one() -> usize {
 }
 
 /// One stack in `GET /v1/stacks`, and `GET /v1/stacks/{name}`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
 pub struct StackInfo {
     /// Name.
     pub name: String,
@@ -57,8 +58,19 @@ pub struct StackInfo {
     /// Tasks that the user stopped. Healing does not start them again.
     pub halted: Vec<String>,
     /// Tasks that fail, or failed recently.
-    #[schemars(with = "Vec<schema::Object>")]
     pub troubles: Vec<Trouble>,
+    /// Tasks that crash again and again.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub crash_loops: Vec<CrashLoop>,
+    /// Why rollouts are paused, by service.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub paused_rollouts: BTreeMap<String, String>,
+    /// Named volumes, each with the names of the nodes that have it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub volumes: BTreeMap<String, Vec<String>>,
+    /// Secrets and configs, as `secret NAME` or `config NAME`, each with the services that use it.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<String, Vec<String>>,
     /// Tasks that have failed, and that their restart policy leaves ended.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ended: Vec<String>,
@@ -181,7 +193,6 @@ pub struct Rollout {
     pub over: bool,
     /// Progress of the rollout.
     #[serde(flatten)]
-    #[schemars(with = "schema::Object")]
     pub status: Status,
 }
 

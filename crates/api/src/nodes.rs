@@ -145,16 +145,14 @@ impl Node {
 
     /// Says why the node cannot be reached, and since when.
     pub fn unreachable_reason(&self) -> String {
-        let zone = jiff::tz::TimeZone::system();
-        let since = jiff::Timestamp::from_millisecond(self.since).unwrap_or_default();
-        let since = since.to_zoned(zone).strftime("%Y-%m-%d %H:%M:%S %Z");
-        let state = match self.state {
-            NodeState::Removed => "was removed from the cluster",
-            _ => "is away",
-        };
-        match self.since {
-            0 => format!("node {} {state}", self.name),
-            _ => format!("node {} {state} since {since}", self.name),
+        let (name, since) = (&self.name, crate::time::show(self.since));
+        match (self.state, self.since) {
+            (NodeState::Removed, 0) => format!("node {name} was removed from the cluster"),
+            (NodeState::Removed, _) => {
+                format!("node {name} was removed from the cluster at {since}")
+            }
+            (_, 0) => format!("node {name} is down"),
+            _ => format!("node {name} has been down since {since}"),
         }
     }
 }

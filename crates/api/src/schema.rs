@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 /// Any JSON object.
 pub type Object = BTreeMap<String, serde_json::Value>;
@@ -36,7 +37,7 @@ pub enum Operation {
 }
 
 /// A project.
-#[derive(Debug, JsonSchema)]
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub struct Definition {
     /// The output of `wharfie config --format json`.
     pub project: Option<Object>,

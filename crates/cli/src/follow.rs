@@ -9,11 +9,13 @@ use jiff::Timestamp;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
 
+use wharfie_core::outcome::ContainerOutcome;
 use wharfie_host::timestamps::{LogPiece, TimestampParser};
 
 use crate::control::{Container, ContainerEvent, Control, LogOptions, Output};
 use crate::output::logs::{StdioPrinter, Stream};
 use crate::output::progress::Progress;
+use crate::output::say;
 
 /// What [`LogFollower::next`] did or received.
 #[derive(Debug)]
@@ -65,6 +67,8 @@ struct MergedLog {
     node: String,
     output: Option<BoxStream<'static, Result<Output, Failure>>>,
     waiting: VecDeque<(Stream, LogPiece)>,
+    /// How a removed container ended. It follows the last line.
+    ending: Option<String>,
 }
 
 enum Item {
@@ -239,17 +243,63 @@ impl<'a> LogFollower<'a> {
         }
     }
 
-    /// Prints the existing logs of several containers, merged in order of time.
+    /// The kept lines of a removed container.
+    fn kept_log(&mut self, removed: &ContainerOutcome, tail: Option<usize>) -> MergedLog {
+        let name = previous_name(&removed.name, &self.project);
+        self.printer.register(&removed.id, &name);
+        let skipped = tail.map_or(0, |tail| removed.lines.len().saturating_sub(tail));
+        let (since, until) = &self.time_range;
+        let lines = removed.lines.iter().skip(skipped);
+        let lines = lines.filter(|l| l.time >= *since && (until.is_empty() || l.time <= *until));
+        let pieces = lines.map(|line| {
+            let piece = LogPiece {
+                time: line.time.clone(),
+                begins: true,
+                text: format!("{}\n", line.text).into_bytes(),
+            };
+            (
+                if line.is_stderr {
+                    Stream::Err
+                } else {
+                    Stream::Out
+                },
+                piece,
+            )
+        });
+        let check = removed.failed_check().and(removed.clue());
+        let check = check.map(|clue| format!("; {clue}")).unwrap_or_default();
+        let at = wharfie_api::time::show(removed.removed.unwrap_or(0));
+        let (summary, node) = (removed.summary(), &removed.node);
+        MergedLog {
+            id: removed.id.clone(),
+            node: String::new(),
+            output: None,
+            waiting: pieces.collect(),
+            ending: Some(format!(
+                "{name} {summary}, and was removed from {node} at {at}{check}"
+            )),
+        }
+    }
+
+    /// Prints the existing logs of several containers and those of `removed` ones, merged in order of time.
     pub(crate) async fn print_merged(
         &mut self,
         containers: &[Container],
+        removed: &[ContainerOutcome],
         options: &LogOptions,
     ) -> Result<(), Failure> {
         let options = LogOptions {
             timestamps: true,
             ..options.clone()
         };
-        let mut logs = Vec::new();
+        let mut logs = Vec::from_iter(removed.iter().map(|r| self.kept_log(r, options.tail)));
+        // Without a time range, even a container that wrote nothing has an exit code to show.
+        if self.time_range == Default::default() {
+            let silent = logs.iter().filter(|log| log.waiting.is_empty());
+            silent
+                .flat_map(|log| &log.ending)
+                .for_each(|text| say(text));
+        }
         let mut unreachable: Vec<String> = Vec::new();
         for c in containers {
             self.printer
@@ -260,6 +310,7 @@ impl<'a> LogFollower<'a> {
                 node: c.node.clone(),
                 output: Some(self.control.at(c).logs(&c.id, &options).boxed()),
                 waiting: VecDeque::new(),
+                ending: None,
             });
         }
         loop {
@@ -302,6 +353,9 @@ impl<'a> LogFollower<'a> {
             let Some(log) = earliest else { break };
             if let Some((stream, piece)) = log.waiting.pop_front() {
                 self.write(&log.id, stream, &piece)?;
+            }
+            if let Some(ending) = log.ending.take_if(|_| log.waiting.is_empty()) {
+                say(&ending);
             }
         }
         for c in containers {
@@ -396,6 +450,11 @@ async fn next_event<T>(stream: &mut Option<BoxStream<'static, T>>) -> Option<T> 
         Some(stream) => stream.next().await,
         None => None,
     }
+}
+
+/// The prefix of the lines of a removed container.
+fn previous_name(name: &str, project: &str) -> String {
+    format!("{} (old)", short_name(name, project))
 }
 
 /// A container's name without the project's name in front.

@@ -8,6 +8,7 @@ mod carried_files;
 mod cli;
 mod clusters;
 mod commands;
+mod complete;
 mod context;
 mod control;
 mod detach;
@@ -38,6 +39,7 @@ pub type RunAgent = fn(Start) -> BoxFuture<'static, Result<(), Failure>>;
 /// Parses the process's arguments, runs the command and returns its exit code.
 #[must_use]
 pub fn main(agent: RunAgent) -> ExitCode {
+    complete::answer_shell();
     let args: Vec<_> = std::env::args_os().collect();
     let parsed = arguments::parse(&args);
     let cli = match parsed.or_else(|e| commands::config::of_service(&args).ok_or(e)) {

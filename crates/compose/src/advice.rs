@@ -112,6 +112,19 @@ pub(crate) fn explain(text: &str, info: &str, line: usize, column: usize) -> Opt
     None
 }
 
+/// The column of the first no-break space of a line, from 1, unless it is in a comment. Text that is copied from a web
+/// page often has them.
+pub(crate) fn no_break_space(line: &str) -> Option<usize> {
+    let code = line
+        .split(" #")
+        .next()
+        .filter(|code| !code.starts_with('#'))?;
+    code.chars()
+        .position(|c| c == NO_BREAK_SPACE)
+        .map(|at| at + 1)
+}
+
+pub(crate) const NO_BREAK_SPACE: char = '\u{a0}';
 pub(crate) const NO_BREAK_SPACES: &str = "the line begins with no-break spaces";
 pub(crate) const ORDINARY_SPACES: &str = "indent with ordinary spaces";
 const NO_SPACE: &str = "a colon without a space after it is part of the text";

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use miette::NamedSource;
 
+use crate::advice::{NO_BREAK_SPACE, no_break_space};
 use crate::fault::{self, Fault, Location, Source};
 use crate::node::Mark;
 
@@ -92,13 +93,19 @@ impl Sources {
 
     /// Creates a fault at a mark. The fault has no location if the mark has none.
     pub(crate) fn fault(&self, mark: Mark, message: impl Into<String>) -> Fault {
-        let fault = Fault::new(message);
-        match self.texts.get(usize::from(mark.file)) {
-            Some((path, source)) if mark.line > 0 => {
-                fault.at(path, source, mark.line, mark.column, mark.length)
+        let mut message = message.into();
+        let text = self.texts.get(usize::from(mark.file));
+        let Some((path, source)) = text.filter(|_| mark.line > 0) else {
+            return Fault::new(message);
+        };
+        let text = source.inner();
+        if text.contains(NO_BREAK_SPACE) && !message.contains("no-break") {
+            let line = text.lines().nth(mark.line as usize - 1);
+            if let Some(column) = line.and_then(no_break_space) {
+                message += &format!(" (the line has a no-break space in column {column})");
             }
-            _ => fault,
         }
+        Fault::new(message).at(path, source, mark.line, mark.column, mark.length)
     }
 
     /// Returns the location of a mark.
@@ -128,7 +135,12 @@ pub(crate) fn read_text(from: &FileSystem, path: &Path) -> std::io::Result<Strin
             MAX_BYTES >> 20
         )));
     }
-    decode(bytes).map_err(|e| invalid(format!("it is not valid {}", e.encoding)))
+    let text = decode(bytes).map_err(|e| invalid(format!("it is not valid {}", e.encoding)))?;
+    // Some editors end lines with CR alone. The whole file would be the value of its first variable.
+    Ok(match text.trim_end_matches('\n').contains('\n') {
+        true => text,
+        false => text.replace('\r', "\n"),
+    })
 }
 
 /// The bytes are not valid text.

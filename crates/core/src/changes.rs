@@ -3,8 +3,8 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-use wharfie_compose::model::Extensions;
+use serde_json::{Value, json};
+use wharfie_compose::model::{Extensions, Project, StoredContent};
 
 use crate::desired::{Stack, service_of};
 use crate::jobs::before_rollout;
@@ -42,13 +42,9 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
         changes.push(format!("{name} removed"));
     }
     for name in new.active.intersection(&old.active) {
-        let revision = |stack: &Stack| {
-            let service = stack.project.any_service(name);
-            service.map(|s| shared::revision(&stack.project, s))
-        };
-        if revision(old) != revision(new) {
-            let what =
-                describe_image_change(old, new, name).unwrap_or_else(|| "changed".to_owned());
+        if revision(old, name) != revision(new, name) {
+            let what = describe_image_change(old, new, name);
+            let what = what.unwrap_or_else(|| changed(&attributes(old, new, name)));
             changes.push(format!("{name} {what}"));
         }
         let (from, to) = (old.count(name), new.count(name));
@@ -57,7 +53,9 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
         }
     }
     changes.extend(job_changes(old, new, |_| true));
-    changes.extend(before.iter().flat_map(|old| extension_changes(old, new)));
+    if before.is_some() {
+        changes.extend(definition_changes(old, new));
+    }
     for task in new.halted.difference(&old.halted) {
         changes.push(format!("{task} stopped"));
     }
@@ -69,20 +67,71 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
     changes
 }
 
-/// The changes of an existing stack that may take effect without a step of a plan, such as those of routes.
+/// The changes of a stack that may take effect without a step of a plan, such as those of routes.
 #[must_use]
 pub fn setting_changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
-    let Some((old, new)) = before.zip(after) else {
+    let Some(new) = after else {
         return Vec::new();
     };
+    let none = Extensions::default();
+    let is_added = |name: &&String| before.is_none_or(|old| !old.active.contains(*name));
+    let added = new.active.iter().filter(is_added);
+    let added = added.filter_map(|name| new.project.any_service(name));
+    let added = added.flat_map(|service| compare(&service.name, &none, &service.extensions));
+    let mut changes: Vec<String> = added.collect();
+    let Some(old) = before else {
+        return changes;
+    };
     // The agent adds these jobs when it carries out a request, so a plan lacks them.
-    let added = old
-        .active
-        .union(&new.active)
-        .map(|name| before_rollout::job_name(name));
-    let added: BTreeSet<String> = added.collect();
-    let jobs = job_changes(old, new, |name| !added.contains(name));
-    [jobs, extension_changes(old, new)].concat()
+    let implied = old.active.union(&new.active);
+    let implied: BTreeSet<String> = implied.map(|s| before_rollout::job_name(s)).collect();
+    changes.extend(job_changes(old, new, |name| !implied.contains(name)));
+    changes.extend(definition_changes(old, new));
+    for name in old.active.union(&new.active) {
+        let attributes = || attributes(old, new, name);
+        let change = match (old.active.contains(name), new.active.contains(name)) {
+            // Without `--remove-orphans` its containers stay.
+            (_, false) if new.project.any_service(name).is_none() => {
+                "is no longer in the stack".to_owned()
+            }
+            _ if old.count(name) > 0 || new.count(name) > 0 => continue,
+            (false, _) => "added".to_owned(),
+            _ if revision(old, name) != revision(new, name) => changed(&attributes()),
+            _ => continue,
+        };
+        changes.push(format!("{name} {change}"));
+    }
+    changes
+}
+
+fn revision(stack: &Stack, service: &str) -> Option<String> {
+    let service = stack.project.any_service(service)?;
+    Some(shared::revision(&stack.project, service))
+}
+
+/// `changed`, with the parts that did.
+fn changed(parts: &[String]) -> String {
+    match parts {
+        [] => "changed".to_owned(),
+        parts => format!("changed ({})", parts.join(", ")),
+    }
+}
+
+/// The attributes of a service that differ, besides its number of tasks and those that have lines of their own.
+fn attributes(old: &Stack, new: &Stack, service: &str) -> Vec<String> {
+    let versions = [old, new].map(|stack| stack.project.any_service(service));
+    if versions[0] == versions[1] {
+        return Vec::new();
+    }
+    let [old, new] = versions.map(|service| {
+        let mut service = service.cloned().unwrap_or_default();
+        service.extensions.remove(extension::KEY);
+        service.depends_on.clear();
+        service.scale = None;
+        service.deploy.get_or_insert_default().replicas = None;
+        json!(service)
+    });
+    differing_keys(&old, &new).map(str::to_owned).collect()
 }
 
 fn job_changes(old: &Stack, new: &Stack, is_shown: impl Fn(&str) -> bool) -> Vec<String> {
@@ -99,14 +148,19 @@ fn job_changes(old: &Stack, new: &Stack, is_shown: impl Fn(&str) -> bool) -> Vec
     changes
 }
 
-/// Changes under `x-wharfie`, and of the order in which services start. A revision covers neither.
-fn extension_changes(old: &Stack, new: &Stack) -> Vec<String> {
+/// Changes that no revision covers: under `x-wharfie`, of the order in which services start, of builds and of resources.
+fn definition_changes(old: &Stack, new: &Stack) -> Vec<String> {
     let mut changes = compare(
         "the stack",
         &old.project.extensions,
         &new.project.extensions,
     );
+    changes.extend(resource_changes(&old.project, &new.project));
     for name in new.active.intersection(&old.active) {
+        let others = attributes(old, new, name);
+        if !others.is_empty() && revision(old, name) == revision(new, name) {
+            changes.push(format!("{name} {}", changed(&others)));
+        }
         let versions = old
             .project
             .any_service(name)
@@ -115,6 +169,39 @@ fn extension_changes(old: &Stack, new: &Stack) -> Vec<String> {
         changes.extend(compare(name, &old.extensions, &new.extensions));
         if old.depends_on != new.depends_on {
             changes.push(format!("dependencies of {name} changed"));
+        }
+    }
+    changes
+}
+
+/// One line for each network, volume, secret and config whose definition differs.
+fn resource_changes(old: &Project, new: &Project) -> Vec<String> {
+    let sections = |project: &Project| {
+        // The same content is encrypted differently each time, and for other nodes.
+        let [secrets, configs] = [&project.secrets, &project.configs].map(|objects| {
+            let mut objects = objects.clone();
+            for object in objects.values_mut() {
+                object.content = match object.stored.take() {
+                    Some(StoredContent::Sealed(sealed)) => sealed.id,
+                    Some(StoredContent::Object(stored)) => stored.version,
+                    None => continue,
+                };
+            }
+            json!(objects)
+        });
+        let (networks, volumes) = (json!(project.networks), json!(project.volumes));
+        [networks, volumes, secrets, configs]
+    };
+    let pairs = sections(old).into_iter().zip(sections(new));
+    let mut changes = Vec::new();
+    for (kind, (old, new)) in ["network", "volume", "secret", "config"].iter().zip(pairs) {
+        for name in differing_keys(&old, &new) {
+            let change = match (&old[name], &new[name]) {
+                (Value::Null, _) => "added".to_owned(),
+                (_, Value::Null) => "is no longer used".to_owned(),
+                (old, new) => changed(&Vec::from_iter(differing_keys(old, new).map(str::to_owned))),
+            };
+            changes.push(format!("{kind} {name} {change}"));
         }
     }
     changes

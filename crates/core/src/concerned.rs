@@ -55,6 +55,8 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         network_faults: _,
         boot: _,
         identity_key: _,
+        crash_loops: _,
+        disks: _,
     } = new;
     let is_same_host = (level, cpus, memory, engine, os, arch)
         == (

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 
@@ -146,7 +147,8 @@ pub struct PortBinding {
 }
 
 /// State of a container (Engine API, `State.Status`).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "ContainerState")]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// Created, but never started.

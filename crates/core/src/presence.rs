@@ -159,7 +159,7 @@ pub fn coordinators<'a>(members: &[Member<'a>]) -> Vec<&'a str> {
     }
 }
 
-/// Says that a member is down, for people, as in `is away since 12:30`.
+/// Says that a member is down, for people, as in `has been down since 12:30`.
 pub type Describe<'a> = dyn Fn(&Member<'_>) -> String + 'a;
 
 /// What an agent remembers of the other nodes from one snapshot to the next.

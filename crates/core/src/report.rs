@@ -10,6 +10,7 @@ use wharfie_compose::model::ImageBuild;
 
 use crate::boot::BootReport;
 use crate::builds;
+use crate::crashes::CrashLoop;
 use crate::director;
 use crate::heal::Trouble;
 use crate::labels;
@@ -127,6 +128,47 @@ pub struct Report {
     /// older versions.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub identity_key: String,
+    /// Tasks that crash again and again, by stack.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub crash_loops: BTreeMap<String, Vec<CrashLoop>>,
+    /// The file systems with the Engine's data and the agent's state. Empty from older versions.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub disks: Vec<DiskUsage>,
+}
+
+/// Usage of a file system. It is rounded, so that a report does not change with every write.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DiskUsage {
+    /// A directory on it.
+    pub path: String,
+    /// Its size, in bytes.
+    pub bytes: u64,
+    /// Used space in percent, as `df` shows it.
+    pub used_percent: u8,
+    /// Used inodes in percent; 0 if the file system does not count them.
+    pub used_inodes_percent: u8,
+}
+
+impl DiskUsage {
+    /// Used space from which a disk is nearly full. On a disk of more than 500 GiB that still leaves plenty.
+    fn limit_percent(&self) -> u8 {
+        if self.bytes > 500 << 30 { 99 } else { 95 }
+    }
+
+    /// Says what the disk is about to run out of, if anything.
+    #[must_use]
+    pub fn shortage(&self) -> Option<String> {
+        let (percent, what) = match (self.used_percent, self.used_inodes_percent) {
+            (space, _) if space >= self.limit_percent() => (space, "space"),
+            (_, inodes @ 95..) => (inodes, "inodes"),
+            _ => return None,
+        };
+        let path = &self.path;
+        Some(format!(
+            "the disk with {path} is nearly full: {percent} % of its {what} used"
+        ))
+    }
 }
 
 /// [`Report::level`] of agents that identify images by id: rebuilding an image under the same name

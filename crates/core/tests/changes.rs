@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 use wharfie_core::desired::{changes, setting_changes};
 use wharfie_core::reconcile::UpOptions;
-use wharfie_core::{Observed, Stack};
+use wharfie_core::{Observed, Stack, shared};
 
 /// A stack with these settings at its top, and in its service `a`.
 fn stack(top: &str, service: &str) -> Stack {
@@ -57,4 +57,79 @@ proptest! {
         prop_assert_eq!(setting_changes(Some(&old), Some(&new)).is_empty(), first == second);
         prop_assert!(setting_changes(Some(&old), Some(&old)).is_empty());
     }
+}
+
+/// Places in a file that can differ, each with its choices.
+const CHOICES: [(&str, [&str; 2]); 16] = [
+    ("A", ["", "environment: {V: 1},"]),
+    ("B", ["", "scale: 0,"]),
+    ("C", ["", "deploy: {update_config: {delay: 1s}},"]),
+    ("D", ["", "depends_on: [b],"]),
+    ("E", ["", "pull_policy: always,"]),
+    ("F", ["", "ports: ['80:80'],"]),
+    ("G", ["", "build: /src,"]),
+    ("H", ["", "x-wharfie: {heal: never},"]),
+    (
+        "I",
+        [
+            "",
+            "deploy: {placement: {constraints: [node.hostname == h1]}},",
+        ],
+    ),
+    ("J", ["", "c: {image: x},"]),
+    ("K", ["", "c2: {image: x, scale: 0},"]),
+    ("L", ["", "j: {image: x, x-wharfie: {schedule: '@daily'}},"]),
+    ("M", ["", "internal: true"]),
+    ("N", ["", "labels: {kept: always}"]),
+    ("O", ["one", "two"]),
+    ("P", ["", "notify: https://example.org/hook"]),
+];
+
+fn stack_of(choices: u16) -> Stack {
+    let mut file = "x-wharfie: {%P}
+services: {%J %K %L a: {%A %B %C %D %E %F %G %H image: x}, b: {%I image: x, volumes: ['v:/v'], secrets: [s]}}
+networks: {default: {%M}}
+volumes: {v: {%N}}
+secrets: {s: {external: true, name: %O}}"
+        .to_owned();
+    for (bit, (place, texts)) in CHOICES.iter().enumerate() {
+        file = file.replace(&format!("%{place}"), texts[usize::from(choices >> bit & 1)]);
+    }
+    let (project, options) = (crate::jobs::project(&file), UpOptions::default());
+    Stack::after_up(None, &project, &options, &Observed::default()).unwrap()
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig {
+        cases: 32,
+        rng_seed: prop::test_runner::RngSeed::Fixed(40),
+        ..ProptestConfig::default()
+    })]
+
+    /// A plan consists of the changes of settings, and of steps for tasks that are new, gone or outdated.
+    #[test]
+    fn if_the_stored_stack_differs_the_plan_is_not_empty(choices: u16) {
+        let old = stack_of(choices);
+        prop_assert_eq!(changes(Some(&old), Some(&old)), [""; 0]);
+        prop_assert_eq!(setting_changes(Some(&old), Some(&old)), [""; 0]);
+        for (bit, choice) in CHOICES.iter().enumerate() {
+            let new = stack_of(choices ^ 1 << bit);
+            prop_assert_ne!(&old, &new);
+            prop_assert!(!changes(Some(&old), Some(&new)).is_empty(), "history: {:?}", choice);
+            let has_steps = tasks(&old) != tasks(&new);
+            prop_assert!(has_steps || !setting_changes(Some(&old), Some(&new)).is_empty(), "plan: {:?}", choice);
+        }
+    }
+}
+
+/// The service and the revision of each task.
+fn tasks(stack: &Stack) -> Vec<(&String, String)> {
+    let of_service = |name| {
+        let revision = shared::revision(&stack.project, stack.project.any_service(name).unwrap());
+        (0..stack.count(name)).map(move |_| revision.clone())
+    };
+    let services = stack.active.iter();
+    services
+        .flat_map(|name| of_service(name.as_str()).map(move |revision| (name, revision)))
+        .collect()
 }

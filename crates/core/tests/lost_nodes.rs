@@ -8,6 +8,7 @@ use wharfie_compose::model::{Deploy, Project, Service};
 use wharfie_core::assignment::{Assignment, Assignments};
 use wharfie_core::displaced::DISPLACED_LEVEL;
 use wharfie_core::heal::Millis;
+use wharfie_core::jobs::alarm::{self, Notice};
 use wharfie_core::presence::{Liveness, Member, Presence, Times};
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::{StackEntry, StoredState};
@@ -270,4 +271,35 @@ fn no_container_waits_for_a_released_coordinator() {
         scenario.reports.get_mut(coordinator).unwrap().level = DISPLACED_LEVEL - 1;
     }
     assert!(!scenario.runs_on("c", 5_000));
+}
+
+#[test]
+fn an_all_clear_means_that_the_service_runs() {
+    let mut scenario = Scenario::new(&["c"], json!({}));
+    let resolution = |scenario: &mut Scenario, event, subject: &str| {
+        let (subject, text) = (subject.to_owned(), String::new());
+        let problem = Notice {
+            event,
+            subject,
+            text,
+        };
+        alarm::resolution(&scenario.snapshot(60_000), &problem).map(|notice| notice.event)
+    };
+    let service = |scenario: &mut Scenario| resolution(scenario, "service-failed", "shop/web");
+    assert_eq!(
+        service(&mut scenario),
+        None,
+        "its task has vanished with its node"
+    );
+    assert_eq!(resolution(&mut scenario, "node-down", "c"), None);
+    assert_eq!(
+        resolution(&mut scenario, "node-down", "d"),
+        Some("node-removed")
+    );
+    scenario.run_first_task("a", Health::Starting);
+    assert_eq!(service(&mut scenario), None);
+    scenario.run_first_task("a", Health::Healthy);
+    assert_eq!(service(&mut scenario), Some("service-recovered"));
+    scenario.stack.halted.insert("web/1".to_owned());
+    assert_eq!(service(&mut scenario), Some("service-stopped"));
 }

@@ -211,7 +211,7 @@ fn tasks_of_nodes_that_are_away_come_last_and_do_not_fail() {
     assert_eq!(
         told(&world, &old, &new)[3..],
         [
-            "rollout of web does not wait for web/2: its node is away; it is updated once the node is back; rollout of web is completed; 3 of 4 tasks are at revision NEW, web/2 will be once the node is back"
+            "rollout of web does not wait for web/2: its node is down; it is updated once the node is back; rollout of web is completed; 3 of 4 tasks are at revision NEW, web/2 will be once the node is back"
         ]
     );
     assert_eq!(world.now - began, 60 * SECOND);

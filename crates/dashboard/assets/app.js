@@ -6,6 +6,8 @@ const SILENCE_MS = 40_000;
 const RETRY_MS = 1000;
 const CHECK_DELAY_MS = 350;
 const MAX_LOG_LINES = 2000;
+/** A longer file is shown without colours, so that typing stays quick. */
+const MAX_HIGHLIGHTED_CHARS = 200_000;
 /** Height of a line of the terminal and of the editor, as in the style sheet. */
 const TERMINAL_LINE_PX = 18;
 const EDITOR_LINE_PX = 20;
@@ -191,6 +193,7 @@ async function check() {
   const { signal } = (checking = new AbortController());
   find("#deploy").disabled = true;
   numberLines();
+  highlight();
   await pause(CHECK_DELAY_MS);
   // The agent may be restarting.
   while (!signal.aborted && find("#source").value.trim()) {
@@ -202,6 +205,62 @@ async function check() {
     }
   }
 }
+
+const TOKENS = /(?<comment>(?<=^|\s)#.*)|(?<key>(?<=^[ -]{0,80}|[{,] ?)[\w.][\w./-]*(?=:(?:\s|$)))|(?<variable>(?<!\$)\$(?:\{[^}\n]{0,200}\}|\w+))|(?<string>(?<=^|[\s[{,])(?:"(?:[^"\\\n]|\\.)*"|'[^'\n]*'))/gm;
+
+function highlight() {
+  const text = find("#source").value;
+  const parts = document.createDocumentFragment();
+  let end = 0;
+  for (const token of text.length > MAX_HIGHLIGHTED_CHARS ? [] : text.matchAll(TOKENS)) {
+    const className = Object.keys(token.groups).find((name) => token.groups[name]);
+    parts.append(text.slice(end, token.index), Object.assign(document.createElement("span"), { className, textContent: token[0] }));
+    end = token.index + token[0].length;
+  }
+  parts.append(`${text.slice(end)}\n`);
+  find("#highlighted").replaceChildren(parts);
+  followScroll();
+}
+
+function followScroll() {
+  const { scrollTop, scrollLeft } = find("#source");
+  find("#gutter").scrollTop = scrollTop;
+  find("#highlighted").scrollTo(scrollLeft, scrollTop);
+}
+
+/** Unlike a change of the value, this can be undone with Ctrl+Z. */
+const type = (text) => document.execCommand(text ? "insertText" : "delete", false, text);
+
+/** Indents the selected lines by one level, or by one less. */
+function shiftLines(source, isBack) {
+  const { value, selectionStart, selectionEnd } = source;
+  const start = selectionStart && value.lastIndexOf("\n", selectionStart - 1) + 1;
+  if (!isBack && selectionStart === selectionEnd) return type("  ");
+  const lineEnd = value.indexOf("\n", Math.max(selectionStart, selectionEnd - 1));
+  const lines = value.slice(start, lineEnd < 0 ? undefined : lineEnd);
+  const shifted = isBack ? lines.replace(/^ {1,2}/gm, "") : lines.replace(/^(?=.)/gm, "  ");
+  if (shifted === lines) return;
+  source.setSelectionRange(start, start + lines.length);
+  type(shifted);
+  const caret = Math.max(start, selectionStart + shifted.length - lines.length);
+  source.setSelectionRange(...(selectionStart === selectionEnd ? [caret, caret] : [start, start + shifted.length]));
+}
+
+let wasEscape = false;
+
+document.addEventListener("keydown", (event) => {
+  const { target, key } = event;
+  if (target.id !== "source" || event.isComposing || key === "Shift" || event.ctrlKey || event.altKey || event.metaKey) return;
+  const mayLeave = wasEscape;
+  wasEscape = key === "Escape";
+  if (key === "Tab" && !mayLeave) shiftLines(target, event.shiftKey);
+  else if (key === "Enter") {
+    const line = target.value.slice(0, target.selectionStart).split("\n").pop();
+    const opens = /:\s*([|>][+-]?)?$/.test(line);
+    type(`\n${" ".repeat(opens ? line.match(/^[ -]*/)[0].length + 2 : line.match(/^ */)[0].length)}`);
+  } else return;
+  event.preventDefault();
+});
 
 function numberLines() {
   const [source, gutter] = [find("#source"), find("#gutter")];
@@ -220,7 +279,7 @@ document.addEventListener("input", ({ target }) => {
   isEdited = true;
   check();
 });
-document.addEventListener("scroll", ({ target }) => target.id === "source" && (find("#gutter").scrollTop = target.scrollTop), true);
+document.addEventListener("scroll", ({ target }) => target.id === "source" && followScroll(), true);
 addEventListener("beforeunload", (event) => isEdited && event.preventDefault());
 
 document.addEventListener("click", ({ target }) => {
@@ -314,6 +373,8 @@ function useLink() {
 }
 
 localize(document);
+// On a phone the menu is one row that scrolls.
+find(".menu")?.scrollTo((find(".menu [aria-current]")?.offsetLeft ?? 0) - innerWidth / 3, 0);
 useLink();
 addEventListener("hashchange", useLink);
 if (find("#terminal")) driveTerminal(find("#terminal"), find("#keys"));

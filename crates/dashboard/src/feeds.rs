@@ -25,6 +25,10 @@ const DEBOUNCE_MS: i64 = 1000;
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// Age at which the status is fetched without a change.
 const MAX_STATUS_AGE: Duration = Duration::from_secs(60);
+/// The same while a route fails. A task that begins to listen causes no event.
+const MAX_TROUBLED_STATUS_AGE: Duration = Duration::from_secs(4);
+/// Open pages make nodes connect to the tasks behind working routes at most this often.
+const MAX_ROUTE_CHECK_AGE: Duration = Duration::from_secs(30);
 /// The rest after a refresh of a status is this many times as long as the refresh, up to a limit.
 const REST_FACTOR: u32 = 80;
 const MAX_REST: Duration = Duration::from_secs(2);
@@ -64,7 +68,10 @@ impl SharedStatus {
         if let Some(status) = usable(latest.as_ref(), since) {
             return Ok(status);
         }
-        let (requested, status) = (Instant::now(), Arc::new(Status::fetch(api).await?));
+        let (requested, status) = (
+            Instant::now(),
+            Arc::new(Status::fetch(api, MAX_ROUTE_CHECK_AGE).await?),
+        );
         *latest = Some((requested, Arc::clone(&status)));
         Ok(status)
     }
@@ -75,9 +82,12 @@ impl SharedStatus {
 }
 
 fn usable(latest: Option<&(Instant, Arc<Status>)>, since: Instant) -> Option<Arc<Status>> {
-    let latest =
-        latest.filter(|(requested, _)| *requested >= since && requested.elapsed() < MAX_STATUS_AGE);
-    latest.map(|(_, status)| Arc::clone(status))
+    let (requested, status) = latest.filter(|(requested, _)| *requested >= since)?;
+    let is_current = match requested.elapsed() {
+        age if age < MAX_TROUBLED_STATUS_AGE => true,
+        age => age < MAX_STATUS_AGE && !status.has_failing_routes(),
+    };
+    is_current.then(|| Arc::clone(status))
 }
 
 /// Tells a stream when to look at the cluster again.

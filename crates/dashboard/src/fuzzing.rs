@@ -1,8 +1,8 @@
 //! The entry point of the fuzzer. A property test calls it too.
 
 use wharfie_host::Output;
+use wharfie_host::lines::Lines;
 
-use crate::logs::lines::Lines;
 use crate::terminal::screen::{Screen, Size};
 
 /// Shows bytes in a terminal and in a log.
@@ -33,7 +33,8 @@ pub fn check(output: &[u8]) {
     all.extend(lines.finish());
     assert!(
         all.iter()
-            .all(|line| !line.text.contains(|c: char| c.is_control() && c != '\t')),
+            .all(|line| !crate::text::plain(&line.text)
+                .contains(|c: char| c.is_control() && c != '\t')),
         "{all:?}"
     );
 }

@@ -25,10 +25,12 @@ mod inject;
 mod internal_networks;
 pub mod layers;
 mod lease;
+pub mod lines;
 mod links;
 mod listing;
 mod network;
 mod observe;
+mod outcome;
 mod podman;
 mod port_owner;
 mod process;
@@ -65,7 +67,7 @@ pub use dial::{BoxedStream, Bytestream, Dialer, Dialling};
 pub use error::Error;
 pub use execute::{
     ContainerDrainer, ContainerStarter, CreatedContainer, Event, ExecuteContext, NetworkAssigner,
-    Progress, RemoteContainerLookup,
+    Progress, RemoteContainerLookup, RemovalHook,
 };
 pub use followed_files::{
     ContentSource, FollowedFile, PreparedFiles, StoredContents, StoredFile, TokenIssuer,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bollard::query_parameters::{ListImagesOptions, ListVolumesOptionsBuilder};
 use wharfie_core::labels;
-use wharfie_core::report::{Report, ReportedImage};
+use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 
 use crate::compiled_here;
 use crate::{Engine, Error};
@@ -61,6 +61,11 @@ impl Engine {
             os: version.os,
             arch: version.arch,
             engine_labels: parse_labels(info.labels.unwrap_or_default()),
+            // The caller measures it.
+            disks: Vec::from_iter(info.docker_root_dir.map(|path| DiskUsage {
+                path,
+                ..DiskUsage::default()
+            })),
             generic: count_generic_resources(info.generic_resources.unwrap_or_default()),
             ..Report::default()
         })

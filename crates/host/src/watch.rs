@@ -27,6 +27,8 @@ pub enum WatchEvent {
         id: String,
         /// What happened to it.
         what: Change,
+        /// Its exit code, if it has [ended](Change::Ended).
+        exit_code: Option<i64>,
     },
     /// A network or a volume was removed, or a container was disconnected from a network.
     Resource {
@@ -52,7 +54,9 @@ pub enum Change {
     Removed,
     /// It was renamed.
     Renamed,
-    /// It ran out of memory, or its health changed.
+    /// The kernel has killed one of its processes for lack of memory.
+    OutOfMemory,
+    /// Its health changed.
     Unwell,
     /// A signal that ends processes was sent to it.
     Signalled,
@@ -147,7 +151,7 @@ impl Engine {
                 "die" => Change::Ended,
                 "destroy" => Change::Removed,
                 "rename" => Change::Renamed,
-                "oom" => Change::Unwell,
+                "oom" => Change::OutOfMemory,
                 a if a.starts_with("health_status") => Change::Unwell,
                 _ => Change::Other,
             };
@@ -155,6 +159,7 @@ impl Engine {
                 project: attributes.get(labels::PROJECT).cloned().unwrap_or_default(),
                 id: actor.id?,
                 what,
+                exit_code: attributes.get("exitCode").and_then(|c| c.parse().ok()),
             }))
         })
     }

@@ -11,6 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use wharfie_core::ingress::{HealthCheck, Protocol, Target};
 
+use crate::reader::HeadError;
 use crate::service::Backend;
 use crate::state::Shared;
 use crate::upstream::{self, ProxyHeader};
@@ -123,12 +124,18 @@ async fn ask(address: SocketAddr, target: &Target, check: &HealthCheck) -> io::R
     connection.writer.write_all(request.as_bytes()).await?;
     loop {
         let head = connection.reader.response(method).await;
-        match head
-            .map_err(|why| io::Error::other(format!("{why:?}")))?
-            .status
-        {
+        match head.map_err(describe)?.status {
             100..=199 => {}
             status => return Ok(status),
         }
+    }
+}
+
+fn describe(error: HeadError) -> io::Error {
+    match error {
+        HeadError::Closed => io::Error::other("it closed the connection without a response"),
+        HeadError::Late => io::ErrorKind::TimedOut.into(),
+        HeadError::Refused(_) => io::Error::other("its response is not valid HTTP"),
+        HeadError::Io(error) => error,
     }
 }

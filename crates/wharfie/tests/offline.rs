@@ -56,7 +56,7 @@ fn every_fault_is_shown_with_its_position_and_source_line() {
         "colour: red",
         "compose.yaml:5:13",
         "ports: [x]",
-        "2 faults",
+        "2 errors",
     ] {
         assert!(text.contains(part), "{part} is not in:\n{text}");
     }
@@ -176,5 +176,67 @@ fn version_and_completion_need_no_engine() {
             output.status.success() && String::from_utf8_lossy(&output.stdout).contains("wharfie"),
             "{shell}"
         );
+    }
+}
+
+#[test]
+fn a_shell_completes_commands_and_services() {
+    let folder = Folder::new("complete");
+    let compose = "services: {web: {image: a}, worker: {image: a}, db: {image: a}}";
+    std::fs::write(folder.0.join("compose.yaml"), compose).expect("written");
+    let complete = |words: &[&str]| {
+        let mut command = folder.command(&[&["--", "wharfie"], words].concat());
+        let output = command
+            .env("WHARFIE_COMPLETE", "fish")
+            .output()
+            .expect("it runs");
+        assert_eq!(stderr(&output), "");
+        let text = String::from_utf8_lossy(&output.stdout).into_owned();
+        Vec::from_iter(
+            text.lines()
+                .filter_map(|line| line.split('\t').next())
+                .map(str::to_owned),
+        )
+    };
+    assert_eq!(complete(&["roll"]), ["rollout"]);
+    assert_eq!(complete(&["logs", "w"]), ["web", "worker"]);
+    assert_eq!(complete(&["-f", "missing.yaml", "logs", "w"]), [""; 0]);
+}
+
+#[test]
+fn near_misses_in_files_are_named() {
+    let folder = Folder::new("near-misses");
+    let config = |compose: &str, variables: &str| {
+        std::fs::write(folder.0.join("compose.yaml"), compose).expect("written");
+        std::fs::write(folder.0.join(".env"), variables).expect("written");
+        let output = folder.wharfie(&["config"]);
+        String::from_utf8_lossy(&output.stdout).into_owned() + &stderr(&output)
+    };
+    let web = "services:\n  web:\n    image: a\n";
+    let cases = [
+        (
+            format!("{web}    command: run\u{a0}now\n"),
+            "",
+            "compose.yaml:4:17: this is a no-break space",
+        ),
+        (
+            format!("{web}    restart:\u{a0}always\n"),
+            "",
+            "no-break space",
+        ),
+        (
+            format!("name: магазин\n{web}"),
+            "",
+            "is named after its directory",
+        ),
+        (
+            format!("{web}    user: $A-$B\n"),
+            "A=one\rB=two\r",
+            "user: one-two\n",
+        ),
+    ];
+    for (compose, variables, expected) in cases {
+        let output = config(&compose, variables);
+        assert!(output.contains(expected), "{expected} is not in:\n{output}");
     }
 }

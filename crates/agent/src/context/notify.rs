@@ -356,6 +356,7 @@ mod tests {
                 project: "shop".to_owned(),
                 id: id.to_owned(),
                 what: Change::Ended,
+                exit_code: Some(0),
             });
             notify.reports.borrow().are_routine_since(before)
         };

@@ -1,6 +1,7 @@
 //! The HTTP proxy of this node: its process, and what it has to know.
 
 mod certificates;
+mod check;
 mod config;
 mod connect;
 mod findings;
@@ -58,6 +59,7 @@ pub(crate) struct IngressManager {
     lookups: Lookups,
     /// The last routes, with what they were made from.
     table: Mutex<Option<(TableSources, Arc<Table>)>>,
+    good_probes: check::GoodProbes,
 }
 
 /// The sources of the cluster's routes.
@@ -95,6 +97,7 @@ impl IngressManager {
             listening: OnceCell::new(),
             reached: Mutex::default(),
             table: Mutex::default(),
+            good_probes: check::GoodProbes::default(),
         })
     }
 

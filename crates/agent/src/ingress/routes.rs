@@ -23,7 +23,7 @@ use wharfie_core::ingress::{
 use wharfie_core::{Stack, desired::Definition};
 
 use super::certificates::Wanted;
-use super::{IngressManager, connect, ports, sleep};
+use super::{IngressManager, check, connect, ports, sleep};
 use crate::context::{PORT_OWNER_PATH, Puts};
 use crate::handler::reply;
 use crate::json::Json;
@@ -35,6 +35,8 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
     Router::new()
         .route("/v1/ingress", get(show).put(set).delete(release))
+        .route("/v1/ingress/check", get(check::check))
+        .route(check::PATH, post(check::probe))
         .route("/v1/ingress/explain", get(explain_url))
         .route("/v1/ingress/hosts", post(allow))
         .route("/v1/stacks/{name}/routes", post(check_labels))
@@ -57,7 +59,7 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
 }
 
 async fn show(State(manager): State<Arc<IngressManager>>) -> Json<IngressStatus> {
-    Json(manager.status())
+    Json(manager.status().await)
 }
 
 async fn set(
@@ -357,6 +359,7 @@ impl IngressManager {
             tls: route.tls,
             targets: route.targets.iter().map(ToString::to_string).collect(),
             tasks: route.targets.iter().map(tasks).sum(),
+            urls: Vec::new(),
             filters: route.filters.clone(),
         }
     }
@@ -372,7 +375,7 @@ impl IngressManager {
         services
     }
 
-    fn status(&self) -> IngressStatus {
+    async fn status(&self) -> IngressStatus {
         let Some(settings) = self.context.ingress_settings() else {
             return IngressStatus::default();
         };
@@ -380,12 +383,15 @@ impl IngressManager {
         let services = self.known_services(&table);
         let ignored = table.ignored.iter().map(ToString::to_string);
         let clashes = table.clashes.iter().map(ToString::to_string);
+        let stored = self.certificates.stored().await;
+        let line = |route: &Route| IngressLine {
+            urls: route.urls(&settings, |host| {
+                stored.is_secure(host, settings.acme.as_ref())
+            }),
+            ..self.line(route, &services)
+        };
         IngressStatus {
-            routes: table
-                .routes
-                .iter()
-                .map(|r| self.line(r, &services))
-                .collect(),
+            routes: table.routes.iter().map(line).collect(),
             notes: clashes
                 .chain(ignored)
                 .chain(table.old_proxy.describe(&settings.labels))

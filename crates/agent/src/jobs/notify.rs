@@ -56,18 +56,25 @@ impl ProblemWatcher {
         let snapshot = manager.context.snapshot();
         let mut problems = alarm::problems(&snapshot);
         problems.extend(self.overdue.clone());
-        let begun = problems
-            .iter()
-            .filter(|(key, _)| !self.known.contains_key(key))
-            .map(|(key, n)| (key, n.clone()));
-        // The next run of an overdue job tells its own result.
-        let ended = self
-            .known
-            .iter()
-            .filter(|(key, n)| !problems.contains_key(key) && n.event != alarm::OVERDUE);
-        for ((receiver, ..), notice) in begun.chain(ended.map(|(key, n)| (key, n.recovery()))) {
+        let mut notices = Vec::new();
+        for (key, problem) in &problems {
+            if self.known.remove(key).is_none() {
+                notices.push((key.0.clone(), problem.clone()));
+            }
+        }
+        for (key, problem) in std::mem::take(&mut self.known) {
+            // The next run of an overdue job tells its own result.
+            if problem.event == alarm::OVERDUE {
+                continue;
+            }
+            match alarm::resolution(&snapshot, &problem) {
+                Some(notice) => notices.push((key.0, notice)),
+                None => drop(problems.insert(key, problem)),
+            }
+        }
+        for (receiver, notice) in notices {
             if alarm::is_sender(&snapshot, &notice) && !manager.context.is_closing() {
-                send(&manager.context, receiver.clone(), vec![notice]);
+                send(&manager.context, receiver, vec![notice]);
             }
         }
         self.known = problems;

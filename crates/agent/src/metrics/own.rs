@@ -25,20 +25,22 @@ const STATUS_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 type Column<T> = (&'static str, &'static str, fn(&T) -> Option<Value>);
 
 #[rustfmt::skip]
-const NODE_METRICS: [Column<NodeSnapshot>; 5] = [
+const NODE_METRICS: [Column<NodeSnapshot>; 6] = [
     ("wharfie_cluster_node_up", "1 if the node answers this one.", |n| Some(n.reachable.into())),
     ("wharfie_cluster_node_engine_up", "1 if the node reaches its Engine.", |n| Some(report(n)?.engine_away.is_none().into())),
     ("wharfie_cluster_node_store_writable", "1 if the node can write its store.", |n| Some((!report(n)?.unwritable).into())),
+    ("wharfie_cluster_node_disk_nearly_full", "1 if the disk of the Engine or of the state is nearly full.", |n| Some(report(n)?.disks.iter().any(|d| d.shortage().is_some()).into())),
     ("wharfie_cluster_node_network_faults", "Problems with networks on the node.", |n| Some(report(n)?.network_faults.len().into())),
     ("wharfie_cluster_node_clock_skew_seconds", "How far the node's clock is ahead.", |n| n.reachable.then(|| Value::milliseconds(n.skew))),
 ];
 
 #[rustfmt::skip]
-const SERVICE_METRICS: [Column<Tasks>; 4] = [
+const SERVICE_METRICS: [Column<Tasks>; 5] = [
     ("wharfie_service_tasks_desired", "Tasks that should run.", |t| Some(t.desired.into())),
     ("wharfie_service_tasks_running", "Tasks that run on nodes that answer.", |t| Some(t.running.len().into())),
     ("wharfie_service_tasks_unhealthy", "Running tasks whose health check fails.", |t| Some(t.unhealthy.into())),
     ("wharfie_service_tasks_failing", "Tasks that are being repaired, or wait for their host.", |t| Some(t.failing.into())),
+    ("wharfie_service_tasks_crash_looping", "Tasks that crash again and again.", |t| Some(t.crash_looping.into())),
 ];
 
 #[rustfmt::skip]
@@ -82,6 +84,7 @@ struct Tasks {
     running: BTreeSet<u32>,
     unhealthy: usize,
     failing: usize,
+    crash_looping: usize,
 }
 
 /// The tasks of the services that a client sees, by stack and service.
@@ -108,6 +111,13 @@ fn tasks<'s>(snapshot: &'s ClusterSnapshot, view: &View) -> BTreeMap<(&'s str, &
             if let Some(tasks) = all.get_mut(&(c.project.as_str(), c.service.as_str())) {
                 tasks.running.insert(c.number);
                 tasks.unhealthy += usize::from(c.health == Health::Unhealthy);
+            }
+        }
+        for (stack, loops) in &report.crash_loops {
+            for found in loops {
+                if let Some(tasks) = all.get_mut(&(stack.as_str(), service_of(&found.task))) {
+                    tasks.crash_looping += 1;
+                }
             }
         }
         for (stack, troubles) in &report.troubles {

@@ -1,6 +1,7 @@
 //! Observes this node: the Engine's events, and the report that all nodes read.
 
 mod anonymous;
+mod disks;
 mod engine;
 mod event_cache;
 mod report;

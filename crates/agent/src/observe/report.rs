@@ -9,7 +9,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
 use wharfie_core::displaced::DISPLACED_LEVEL;
-use wharfie_core::report::{Report, ReportedImage};
+use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_host::Engine;
 
 use super::Observer;
@@ -74,6 +74,7 @@ struct EngineCache {
     host: Option<Report>,
     images: Option<Vec<ReportedImage>>,
     volumes: Option<Arc<BTreeSet<String>>>,
+    disks: Option<Vec<DiskUsage>>,
     anonymous: AnonymousWatch,
     /// Devices of routes, with the Engine's network if the device is its bridge.
     devices: BTreeMap<String, Option<String>>,
@@ -172,7 +173,7 @@ async fn observe_loop(
         let resync = Duration::from_millis(context.settings.borrow().resync);
         if Instant::now() >= next_resync {
             // An event may have been missed, so images and volumes are listed again.
-            (cache.images, cache.volumes) = (None, None);
+            (cache.images, cache.volumes, cache.disks) = (None, None, None);
             next_resync = Instant::now() + resync;
         }
         let Some(engine) = engines.borrow_and_update().clone() else {
@@ -205,6 +206,15 @@ async fn observe_loop(
             .filter_map(|s| s.shown());
         let troubled = shown.filter(|s| !s.troubles.is_empty());
         new.unwritable = context.is_unwritable().await;
+        let is_disk_short = last.disks.iter().any(|disk| disk.shortage().is_some());
+        if cache.disks.is_none() || is_disk_short {
+            let of_engine = new.disks.iter().map(|disk| disk.path.clone());
+            let state = context.state_dir().display().to_string();
+            let measured = super::disks::measure(of_engine.chain([state]).collect()).await;
+            cache.disks = Some(measured.unwrap_or_else(|| last.disks.clone()));
+        }
+        new.disks = cache.disks.clone().unwrap_or_default();
+        new.crash_loops = observer.stacks.crash_loops(&new);
         new.routes = crate::network::host_routes();
         new.bridges = cache.bridges(&engine, &new.routes).await;
         new.own = Arc::new(observer.networks.own_addresses());
@@ -236,6 +246,9 @@ async fn observe_loop(
             0 => resync,
             left => FIRST_RECHECK_PAUSE * 2_u32.pow(END_RECHECKS - left),
         };
+        let loop_end = observer.stacks.crashes().next_end(now());
+        let until = |end: i64| Duration::from_millis((end - now()).max(0).unsigned_abs());
+        let pause = loop_end.map_or(pause, |end| until(end).min(pause));
         rechecks = rechecks.saturating_sub(1);
         next = (Instant::now() + pause).max(earliest);
     }

@@ -137,21 +137,25 @@ fn differences(old: &States, new: &States, time: i64) -> Vec<Event> {
 impl Rest {
     fn states(&self) -> States {
         let mut states = States::new();
-        let mut add =
-            |kind: &'static str, id: &str, [name, stack, node]: [&str; 3], state: String| {
-                let [name, stack, node] = [name, stack, node].map(str::to_owned);
-                states.insert(
-                    (kind, id.to_owned()),
-                    Event {
-                        time: 0,
-                        kind: kind.to_owned(),
-                        name,
-                        stack,
-                        node,
-                        state,
-                    },
-                );
-            };
+        let mut add = |kind: &'static str,
+                       id: &str,
+                       [name, stack, node]: [&str; 3],
+                       state: String,
+                       oneoff| {
+            let [name, stack, node] = [name, stack, node].map(str::to_owned);
+            states.insert(
+                (kind, id.to_owned()),
+                Event {
+                    time: 0,
+                    kind: kind.to_owned(),
+                    name,
+                    stack,
+                    node,
+                    state,
+                    oneoff,
+                },
+            );
+        };
         for stack in self
             .stacks
             .workers()
@@ -163,11 +167,18 @@ impl Rest {
                 &stack.name,
                 [&stack.name, &stack.name, ""],
                 format!("revision {}", stack.revision),
+                false,
             );
         }
         for node in self.context.nodes.remaining() {
             let state = if node.may_answer() { "up" } else { "down" };
-            add("node", &node.name, [&node.name, "", ""], state.to_owned());
+            add(
+                "node",
+                &node.name,
+                [&node.name, "", ""],
+                state.to_owned(),
+                false,
+            );
             let report = self.context.nodes.report_of(&node);
             for container in report.iter().flat_map(|report| &report.containers) {
                 add(
@@ -175,6 +186,7 @@ impl Rest {
                     &container.id,
                     [&container.name, &container.project, &node.name],
                     container.condition().to_owned(),
+                    container.oneoff,
                 );
             }
         }
@@ -208,7 +220,7 @@ impl Rest {
         Box::pin(futures_util::stream::unfold(sources, next))
     }
 
-    /// The latest recorded events that a user sees, the newest first.
+    /// The latest recorded events that a user sees, the newest first. The containers of jobs would crowd out all others.
     pub(crate) fn recent_events(&self, who: &Principal, count: usize) -> Vec<Event> {
         let owners = self.context.access.owners();
         let viewer = Viewer::new(&owners, who);
@@ -217,7 +229,7 @@ impl Rest {
             .iter()
             .flat_map(|recording| recording.recent.iter().rev());
         events
-            .filter(|event| is_visible(event, &viewer))
+            .filter(|event| !event.oneoff && is_visible(event, &viewer))
             .take(count)
             .cloned()
             .collect()
@@ -306,6 +318,7 @@ mod tests {
             stack: String::new(),
             node: String::new(),
             state: "up".to_owned(),
+            oneoff: false,
         };
         let recording = Recording {
             epoch: 1,

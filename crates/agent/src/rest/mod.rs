@@ -9,6 +9,8 @@ mod idempotency;
 mod openapi;
 mod pages;
 mod problem;
+#[cfg(test)]
+mod round_trips;
 mod route;
 mod table;
 mod visible;

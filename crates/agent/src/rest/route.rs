@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use axum::http::Method;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::visible::Filter;
 
@@ -105,7 +107,15 @@ pub(super) struct Route {
     pub(super) answer: Answer,
     pub(super) filter: Option<Filter>,
     pub(super) versioned: Option<Versioned>,
+    /// The types of its body and its answer.
+    #[cfg(test)]
+    pub(super) messages: Vec<super::round_trips::MessageType>,
 }
+
+/// A body or an answer. One side writes it, and the other reads it.
+pub(super) trait Message: JsonSchema + Serialize + DeserializeOwned {}
+
+impl<T: JsonSchema + Serialize + DeserializeOwned> Message for T {}
 
 fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
     generator.subschema_for::<T>()
@@ -132,7 +142,18 @@ impl Route {
             answer: Answer::Json(schema::<()>),
             filter: None,
             versioned: None,
+            #[cfg(test)]
+            messages: Vec::new(),
         }
+    }
+
+    /// Notes a type for the tests.
+    #[cfg_attr(not(test), expect(unused_mut))]
+    fn with_message<T: Message>(mut self) -> Self {
+        #[cfg(test)]
+        self.messages
+            .push(super::round_trips::MessageType::of::<T>());
+        self
     }
 
     pub(super) fn needs(self, need: Need) -> Self {
@@ -169,26 +190,28 @@ impl Route {
         Self { query, ..self }
     }
 
-    pub(super) fn body<T: JsonSchema>(self) -> Self {
+    pub(super) fn body<T: Message>(self) -> Self {
         let body: Option<MakeSchema> = Some(schema::<T>);
-        Self { body, ..self }
+        Self { body, ..self }.with_message::<T>()
     }
 
-    pub(super) fn answers<T: JsonSchema>(self) -> Self {
-        self.answer(Answer::Json(schema::<T>))
+    pub(super) fn answers<T: Message>(self) -> Self {
+        self.answer(Answer::Json(schema::<T>)).with_message::<T>()
     }
 
-    pub(super) fn lists<T: JsonSchema>(self) -> Self {
+    pub(super) fn lists<T: Message>(self) -> Self {
         self.answer(Answer::List(schema::<Vec<T>>))
+            .with_message::<T>()
     }
 
     /// Answers with one JSON message per line.
-    pub(super) fn lines<T: JsonSchema>(self) -> Self {
+    pub(super) fn lines<T: Message>(self) -> Self {
         self.streams::<T>("application/x-ndjson")
     }
 
-    pub(super) fn streams<T: JsonSchema>(self, media_type: &'static str) -> Self {
+    pub(super) fn streams<T: Message>(self, media_type: &'static str) -> Self {
         self.answer(Answer::Other(media_type, schema::<T>))
+            .with_message::<T>()
     }
 
     pub(super) fn answer(self, answer: Answer) -> Self {

@@ -11,8 +11,8 @@ use wharfie_api::access::*;
 use wharfie_api::director::{DirectorTable, SetDirector};
 use wharfie_api::dns::*;
 use wharfie_api::ingress::{
-    AllowHost, CertifiedName, ConnectTo, ExplainUrl, ImportedCertificate, IngressStatus, LabelNote,
-    SetIngress,
+    AllowHost, CertifiedName, CheckRoutes, ConnectTo, ExplainUrl, ImportedCertificate,
+    IngressStatus, LabelNote, RouteFinding, SetIngress,
 };
 use wharfie_api::jobs::*;
 use wharfie_api::network::*;
@@ -83,6 +83,8 @@ fn between_nodes() -> Vec<Route> {
         "/v1/secrets/compare",
         "/v1/job-ballots",
         "/v1/job-output",
+        "/v1/outcomes",
+        "/v1/ingress/probe",
         "/v1/ingress/ports",
         "/v1/ingress/usage",
         "/v1/networks/listeners",
@@ -168,6 +170,10 @@ fn of_stacks() -> Vec<Route> {
             .needs(Deploy(Payload::Definition)).read_only().query::<DataOf>().body::<Definition>().answers::<Option<String>>(),
         get("/v1/stacks/{name}/history", "stack history", "Versions of a stack, the latest first")
             .needs(See).lists::<Version>(),
+        get("/v1/stacks/{name}/previous", "stack previous", "Exit codes and last lines of removed containers")
+            .needs(See).query::<outcomes::OfService>().answers::<outcomes::Outcomes>(),
+        get("/v1/stacks/{name}/failures", "stack failures", "Exit codes, health checks and last lines of failing containers")
+            .needs(See).query::<outcomes::Within>().answers::<outcomes::Outcomes>(),
         get("/v1/stacks/{name}/definition", "stack definition", "The desired state, with the values of variables")
             .needs(Change).query::<OfVersion>().answers::<Object>(),
         get("/v1/stacks/{name}/rollout", "rollout status", "Progress of rollouts")
@@ -286,6 +292,8 @@ fn of_networks() -> Vec<Route> {
             .body::<SetIngress>().versioned(INGRESS, ingress::SETTINGS),
         delete("/v1/ingress", "ingress release", "Deletes the proxy's settings")
             .versioned(INGRESS, ingress::SETTINGS),
+        get("/v1/ingress/check", "ingress check", "Connects from every node to the tasks behind routes, and checks certificates")
+            .filtered(visible::by_stack).query::<CheckRoutes>().answers::<Vec<RouteFinding>>(),
         get("/v1/ingress/explain", "ingress explain", "Which route serves a URL")
             .query::<ExplainUrl>().answers::<wharfie_api::ingress::Explained>(),
         post("/v1/ingress/hosts", "ingress allow", "Lets a stack use a host name of another owner, or ends that")

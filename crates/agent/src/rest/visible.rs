@@ -7,7 +7,7 @@ use wharfie_access::{Object, Owners, Principal};
 pub(super) type Filter = fn(&mut Value, &Viewer<'_>);
 
 /// Fields of a node's report that say nothing about stacks. The filter drops all others that it does not know.
-const HOST_FIELDS: [&str; 13] = [
+const HOST_FIELDS: [&str; 14] = [
     "time",
     "version",
     "level",
@@ -19,6 +19,7 @@ const HOST_FIELDS: [&str; 13] = [
     "engine_labels",
     "engine_away",
     "leaving",
+    "disks",
     "images",
     "containers",
 ];

@@ -248,6 +248,8 @@ impl StackManager {
         let tokens = self.secrets.identity.token_issuer();
         let context = Arc::clone(&self.context);
         let leave = move |id: &str| context.drain_container(id);
+        let is_taken_down = self.context.cache.stack(stack).is_none();
+        let keep = self.outcome_keeper(engine, is_taken_down);
         let context = ExecuteContext {
             project,
             seen,
@@ -257,6 +259,7 @@ impl StackManager {
             elsewhere: Some(&elsewhere),
             addresses: Some(&addresses),
             leave: if drains { Some(&leave) } else { None },
+            before_removal: Some(&keep),
             contents: Some(&contents),
             tokens: Some(&tokens),
             start: Some(&start),

@@ -9,10 +9,12 @@ mod builds;
 mod decide;
 mod fan_out;
 mod history;
+mod kept_logs;
 mod leave;
 mod local;
 mod maintenance;
 mod needs;
+mod outcomes;
 mod placement;
 mod plan;
 mod reconcile;
@@ -68,6 +70,9 @@ pub(crate) struct StackManager {
     /// Warnings about edits made on this node that a concurrent edit overwrote, by stack. A warning is removed when the
     /// stack is edited again.
     overwritten: Mutex<BTreeMap<String, String>>,
+    /// Recent crashes of this node's containers.
+    crashes: Mutex<wharfie_core::crashes::Crashes>,
+    logs_were_kept: tokio::sync::Notify,
 }
 
 /// Key under which this node stores the task history of a stack.
@@ -91,6 +96,8 @@ impl StackManager {
             workers: Mutex::default(),
             waiting: Mutex::default(),
             overwritten: Mutex::default(),
+            crashes: Mutex::default(),
+            logs_were_kept: tokio::sync::Notify::new(),
         });
         let replica = &manager.context.replica;
         let rebooted = manager.note_boot()?;
@@ -267,6 +274,9 @@ pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
         .route("/v1/stacks/{name}/plan", post(plan::plan))
         .route("/v1/stacks/{name}/history", get(history::history))
         .route("/v1/stacks/{name}/definition", get(history::definition))
+        .route("/v1/stacks/{name}/previous", get(outcomes::previous))
+        .route("/v1/stacks/{name}/failures", get(outcomes::failures))
+        .route(outcomes::PATH, post(outcomes::own))
         .route("/v1/stacks/{name}/share", post(fan_out::share))
         .route("/v1/stacks/{name}/placement", post(maintenance::explain))
         .route(

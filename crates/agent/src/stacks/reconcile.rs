@@ -322,7 +322,13 @@ impl StackManager {
     pub(crate) fn happened(&self, event: &WatchEvent) {
         self.context.notify.engine_event(event);
         match event {
-            WatchEvent::Container { project, id, what } => {
+            WatchEvent::Container {
+                project,
+                id,
+                what,
+                exit_code,
+            } => {
+                self.count_crash(id, *what, *exit_code);
                 let worker = self.lock().get(project).cloned();
                 worker.inspect(|worker| worker.happened(id, *what));
             }
@@ -387,19 +393,11 @@ impl StackManager {
             name: worker.name.clone(),
             revision: state.revision,
             services: stack.active.iter().cloned().collect(),
-            replicas: std::collections::BTreeMap::new(),
             halted: stack.halted.iter().cloned().collect(),
             troubles: with_waits(heal::troubles(stack, &controller.history), state),
-            ended: Vec::new(),
             trouble: state.trouble.clone(),
-            stays: None,
-            tied: Vec::new(),
-            pods: Vec::new(),
-            sleep: Vec::new(),
-            node: String::new(),
             home: stack.home.clone(),
-            adopted: std::collections::BTreeMap::new(),
-            builds: std::collections::BTreeMap::new(),
+            ..StackInfo::default()
         });
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
             self.context.notify.revision(&worker.name);

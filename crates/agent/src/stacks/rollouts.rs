@@ -175,7 +175,7 @@ fn requested_step(
     let assignment = controller.assignments.get(service).unwrap_or(&none);
     let stack = controller.stack.as_deref().cloned().unwrap_or_default();
     let step = match change {
-        Change::Pause => rollout::pause(service, assignment, "it was asked to pause"),
+        Change::Pause => rollout::pause(service, assignment, rollout::USER_PAUSE),
         Change::Resume => rollout::resume(service, assignment),
         Change::Undo => rollout::undo(&stack, service, assignment, rollout::USER_REQUEST, now()),
     };

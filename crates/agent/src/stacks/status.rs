@@ -7,12 +7,13 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::failure::Failure;
-use wharfie_api::{Node, StackInfo};
+use wharfie_api::{Node, NodeState, StackInfo};
 use wharfie_core::desired::service_of;
 use wharfie_core::heal::Trouble;
+use wharfie_core::rollout::Phase;
 use wharfie_core::schedule::{self, Cluster, Tasks};
 use wharfie_core::snapshot::{self, StackEntry};
-use wharfie_core::{ClusterSnapshot, pod};
+use wharfie_core::{ClusterSnapshot, Stack, pod};
 
 use super::StackManager;
 use crate::handler::error_response;
@@ -90,6 +91,37 @@ fn pods(entry: &StackEntry, nodes: &[Node]) -> Vec<String> {
     each.collect()
 }
 
+/// Why rollouts are paused, by service.
+fn paused_rollouts(entry: &StackEntry) -> BTreeMap<String, String> {
+    let paused = entry
+        .assignments
+        .iter()
+        .filter_map(
+            |(service, assignment)| match &assignment.rollout.as_ref()?.phase {
+                Phase::Paused(why) => Some((service.clone(), why.clone())),
+                _ => None,
+            },
+        );
+    paused.collect()
+}
+
+/// The secrets and configs of a stack, each with the services that use it.
+fn secrets(stack: &Stack) -> BTreeMap<String, Vec<String>> {
+    let mut all = BTreeMap::<_, Vec<_>>::new();
+    for service in stack
+        .services()
+        .filter_map(|s| stack.project.any_service(s))
+    {
+        for (kind, used) in [("secret", &service.secrets), ("config", &service.configs)] {
+            for reference in used {
+                let users = all.entry(format!("{kind} {}", reference.source));
+                users.or_default().push(service.name.clone());
+            }
+        }
+    }
+    all
+}
+
 /// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait. A single node has no
 /// `cluster`.
 fn describe(
@@ -136,12 +168,33 @@ fn describe(
     let revision = shown.as_ref().map_or(0, |s| s.revision);
     let trouble = shown.as_ref().and_then(|s| s.trouble.clone());
     let mut troubles = shown.map(|s| s.troubles).unwrap_or_default();
-    for node in nodes.iter().filter(|n| !n.me && n.may_answer()) {
-        let report = manager.context.nodes.report_of(node);
-        let of = report.and_then(|r| r.troubles.get(name).cloned());
-        troubles.extend(of.unwrap_or_default());
+    let mut crash_loops = Vec::new();
+    let volumes = entry.stack.project.volumes.values();
+    let mut volumes: BTreeMap<_, Vec<_>> = volumes.map(|v| (v.name.clone(), Vec::new())).collect();
+    for node in nodes
+        .iter()
+        .filter(|n| n.me || n.state != NodeState::Removed)
+    {
+        let Some(report) = manager.context.nodes.report_of(node) else {
+            continue;
+        };
+        for (volume, holders) in &mut volumes {
+            let has_it = report.volumes.iter().any(|all| all.contains(volume));
+            holders.extend(has_it.then(|| node.name.clone()));
+        }
+        if !node.me && node.may_answer() {
+            troubles.extend(report.troubles.get(name).into_iter().flatten().cloned());
+        }
+        if node.me || node.may_answer() {
+            crash_loops.extend(report.crash_loops.get(name).into_iter().flatten().cloned());
+        }
     }
     let (ended, troubles): (Vec<_>, Vec<_>) = troubles.into_iter().partition(|t| t.attempts == 0);
+    crash_loops.retain(|found| {
+        let is_desired = entry.stack.active.contains(service_of(&found.task));
+        let has_ended = ended.iter().any(|trouble| trouble.task == found.task);
+        is_desired && !has_ended && !entry.stack.halted.contains(&found.task)
+    });
     let mut whole: Vec<String> = trouble.into_iter().chain(reasons).collect();
     whole.extend(short(&entry, &running, &ended));
     Some(StackInfo {
@@ -156,6 +209,10 @@ fn describe(
             .collect(),
         halted: entry.stack.halted.iter().cloned().collect(),
         troubles,
+        crash_loops,
+        paused_rollouts: paused_rollouts(&entry),
+        volumes,
+        secrets: secrets(&entry.stack),
         ended: ended
             .into_iter()
             .filter(|t| !t.waits)

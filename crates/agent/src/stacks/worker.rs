@@ -197,7 +197,11 @@ impl StackWorker {
                 self.rechecks.store(RECHECKS, Ordering::SeqCst);
             }
             // The Engine updates its lists before it sends these.
-            Change::Removed | Change::Renamed | Change::Unwell | Change::Other => {}
+            Change::Removed
+            | Change::Renamed
+            | Change::Unwell
+            | Change::OutOfMemory
+            | Change::Other => {}
         }
         if what != Change::Signalled {
             self.wake.notify_one();

@@ -129,7 +129,7 @@ async fn failed_connections_are_explained() {
     cluster.net.set("beta", NodeState::Down);
     let (status, body) = refusal("beta", "engine").await;
     assert!(
-        status == "502" && body.contains("node beta is away since 2026-11-1"),
+        status == "502" && body.contains("node beta has been down since 2026-11-1"),
         "{status} {body}"
     );
     cluster.net.stop_answering("gamma");
@@ -267,7 +267,7 @@ async fn changes_for_an_unreachable_node_are_deferred() {
         .await
         .unwrap();
     let noted = noted.expect("the answer says that the request is deferred");
-    assert!(noted.contains("node beta is away since"), "{noted}");
+    assert!(noted.contains("node beta has been down since"), "{noted}");
 }
 
 #[tokio::test]

@@ -1,13 +1,14 @@
 //! `wharfie completion`.
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 use wharfie_api::failure::Failure;
 
-use crate::cli::Cli;
 use crate::output;
 
 /// Prints the completion script of a shell.
+///
+/// It completes commands and options, and the names of services, stacks, nodes, jobs and secrets.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie completion bash > /etc/bash_completion.d/wharfie\n  source <(wharfie completion zsh)"
@@ -20,8 +21,7 @@ pub(crate) struct Completion {
 
 impl Completion {
     pub(crate) fn run(&self) -> Result<(), Failure> {
-        let mut text = Vec::new();
-        clap_complete::generate(self.shell, &mut Cli::command(), "wharfie", &mut text);
-        Ok(output::print(&String::from_utf8_lossy(&text))?)
+        let script = crate::complete::script(self.shell)?;
+        Ok(output::print(&String::from_utf8_lossy(&script))?)
     }
 }

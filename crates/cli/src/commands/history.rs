@@ -1,7 +1,6 @@
 //! `wharfie history`.
 
 use clap::Args;
-use jiff::Timestamp;
 use wharfie_api::Version;
 use wharfie_api::failure::Failure;
 
@@ -47,10 +46,9 @@ impl History {
         }
         let mut table = Table::new(20, ["REVISION", "WHEN", "COMMAND", "CHANGES"]);
         for version in &versions {
-            let when = Timestamp::from_millisecond(version.time).unwrap_or_default();
             table.row([
                 version.id.clone(),
-                when.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+                wharfie_api::time::show(version.time),
                 version.command.clone(),
                 changes(version),
             ]);

@@ -271,17 +271,24 @@ async fn list(context: &Context, format: &Listing) -> Result<(), Failure> {
     for job in all {
         let (last, state) = job
             .last
-            .map(|run| (run.run, run.state.word().to_owned()))
+            .map(|run| (show_instant(&run.run), run.state.word().to_owned()))
             .unwrap_or_default();
         table.row([
             job.name,
             job.schedule,
-            job.held.or(job.next).unwrap_or_default(),
+            job.held
+                .or(job.next.as_deref().map(show_instant))
+                .unwrap_or_default(),
             last,
             state,
         ]);
     }
     Ok(output::print(&table.render())?)
+}
+
+fn show_instant(instant: &str) -> String {
+    let time = instant.parse().map(jiff::Timestamp::as_millisecond);
+    time.map_or_else(|_| instant.to_owned(), wharfie_api::time::show)
 }
 
 fn show_history(runs: &[RunInfo], format: &Listing) -> Result<(), Failure> {

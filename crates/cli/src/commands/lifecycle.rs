@@ -39,6 +39,12 @@ async fn ask_agent(
     let control = Control::acting_for(context, &target.name, None).await?;
     let seen = control.observe_name(&target.name).await?;
     let (intent, plan) = make(target, &seen, services)?;
+    if seen.containers.is_empty() && !is_known(&control, &target.name).await? {
+        output::warn(&format!(
+            "project {:?} has no containers; `wharfie ls -a` lists the projects",
+            target.name
+        ));
+    }
     let progress = context.progress();
     let mut interrupts = Interrupts::listen()?;
     let loaded = target.loaded.as_ref();
@@ -49,6 +55,13 @@ async fn ask_agent(
             Err(Failure::Interrupted(Message::new("interrupted; completed steps stay in effect")))
         }
     }
+}
+
+/// Whether a project has containers on any node, or a desired state.
+async fn is_known(control: &Control, project: &str) -> Result<bool, Failure> {
+    let path = format!("/v1/stacks/{}", wharfie_api::percent_encode(project));
+    let is_desired = control.read::<serde_json::Value>(&path).await.is_some();
+    Ok(is_desired || !control.containers(project).await?.is_empty())
 }
 
 /// Containers that were named individually. Commands change them directly through the Engine. If an

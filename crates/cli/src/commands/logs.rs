@@ -6,8 +6,10 @@ use std::time::Duration;
 use clap::Args;
 use jiff::Timestamp;
 use wharfie_api::failure::Failure;
+use wharfie_api::outcomes::Outcomes;
 use wharfie_compose::job::{is_job, jobs_of};
 use wharfie_core::State;
+use wharfie_core::outcome::{ContainerOutcome, retain_since_down};
 
 use super::pick::{self, Selection};
 use crate::context::Context;
@@ -18,15 +20,21 @@ use crate::output::{style, warn, when};
 use crate::signals::Interrupts;
 
 /// Shows the output of the containers of a project.
+///
+/// The last lines of replaced and removed containers are marked "(old)". They are left out with --tail, and if the
+/// project was taken down since.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie logs                     all output so far\n  wharfie logs -f --tail 10 web    the last lines of a service, and new ones\n  wharfie logs -t --since 42m"
+    after_help = "Examples:\n  wharfie logs                     all output so far\n  wharfie logs -f --tail 10 web    the last lines of a service, and new ones\n  wharfie logs --previous web      why a container that is gone failed\n  wharfie logs -t --since 42m"
 )]
 #[allow(clippy::struct_excessive_bools)] // each one is a flag
 pub(crate) struct Logs {
     /// Follow the output
     #[arg(short, long)]
     follow: bool,
+    /// Show only containers that were replaced or removed in the last 7 days
+    #[arg(long, conflicts_with = "follow")]
+    previous: bool,
     /// Number of lines from the end of each container's output, or "all"
     #[arg(short = 'n', long, default_value = "all", value_name = "LINES", value_parser = parse_tail)]
     tail: Tail,
@@ -75,6 +83,9 @@ fn parse_tail(text: &str) -> Result<Tail, String> {
 
 impl Logs {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        if self.previous {
+            return self.show_previous(context).await;
+        }
         let (control, selection) = pick::select(context, &self.services).await?;
         let containers = self.containers(&control, &selection).await?;
         let project = selection.target().and_then(|target| target.project());
@@ -88,29 +99,101 @@ impl Logs {
                 job.name
             ));
         }
-        let style = LogStyle {
-            prefix: !self.no_log_prefix,
-            colour: !self.no_color && style::stdout_has_colour(),
-        };
         let now = when::now_nanos();
-        let mut follow = LogFollower::new(
-            &control,
-            selection.project(),
-            StdioPrinter::stdio(style, true),
-            self.timestamps,
-        );
-        follow.set_time_range(self.since, self.until);
+        let mut follow = self.follower(&control, selection.project());
         containers
             .iter()
             .for_each(|c| follow.reserve_prefix(&c.name));
+        let mut removed = self.earlier_containers(context, &selection).await;
+        removed.retain(|old| containers.iter().all(|c| c.id != old.id));
+        let existing = if self.follow { &[][..] } else { &containers };
+        follow
+            .print_merged(existing, &removed, &self.options(false))
+            .await?;
         if !self.follow {
-            return follow.print_merged(&containers, &self.options(false)).await;
+            return Ok(());
         }
         follow.watch_events(now / 1_000_000_000);
         for c in &containers {
             follow.add_container(&c.node, &c.id, &c.name, &self.options(c.is_running()));
         }
         self.follow_until_end(&control, &selection, &mut follow, now)
+            .await
+    }
+
+    fn follower<'a>(&self, control: &'a Control, project: &str) -> LogFollower<'a> {
+        let style = LogStyle {
+            prefix: !self.no_log_prefix,
+            colour: !self.no_color && style::stdout_has_colour(),
+        };
+        let printer = StdioPrinter::stdio(style, true);
+        let mut follower = LogFollower::new(control, project, printer, self.timestamps);
+        follower.set_time_range(self.since, self.until);
+        follower
+    }
+
+    /// The removed containers of some services, or of all.
+    async fn removed(
+        &self,
+        context: &Context,
+        stack: &str,
+        services: &[String],
+    ) -> Result<Outcomes, Failure> {
+        let only = services.first().filter(|_| services.len() == 1);
+        let agent = context.agent();
+        let mut all = agent
+            .previous_containers(stack, only.map(String::as_str))
+            .await?;
+        all.containers.retain(|c| {
+            (services.is_empty() || services.contains(&c.service))
+                && self.index.is_none_or(|index| c.number == index)
+        });
+        Ok(all)
+    }
+
+    /// The predecessors of the selected containers, if an agent manages their Engine.
+    async fn earlier_containers(
+        &self,
+        context: &Context,
+        selection: &Selection,
+    ) -> Vec<ContainerOutcome> {
+        let Some(target) = selection.target().filter(|_| self.tail == Tail::All) else {
+            return Vec::new();
+        };
+        if let Some(host) = context.global.host.as_ref().filter(|host| !host.is_empty()) {
+            let info = context.agent().info().await.ok().flatten();
+            if info.is_none_or(|info| info.engine != *host) {
+                return Vec::new();
+            }
+        }
+        let removed = self
+            .removed(context, &target.name, &selection.services)
+            .await;
+        let mut removed = removed.unwrap_or_default().containers;
+        retain_since_down(&mut removed);
+        removed
+    }
+
+    async fn show_previous(&self, context: &Context) -> Result<(), Failure> {
+        let stack = context.stack(None)?;
+        // After `down` the agent may have ended.
+        let control = Control::acting(context).await?;
+        let removed = self.removed(context, &stack, &self.services).await?;
+        for why in &removed.missing {
+            warn(&format!("{why}: its lines are missing"));
+        }
+        if removed.containers.is_empty() {
+            let of = match self.services.is_empty() {
+                true => format!("project {stack:?}"),
+                false => self.services.join(", "),
+            };
+            warn(&format!(
+                "no container of {of} was removed in the last 7 days"
+            ));
+        }
+        let mut follower = self.follower(&control, &stack);
+        follower
+            .print_merged(&[], &removed.containers, &self.options(false))
             .await
     }
 

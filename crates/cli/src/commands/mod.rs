@@ -1,6 +1,7 @@
 //! The commands, one file each. A command is a struct of its options with a `run` method.
 
 pub(crate) mod access;
+mod addresses;
 pub(crate) mod agent;
 pub(crate) mod ambassador;
 pub(crate) mod attach;

@@ -40,6 +40,12 @@ impl Selection {
         let project = self.project();
         let of = Some(project).filter(|p| !p.is_empty());
         let mut containers = control.list(of, false).await?;
+        let is_by_name = self.target().is_some_and(|target| target.loaded.is_none());
+        if is_by_name && containers.is_empty() && self.services.is_empty() {
+            crate::output::warn(&format!(
+                "project {project:?} has no containers; `wharfie ls -a` lists the projects"
+            ));
+        }
         containers.retain(|c| self.includes(c));
         Ok(containers)
     }

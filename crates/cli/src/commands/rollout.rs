@@ -6,7 +6,7 @@ use wharfie_api::{Change, Rollout as Shown, RolloutChange};
 
 use crate::context::Context;
 use crate::output::table::Table;
-use crate::output::{self, Listing, when};
+use crate::output::{self, Listing};
 
 /// Shows and controls rollouts: the step-by-step update of a service to a new revision.
 ///
@@ -96,7 +96,6 @@ fn show(rollouts: &[Shown], format: &Listing) -> Result<(), Failure> {
             .filter_map(|r| serde_json::to_string(r).ok());
         return Ok(output::lines(lines)?);
     }
-    let zone = jiff::tz::TimeZone::system();
     let mut table = Table::new(0, ["SERVICE", "FROM", "TO", "STATE", "SINCE"]);
     for rollout in rollouts {
         let status = &rollout.status;
@@ -105,7 +104,7 @@ fn show(rollouts: &[Shown], format: &Listing) -> Result<(), Failure> {
             status.from.clone(),
             status.to.clone(),
             status.to_string(),
-            when::show(status.began / 1000, &zone),
+            wharfie_api::time::show(status.began),
         ]);
     }
     output::line(&table.render())

@@ -1,5 +1,7 @@
 //! `wharfie status`.
 
+use std::time::Duration;
+
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
@@ -25,7 +27,7 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let status = wharfie_api::status::Status::fetch(&context.agent()).await?;
+        let status = wharfie_api::status::Status::fetch(&context.agent(), Duration::ZERO).await?;
         let (nodes, stacks, up, running) = (
             &status.nodes,
             &status.stacks,

@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use jiff::Timestamp;
 use serde_json::{Map, Value};
 use wharfie_api::Client;
 use wharfie_api::TemplateInfo;
@@ -107,12 +106,11 @@ impl Ls {
         }
         let mut table = Table::new(20, ["NAME", "IMAGE", "REVISION", "WHEN"]);
         for template in templates {
-            let when = Timestamp::from_millisecond(template.time).unwrap_or_default();
             table.row([
                 template.name,
                 template.image,
                 template.revision.to_string(),
-                when.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+                wharfie_api::time::show(template.time),
             ]);
         }
         Ok(output::print(&table.render())?)

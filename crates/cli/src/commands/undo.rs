@@ -39,8 +39,14 @@ impl Undo {
         let what = What::Undo {
             to: self.to.clone(),
         };
+        let work = async {
+            let began = std::time::Instant::now();
+            let done = control.ask(&stack, what, None, &progress).await;
+            control.explain(&stack, began, &done, &progress).await;
+            done
+        };
         let revision = tokio::select! {
-            done = control.ask(&stack, what, None, &progress) => done?.revision,
+            done = work => done?.revision,
             () = interrupts.next() => {
                 progress.finish();
                 return Err(Failure::Interrupted(Message::new("interrupted; the agent continues to restore the stack")));

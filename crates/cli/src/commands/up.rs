@@ -1,6 +1,6 @@
 //! `wharfie up`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use clap::Args;
 use wharfie_api::failure::{Failure, Message};
@@ -245,7 +245,12 @@ pub(crate) async fn act(
             show_unchanged(&ready, &loaded.project, &options.services, &progress);
         }
         let work = bring_up(&control, loaded, options, &ready, &progress);
-        within(limit, work).await
+        let began = Instant::now();
+        let done = within(limit, work).await;
+        control
+            .explain(&loaded.project.name, began, &done, &progress)
+            .await;
+        done
     };
     tokio::select! {
         done = work => done?,
@@ -296,6 +301,10 @@ async fn bring_up(
         let info: Result<StackInfo, Failure> = control.agent().get(&path).await;
         let tied = info.map(|i| i.tied).unwrap_or_default();
         tied.iter().for_each(|t| progress.line(t));
+    }
+    if !options.no_start {
+        let addresses = super::addresses::describe(&control, &loaded.project).await;
+        addresses.iter().for_each(|line| progress.line(line));
     }
     Ok(())
 }

@@ -6,6 +6,7 @@ mod connect;
 mod container;
 mod direct;
 mod dry_run;
+mod explain;
 mod images;
 mod labels;
 mod owner;
@@ -44,6 +45,7 @@ use wharfie_api::{Durable, Explained, Fault, Message as Told, Node, Request, Sta
 use places::Places;
 use report::Reporter;
 
+pub(crate) use self::protect::near_miss;
 use crate::output::progress::{self, Progress};
 use crate::output::{self, warn};
 
@@ -197,6 +199,14 @@ impl Control {
         &self.agent
     }
 
+    /// An answer of the agent, if one manages the Engine and knows the path.
+    pub(crate) async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Option<T> {
+        match self.direct {
+            true => None,
+            false => self.agent.get(path).await.ok(),
+        }
+    }
+
     /// Sends a request to the agent and shows its progress. With `--dry-run` it shows the plan of every node instead.
     pub(crate) async fn act(
         &self,
@@ -316,7 +326,7 @@ impl Control {
             Some(wanted) if on < wanted => Err(Failure::TimedOut(Message::new(format!(
                 "the change is complete, but durable on {on} of {nodes} nodes only, not on {wanted}"
             )))
-            .help("`wharfie status` shows which nodes are away; they get the change when they are back")),
+            .help("`wharfie status` shows which nodes are down; they get the change when they are back")),
             None if on == nodes => Ok(()),
             _ => {
                 output::say(&format!("Desired state is durable on {on} of {nodes} nodes"));
@@ -570,6 +580,7 @@ impl Control {
             elsewhere: None,
             addresses: None,
             leave: None,
+            before_removal: None,
             contents: None,
             tokens: None,
             start: None,

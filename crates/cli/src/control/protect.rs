@@ -9,6 +9,36 @@ use wharfie_core::desired::Definition;
 use wharfie_core::secrets::{Kind, used};
 
 use super::{Control, place};
+use crate::output::warn;
+
+/// Secrets with more bytes are no passwords or tokens.
+const MAX_LINE_BYTES: u64 = 4096;
+
+/// Describes a content that is rarely meant as a secret.
+pub(crate) fn near_miss(content: &[u8]) -> Option<&'static str> {
+    match content {
+        [] => Some("is empty, and so is the secret"),
+        [line @ .., b'\r', b'\n'] if !line.contains(&b'\n') => {
+            Some("ends with CRLF, and many programs take the CR as part of the secret")
+        }
+        _ => None,
+    }
+}
+
+/// Warnings about the files and variables from which a project takes its secrets.
+fn near_misses(project: &Project) -> impl Iterator<Item = String> {
+    project.secrets.iter().filter_map(|(key, secret)| {
+        let is_short = |file: std::fs::Metadata| file.is_file() && file.len() <= MAX_LINE_BYTES;
+        let (source, content) = match project.environment.get(&secret.environment) {
+            Some(value) => (&secret.environment, value.clone().into_bytes()),
+            None if std::fs::metadata(&secret.file).is_ok_and(is_short) => {
+                (&secret.file, std::fs::read(&secret.file).ok()?)
+            }
+            None => return None,
+        };
+        Some(format!("secret {key}: {source} {}", near_miss(&content)?))
+    })
+}
 
 impl Control {
     /// Finds the external secrets and configs of a project, for `run`. It has the other contents itself.
@@ -62,6 +92,7 @@ impl Control {
     /// Replaces the contents of secrets and configs by what the agent will store. Without an agent they stay.
     pub(crate) async fn protect(&self, loaded: &mut Loaded) -> Result<(), Failure> {
         let project = &loaded.project;
+        near_misses(project).for_each(|warning| warn(&warning));
         if self.direct || wharfie_core::secrets::used_slots(project).is_empty() {
             return Ok(());
         }
@@ -87,5 +118,31 @@ impl Control {
             loaded.project.revisions = protected.revisions;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharfie_compose::model::FileObject;
+
+    use super::*;
+
+    #[test]
+    fn secrets_that_are_empty_or_end_with_crlf_are_named() {
+        let mut project = Project::default();
+        for (name, value) in [("A", ""), ("B", "pass\r\n"), ("C", "pass\n")] {
+            let secret = FileObject {
+                environment: name.to_owned(),
+                ..FileObject::default()
+            };
+            project.secrets.insert(name.to_lowercase(), secret);
+            project
+                .environment
+                .insert(name.to_owned(), value.to_owned());
+        }
+        let warnings = Vec::from_iter(near_misses(&project));
+        assert_eq!(warnings[0], "secret a: A is empty, and so is the secret");
+        assert!(warnings[1].starts_with("secret b: B ends with CRLF"));
+        assert_eq!(warnings.len(), 2);
     }
 }

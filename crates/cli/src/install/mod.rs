@@ -125,9 +125,7 @@ pub(crate) fn items(
             "/usr/local/share/fish/vendor_completions.d/wharfie.fish",
         ),
     ] {
-        let mut text = Vec::new();
-        clap_complete::generate(shell, &mut Cli::command(), "wharfie", &mut text);
-        items.push(Item::file(path, text));
+        items.push(Item::file(path, crate::complete::script(shell)?));
     }
     items.extend(man_pages()?);
     let list: String = items

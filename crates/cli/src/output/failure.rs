@@ -38,9 +38,9 @@ fn report_faults(faults: &Faults) {
     }
     match faults.0.len() {
         0 | 1 => {}
-        all @ 2..=MAX_FAULTS_SHOWN => say(&format!("{all} faults")),
+        all @ 2..=MAX_FAULTS_SHOWN => say(&format!("{all} errors")),
         all => say(&format!(
-            "{all} faults; the first {MAX_FAULTS_SHOWN} are shown"
+            "{all} errors; the first {MAX_FAULTS_SHOWN} are shown"
         )),
     }
 }

@@ -139,6 +139,14 @@ impl Progress {
         }
     }
 
+    /// Like [`Self::line`], but also in quiet mode.
+    pub(crate) fn important_line(&self, line: &str) {
+        match self.mode {
+            Mode::Quiet | Mode::Auto => say(line),
+            _ => self.line(line),
+        }
+    }
+
     /// Runs `write`, whose output appears above the display.
     pub(crate) fn above<T>(&self, write: impl FnOnce() -> T) -> T {
         let mut inner = self.inner();

@@ -267,7 +267,8 @@ async fn await_contact(mesh: Arc<Mesh>, peer: NodeId, token_key: String) {
             Some(Some(Ok(record))) => {
                 warn!(
                     peer = peer.short(),
-                    "a node has not finished its join within {grace:?}, and is no longer a member"
+                    "a node has not finished its join within {} s, and is no longer a member",
+                    grace.as_secs_f32()
                 );
                 mesh.update_members(&[record.key()]).await;
                 mesh.push(&[record]);

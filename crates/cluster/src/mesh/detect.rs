@@ -217,7 +217,10 @@ fn log_change(mesh: &Mesh, before: &Presence, after: &Presence, loss: Option<Los
     let timeout = mesh.setup.timing.failure_timeout;
     match [before, after].map(|p| p.liveness == Liveness::Down) {
         [false, true] => match loss {
-            Some(Loss::Silent) => info!("node {node} is down: no answer within {timeout:?}"),
+            Some(Loss::Silent) => info!(
+                "node {node} is down: no answer within {} s",
+                timeout.as_secs_f32()
+            ),
             Some(Loss::Left) => info!("node {node} is down: its agent has stopped"),
             None => info!("node {node} is down: other nodes report it, and there is no link to it"),
         },

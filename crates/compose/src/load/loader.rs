@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use super::{LoadOptions, Loaded, mark_of};
+use crate::advice::no_break_space;
 use crate::check::Findings;
 use crate::discover::{self, Found, Warnings};
 use crate::node::{Map, Mark, Node};
@@ -256,6 +257,7 @@ impl<'a> Loader<'a> {
         } else {
             self.display_path(path)
         };
+        let file = shown.display().to_string();
         let (index, text) = match self.sources.read(&self.options.file_system, path, shown) {
             Ok(read) => read,
             Err(fault) => {
@@ -263,6 +265,12 @@ impl<'a> Loader<'a> {
                 return None;
             }
         };
+        let mut lines = text.lines().zip(1..);
+        if let Some((line, column)) = lines.find_map(|(text, n)| Some((n, no_break_space(text)?))) {
+            self.warnings.insert(format!(
+                "{file}:{line}:{column}: this is a no-break space, and becomes part of the text; replace it if an ordinary space was meant"
+            ));
+        }
         match yaml::parse(&text, index) {
             Ok(documents) => Some(documents),
             Err(faults) => {
@@ -315,9 +323,27 @@ impl<'a> Loader<'a> {
             } else {
                 Ok(text.to_owned())
             };
-            match name.map(|n| discover::normalize_project_name(&n)) {
-                Ok(name) if !name.is_empty() => return Some(name),
-                Ok(_) => {}
+            match name {
+                Ok(written) => {
+                    let name = discover::normalize_project_name(&written);
+                    if written
+                        .chars()
+                        .any(|c| c.is_alphanumeric() && !c.is_ascii())
+                    {
+                        let place = self.sources.location(node.mark).map(|l| format!("{l}: "));
+                        let result = match name.as_str() {
+                            "" => "is named after its directory".to_owned(),
+                            name => format!("is named {name:?}"),
+                        };
+                        self.warnings.insert(format!(
+                            "{}names keep only a-z, 0-9, `-` and `_`, so project {written:?} {result}",
+                            place.unwrap_or_default()
+                        ));
+                    }
+                    if !name.is_empty() {
+                        return Some(name);
+                    }
+                }
                 Err(message) => {
                     self.fault(node.mark, message);
                     return None;

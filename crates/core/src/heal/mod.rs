@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(crate) use history::is_ended_by_host;
 pub use history::{Backoff, End, EngineEvents, Millis, Record, TaskHistory};
 pub use policy::Policy;
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Condition;
 
@@ -39,7 +40,7 @@ pub struct Healing {
 }
 
 /// A task that differs from the desired state, for people.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Trouble {
     /// The task, as `service/number`.
     pub task: String,

@@ -123,6 +123,29 @@ impl Route {
         matches!(&self.filters[..], [Filter::Text { text, .. }] if text == CLOSED_TEXT)
     }
 
+    /// The URLs at which browsers reach it. `is_secure` says whether a host name has a certificate, or gets one.
+    #[must_use]
+    pub fn urls(&self, settings: &Settings, is_secure: impl Fn(&str) -> bool) -> Vec<String> {
+        let path = self.rule.prefixes().and_then(|all| all.first().copied());
+        let path = path.filter(|path| !path.is_empty()).unwrap_or("/");
+        let url = |host: &str| {
+            let is_tls = match self.tls {
+                Tls::Any => settings.https != 0 && (settings.http == 0 || is_secure(host)),
+                tls => tls == Tls::Only,
+            };
+            match (is_tls, settings.http, settings.https) {
+                (true, _, 0) | (false, 0, _) => None,
+                (true, _, 443) => Some(format!("https://{host}{path}")),
+                (true, _, port) => Some(format!("https://{host}:{port}{path}")),
+                (false, 80, _) => Some(format!("http://{host}{path}")),
+                (false, port, _) => Some(format!("http://{host}:{port}{path}")),
+            }
+        };
+        let hosts = self.rule.hosts().into_iter().flatten();
+        let hosts = hosts.filter(|host| !host.starts_with("*.") && !self.targets.is_empty());
+        hosts.filter_map(url).collect()
+    }
+
     /// The stack that defines it. Empty for a route that an admin added.
     #[must_use]
     pub fn stack(&self) -> &str {

@@ -7,14 +7,17 @@ use wharfie_compose::job::format_instant;
 use wharfie_compose::model::Project;
 
 use super::{Job, Ledger, Outcome, RunState, Trigger};
-use crate::desired::service_of;
+use crate::desired::{service_of, task};
 use crate::heal::Millis;
 use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
+use crate::report::Report;
 use crate::schedule::Readiness;
-use crate::{ClusterSnapshot, extension};
+use crate::{ClusterSnapshot, Health, State, extension};
 
 /// The event of a job that should have started a run.
 pub const OVERDUE: &str = "job-overdue";
+/// The event of a service that cannot be healed.
+const SERVICE_FAILED: &str = "service-failed";
 /// Number of skipped runs in a row after which a job counts as stuck.
 const STUCK_RUNS: usize = 3;
 /// Number of repairs in a row after which a service counts as failing.
@@ -62,7 +65,7 @@ impl Notice {
     pub fn recovery(&self) -> Self {
         let (event, kind) = match self.event {
             "node-down" => ("node-recovered", "node"),
-            "service-failed" => ("service-recovered", "service"),
+            SERVICE_FAILED => ("service-recovered", "service"),
             _ => ("job-recovered", "job"),
         };
         Self {
@@ -192,33 +195,81 @@ pub fn problems(snapshot: &ClusterSnapshot) -> Problems {
             }
             continue;
         }
-        for (stack, troubles) in node.report.iter().flat_map(|r| &r.troubles) {
+        for (stack, service, why) in node.report.iter().flat_map(|r| failing_services(r)) {
             let Some(entry) = snapshot.stored.stacks.get(stack) else {
                 continue;
             };
-            for trouble in troubles
-                .iter()
-                .filter(|t| t.attempts >= FAILED_REPAIRS || t.attempts == 0 && !t.waits)
-            {
-                let service = service_of(&trouble.task);
-                let subject = format!("{stack}/{service}");
-                let text = format!(
-                    "service {subject} cannot be healed on {}: {}",
-                    node.name, trouble.reason
-                );
-                add_problem(
-                    &mut problems,
-                    receivers(&entry.stack.project, service),
-                    &Notice {
-                        event: "service-failed",
-                        subject,
-                        text,
-                    },
-                );
-            }
+            let subject = format!("{stack}/{service}");
+            let notice = Notice {
+                event: SERVICE_FAILED,
+                text: format!("service {subject} cannot be healed on {}: {why}", node.name),
+                subject,
+            };
+            let receivers = receivers(&entry.stack.project, service);
+            add_problem(&mut problems, receivers, &notice);
         }
     }
     problems
+}
+
+/// The services that fail on a node: stack, service and reason.
+fn failing_services(report: &Report) -> impl Iterator<Item = (&String, &str, String)> {
+    let troubles = report.troubles.iter().flat_map(|(stack, troubles)| {
+        let lasting = troubles
+            .iter()
+            .filter(|t| t.attempts >= FAILED_REPAIRS || t.attempts == 0 && !t.waits);
+        lasting.map(move |t| (stack, service_of(&t.task), t.reason.clone()))
+    });
+    let loops = report.crash_loops.iter().flat_map(|(stack, loops)| {
+        let loops = loops.iter();
+        loops.map(move |l| (stack, service_of(&l.task), l.to_string()))
+    });
+    troubles.chain(loops)
+}
+
+/// The notification for a lasting problem that [`problems`] no longer lists. `None` if it is too early to tell: failing
+/// tasks also vanish with their node, and receivers with their stack.
+#[must_use]
+pub fn resolution(snapshot: &ClusterSnapshot, problem: &Notice) -> Option<Notice> {
+    let subject = &problem.subject;
+    let ended = |event, text: String| Notice {
+        event,
+        subject: subject.clone(),
+        text,
+    };
+    let mut nodes = snapshot.nodes.iter().zip(&snapshot.places);
+    if problem.event != SERVICE_FAILED {
+        return match nodes.find(|(node, _)| node.name == *subject) {
+            Some((_, place)) if matches!(place.readiness, Readiness::Gone(_)) => None,
+            Some(_) => Some(problem.recovery()),
+            None => Some(ended("node-removed", format!("node {subject} was removed"))),
+        };
+    }
+    let (stack, service) = subject.split_once('/')?;
+    let is_desired = |entry: &&crate::snapshot::StackEntry| {
+        let mut tasks = (1..=entry.stack.count(service)).map(|n| task(service, n));
+        tasks.any(|task| !entry.stack.halted.contains(&task))
+    };
+    if snapshot
+        .stored
+        .stacks
+        .get(stack)
+        .filter(is_desired)
+        .is_none()
+    {
+        let text = format!("service {subject} was stopped or taken down");
+        return Some(ended("service-stopped", text));
+    }
+    let reachable = nodes.filter(|(node, _)| node.reachable);
+    let reports = reachable.filter_map(|(node, _)| node.report.as_ref());
+    let mut containers = reports.flat_map(|report| &report.containers);
+    let works = containers.any(|c| {
+        let is_ready = matches!(c.health, Health::None | Health::Healthy);
+        let has_finished = c.state == State::Exited && c.exit_code == Some(0);
+        let is_task = c.is_task() && c.project == stack && c.service == service;
+        is_task && (c.state == State::Running && is_ready || has_finished)
+    });
+    works.then(|| problem.recovery())
 }
 
 /// Whether this node sends a notification about a lasting problem. All nodes track them, and one is chosen by hash.

@@ -234,7 +234,7 @@ impl Surroundings for SnapshotSurroundings<'_> {
             .find(|n| !can_run(n) && nodes.values().any(|id| *id == n.id))
         {
             Some(node) => Err(Obstacle::Unavailable(format!(
-                "node {} is away, or its agent is too old for jobs",
+                "node {} is down, or its agent is too old for jobs",
                 node.name
             ))),
             None => Ok(nodes),

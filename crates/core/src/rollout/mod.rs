@@ -22,11 +22,12 @@ mod versions;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 pub use begin::begin;
 pub use observe::{Memory, ObservedTask};
-pub use status::{Refused, Status, USER_REQUEST, pause, resume, status, undo};
+pub use status::{Refused, Status, USER_PAUSE, USER_REQUEST, pause, resume, status, undo};
 pub use step::{Step, step};
 pub(crate) use versions::{replace_service, revision};
 
@@ -89,7 +90,8 @@ pub struct Version {
 }
 
 /// State of a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RolloutPhase")]
 #[serde(rename_all = "kebab-case", tag = "is", content = "why")]
 pub enum Phase {
     /// Tasks are being updated.

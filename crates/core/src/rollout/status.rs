@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::observe::NO_CONTAINER;
@@ -13,6 +14,9 @@ use crate::heal::Millis;
 
 /// Reason of a rollback that a user requested.
 pub const USER_REQUEST: &str = "it was asked for";
+
+/// Reason of a pause that a user requested.
+pub const USER_PAUSE: &str = "it was asked to pause";
 
 /// Why a rollout cannot do what a user asks.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -52,7 +56,7 @@ pub enum Refused {
 }
 
 /// Status of a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
     /// Service.
     pub service: String,

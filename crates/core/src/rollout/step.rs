@@ -329,7 +329,7 @@ impl StepBuilder<'_> {
     fn skip(&mut self, number: u32) {
         if self.next.skipped.insert(number) {
             self.notes.push(format!(
-                "rollout of {} does not wait for {}: its node is away; it is updated once the node is back",
+                "rollout of {} does not wait for {}: its node is down; it is updated once the node is back",
                 self.service,
                 task(self.service, number)
             ));

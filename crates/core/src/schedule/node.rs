@@ -47,7 +47,7 @@ impl Node {
 }
 
 /// Whether a node accepts tasks. Reasons are shown to users and begin with a verb, such as
-/// `is away since 12:30`.
+/// `has been down since 12:30`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Readiness {
     /// It accepts tasks.

@@ -149,7 +149,7 @@ pub(super) fn compare_ranks(best: Rank, next: Rank, service: &str) -> String {
     } else if best.tasks != next.tasks {
         "has the fewest tasks".to_owned()
     } else {
-        "is as suitable as any other node".to_owned()
+        "all nodes fit equally".to_owned()
     }
 }
 

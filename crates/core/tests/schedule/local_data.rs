@@ -53,7 +53,7 @@ fn a_task_waits_for_its_volume() {
         .insert("shop_data".to_owned(), "id-h2".to_owned());
     let waits = |world: &TestCluster, current| world.why(&db(1), current);
     for (readiness, why) in [
-        (gone(), "is away since 12:30"),
+        (gone(), "has been down since 12:30"),
         (unsure(), "is just away"),
         (
             Readiness::Drained,
@@ -343,8 +343,8 @@ fn pods_are_spread_and_move_as_a_whole() {
     assert_eq!(
         world.why(&two, now),
         [
-            "web/1 from a to c: a is away since 12:30",
-            "proxy/1 from a to c: a is away since 12:30",
+            "web/1 from a to c: a has been down since 12:30",
+            "proxy/1 from a to c: a has been down since 12:30",
             "web/2 stays on b",
             "proxy/2 stays on b",
         ]

@@ -43,7 +43,7 @@ fn tasks_are_spread_and_stay() {
     assert_eq!(
         world.why(&two, "web/1 a, web/2 b"),
         [
-            "web/1 from a to b: a is away since 12:30",
+            "web/1 from a to b: a has been down since 12:30",
             "web/2 stays on b"
         ]
     );
@@ -83,7 +83,7 @@ fn readiness() {
     world.nodes[1].readiness = gone();
     assert_eq!(
         world.why(&stack([replicated("web", 1)]), ""),
-        ["web/1: no node is ready: a is drained, b is away since 12:30"]
+        ["web/1: no node is ready: a is drained, b has been down since 12:30"]
     );
     let nobody = TestCluster::default();
     assert_eq!(
@@ -173,7 +173,9 @@ fn constraints() {
     };
     assert_eq!(
         why(&world, "node.labels.gpu==yes"),
-        ["web/1: no node satisfies node.labels.gpu == yes: a, b, c do not; d is away since 12:30"]
+        [
+            "web/1: no node satisfies node.labels.gpu == yes: a, b, c do not; d has been down since 12:30"
+        ]
     );
     assert_eq!(
         why(&world, "node.labels.gpu = yes"),
@@ -192,7 +194,9 @@ fn constraints() {
     arm.platform = "linux/s390x".to_owned();
     assert_eq!(
         world.why(&stack([arm.clone()]), "web/1 a"),
-        ["web/1: no node satisfies platform linux/s390x: a, b, c do not; d is away since 12:30"]
+        [
+            "web/1: no node satisfies platform linux/s390x: a, b, c do not; d has been down since 12:30"
+        ]
     );
     world.nodes[1].arch = String::new();
     assert_eq!(world.place(&stack([arm]), ""), "web/1 b");
@@ -447,7 +451,7 @@ fn global_services() {
     assert_eq!(
         world.why(&agent, "agent/1 a, agent/3 c"),
         [
-            "agent/1 on a: waits for its node, which is away since 12:30",
+            "agent/1 on a: waits for its node, which has been down since 12:30",
             "agent/2 on b: it runs on every node",
             "agent/3 stays on c"
         ]

@@ -28,7 +28,7 @@ pub(crate) fn node(name: &str) -> Node {
 }
 
 pub(crate) fn gone() -> Readiness {
-    Readiness::Gone("is away since 12:30".to_owned())
+    Readiness::Gone("has been down since 12:30".to_owned())
 }
 
 pub(crate) fn unsure() -> Readiness {

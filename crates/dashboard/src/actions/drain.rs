@@ -3,17 +3,16 @@
 use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
-use maud::html;
+use maud::{Markup, html};
 use wharfie_api::failure::Failure;
 use wharfie_api::percent_encode;
 use wharfie_api::{Drain, DrainedTask};
 use wharfie_core::desired::task;
 
-use super::plan::Description;
 use super::progress::{self, Outcome, Progress};
 use super::{confirmation, done, is_confirmed};
 use crate::feeds::Pace;
-use crate::html::Tone;
+use crate::html::{Tone, badge, empty, sentence, text};
 use crate::params::Scope;
 use crate::sse::Update;
 use crate::view::View;
@@ -47,15 +46,31 @@ pub(super) async fn drain(view: View) -> Result<Response, Failure> {
             Ok(Outcome::default())
         }));
     }
-    let plan = Description {
-        lines: tasks
-            .iter()
-            .map(|task| format!("{}: {}", task.stack, task.placement))
-            .collect(),
-        ..Description::default()
+    let (moves, stays): (Vec<_>, Vec<_>) = tasks.iter().partition(|task| task.placement.moves);
+    let body = html! {
+        @if tasks.is_empty() { (empty("the node has no tasks. It gets none while it is drained.")) }
+        (list("Moves", &moves))
+        (list("Stays", &stays))
+        (confirmation(&view, "drain", "Drain", &[]))
     };
-    let body = html! { (plan.render("the node has no tasks. It gets none while it is drained.")) (confirmation(&view, "drain", "Drain", &[])) };
     Ok(Update::dialog(&title, &body).into_response())
+}
+
+/// Tasks under a heading, each with its new node or the reason why it stays.
+fn list(heading: &str, tasks: &[&DrainedTask]) -> Markup {
+    html! {
+        @if !tasks.is_empty() {
+            h3 { (heading) }
+            ol.steps tabindex="0" aria-label=(heading) {
+                @for DrainedTask { stack, placement } in tasks {
+                    li {
+                        span { (text(&format!("{stack}/{}", placement.task))) @if !placement.moves { small { (sentence(&placement.why)) } } }
+                        @if let Some(node) = placement.node.as_ref().filter(|_| placement.moves) { (badge(Tone::Good, &format!("to {node}"))) }
+                    }
+                }
+            }
+        }
+    }
 }
 
 /// Waits until the tasks that can move have left the node, and those that ran there run on others.

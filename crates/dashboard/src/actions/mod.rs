@@ -5,6 +5,7 @@ mod drain;
 mod inspect;
 pub(crate) mod plan;
 pub(crate) mod progress;
+mod secrets;
 mod stack;
 mod users;
 
@@ -14,7 +15,7 @@ use serde_json::{Value, json};
 use wharfie_api::failure::Failure;
 use wharfie_api::percent_encode;
 
-use crate::html::{Tone, dialog_footer, form, notice, sentence};
+use crate::html::{Tone, dialog_footer, form, is_destructive, notice, sentence};
 use crate::sse::Update;
 use crate::view::View;
 use crate::{editor, files, terminal};
@@ -44,6 +45,7 @@ pub(crate) async fn perform(name: &str, view: View) -> Result<Response, Failure>
         "job-output" => inspect::job_output(&view).await?,
         "inspect" => inspect::container(&view).await?,
         "trace" => inspect::trace(&view).await?,
+        "create-secret" => secrets::create(&view).await?,
         "add-user" => users::add(&view).await?,
         "password" => users::set_password(&view).await?,
         "remove-user" => users::remove(&view).await?,
@@ -63,7 +65,11 @@ fn confirmation(view: &View, action: &str, label: &str, more: &[(&str, &str)]) -
         .pairs()
         .chain(more.iter().copied())
         .chain([(CONFIRMED, "yes")]);
-    dialog_footer(&form(action, fields, &html! { button.primary { (label) } }))
+    dialog_footer(&form(
+        action,
+        fields,
+        &html! { button.primary.danger[is_destructive(action)] { (label) } },
+    ))
 }
 
 /// The dialog after a change that takes no time.

@@ -1,8 +1,8 @@
 //! The progress of a change, in the dialog.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::response::Response;
@@ -26,6 +26,8 @@ const MAX_ROWS: usize = 200;
 pub(crate) struct Progress {
     rows: watch::Sender<Rows>,
     has_begun: Arc<AtomicBool>,
+    /// The last lines of the containers that have made the change fail.
+    cause: Arc<Mutex<String>>,
 }
 
 /// By subject: its place in the order of appearance, and its state.
@@ -97,7 +99,13 @@ impl Progress {
             Message::Failed { .. } => {}
         };
         let stack = wharfie_api::percent_encode(view.params.get("stack"));
+        let began = std::time::Instant::now();
         let changed = view.api.change_stack(&stack, request, follow).await;
+        if changed.is_err() && self.has_begun() {
+            let name = view.params.get("stack");
+            let cause = view.api.explain_failed_change(name, began.elapsed()).await;
+            *crate::lock(&self.cause) = cause.join("\n");
+        }
         changed.map_err(|faults| Failure::all(faults.into_iter().map(Failure::from)))
     }
 }
@@ -136,7 +144,6 @@ where
         )
     };
     sse::stream(async move |sink| {
-        let _sender = progress;
         let ended = loop {
             let update = Update::Patch(dialog(
                 &rows.borrow_and_update(),
@@ -157,6 +164,9 @@ where
             .failure
             .as_ref()
             .map_or_else(|| notice(Tone::Good, &html! { "Done." }), ui::failure);
+        let cause = crate::lock(&progress.cause).clone();
+        let result =
+            html! { (result) @if !cause.is_empty() { pre.output tabindex="0" { (text(&cause)) } } };
         let update = Update::Patch(
             html! { (dialog(&rows.borrow(), result, &outcome.next)) (outcome.patch) },
         );

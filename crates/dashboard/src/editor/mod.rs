@@ -59,8 +59,12 @@ fn form(name: &Markup, revision: u64, text: &str) -> Markup {
                     label for="source" { "Compose file" }
                     div.source {
                         div #gutter aria-hidden="true" {}
-                        textarea #source name="source" wrap="off" spellcheck="false" autocapitalize="none" placeholder=(EXAMPLE) aria-describedby="verdict" { (text) }
+                        div.layers {
+                            pre #highlighted aria-hidden="true" {}
+                            textarea #source name="source" wrap="off" spellcheck="false" autocapitalize="none" placeholder=(EXAMPLE) aria-describedby="verdict keys-hint" { (text) }
+                        }
                     }
+                    small #keys-hint { "Tab indents. To leave the text, press Escape and then Tab." }
                     details {
                         summary { "Variables" }
                         label { "Lines of a " code { ".env" } " file. They are not stored."
@@ -111,7 +115,7 @@ pub(crate) async fn check(view: &View) -> Result<Update, Failure> {
             true,
         ),
         Err(Failure::Invalid(faults)) => verdict(
-            &counted(faults.0.len(), "fault"),
+            &counted(faults.0.len(), "error"),
             &list_faults(&faults),
             false,
         ),

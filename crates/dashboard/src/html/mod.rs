@@ -116,7 +116,23 @@ pub(crate) fn button<'a>(
     action: &str,
     fields: impl IntoIterator<Item = (&'a str, &'a str)>,
 ) -> Markup {
-    form(action, fields, &html! { button { (label) } })
+    form(
+        action,
+        fields,
+        &html! { button.danger[is_destructive(action)] { (label) } },
+    )
+}
+
+/// The actions that stop or remove something.
+const DESTRUCTIVE: [&str; 4] = ["stop", "down", "drain", "remove-user"];
+
+pub(crate) fn is_destructive(action: &str) -> bool {
+    DESTRUCTIVE.contains(&action)
+}
+
+/// A link to a site of a user.
+pub(crate) fn external_link(url: &str) -> Markup {
+    html! { a href=(url) target="_blank" rel="noopener noreferrer" { (plain(url)) } }
 }
 
 /// The content of the dialog. The script opens the dialog when this arrives.

@@ -37,9 +37,19 @@ pub(super) async fn secrets(view: &View, _: &Status) -> Rendered {
             time(info.time),
         ]
     });
+    let example = if view.who.is_admin() {
+        "db_password"
+    } else {
+        "STACK/db_password"
+    };
+    let fields = html! {
+        label { "Name" input name="name" required autocomplete="off" autocapitalize="none" placeholder=(example); }
+        label { "Content" textarea name="content" rows="1" required autocomplete="new-password" spellcheck="false" autocapitalize="none" {} }
+        button.primary { "Create secret" }
+    };
     let body = html! {
-        (table(["Name", "Kind", "Used by", "Revision", "Changed"], rows, "no secrets or configs. `wharfie secret create` stores one."))
-        (pages)
+        div { (table(["Name", "Kind", "Used by", "Revision", "Changed"], rows, "no secrets or configs yet.")) (pages) }
+        @if view.may_deploy() { (section("New secret", &html! { div.card.fields { (form("create-secret", [], &fields)) } })) }
         p.muted { "The dashboard never shows contents. " (code("wharfie secret set NAME")) " changes one." }
     };
     Ok(Page::new("Secrets and configs", body))

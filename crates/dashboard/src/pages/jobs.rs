@@ -37,10 +37,8 @@ fn next_run(job: &JobInfo) -> Markup {
     }
 }
 
-pub(super) async fn list(view: &View, _: &Status) -> Rendered {
-    let jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
-    let (shown, pages) = paged(&jobs, &view.params);
-    let rows = shown.iter().map(|job| {
+pub(super) fn table_of(jobs: &[JobInfo]) -> Markup {
+    let rows = jobs.iter().map(|job| {
         let (stack, name) = job.name.split_once('/').unwrap_or_default();
         let last = html! { @if let Some(run) = &job.last { (state(run)) " " (instant(&run.run)) } };
         [
@@ -50,12 +48,17 @@ pub(super) async fn list(view: &View, _: &Status) -> Rendered {
             last,
         ]
     });
-    let jobs = table(
+    table(
         ["Job", "Schedule", "Next run", "Last run"],
         rows,
         "no jobs. `x-wharfie.schedule` turns a service into a job.",
-    );
-    Ok(Page::new("Jobs", html! { (jobs) (pages) }))
+    )
+}
+
+pub(super) async fn list(view: &View, _: &Status) -> Rendered {
+    let jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
+    let (shown, pages) = paged(&jobs, &view.params);
+    Ok(Page::new("Jobs", html! { (table_of(shown)) (pages) }))
 }
 
 pub(super) async fn job(view: &View, _: &Status) -> Rendered {

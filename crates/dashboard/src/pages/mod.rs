@@ -1,6 +1,7 @@
 //! The pages. They show only what a viewer may see.
 
 mod access;
+mod data;
 mod history;
 mod jobs;
 mod names;
@@ -61,7 +62,7 @@ macro_rules! route {
     };
 }
 
-pub(crate) static ROUTES: [Route; 21] = [
+pub(crate) static ROUTES: [Route; 23] = [
     route!("", "Overview", "", Rendered, overview::page),
     route!("stacks", "Stacks", "stacks", Rendered, stacks::list),
     route!("stack", "Stack", "stacks", Rendered, stacks::stack),
@@ -86,6 +87,8 @@ pub(crate) static ROUTES: [Route; 21] = [
     route!("routes", "Routes", "routes", Rendered, names::routes),
     route!("jobs", "Jobs", "jobs", Rendered, jobs::list),
     route!("job", "Job", "jobs", Rendered, jobs::job),
+    route!("volumes", "Volumes", "volumes", Rendered, data::volumes),
+    route!("images", "Images", "images", Rendered, data::images),
     route!("secrets", "Secrets", "secrets", Rendered, access::secrets),
     Route {
         is_for_admins: true,

@@ -1,15 +1,15 @@
 //! How services are reached from outside: names and LAN addresses, routes and certificates.
 
-use maud::html;
+use maud::{Markup, html};
 use wharfie_api::director::DirectorTable;
-use wharfie_api::ingress::{CertifiedName, IngressStatus};
+use wharfie_api::ingress::{CertifiedName, IngressLine, IngressStatus};
 use wharfie_api::status::{Status, counted};
 use wharfie_core::ingress::Tls;
 
 use super::Rendered;
 use crate::html::layout::Page;
 use crate::html::table::{matcher, paged, search, table};
-use crate::html::{Tone, badge, code, notice, section, sentence, text, time};
+use crate::html::{Tone, badge, code, external_link, notice, section, sentence, text, time};
 use crate::now;
 use crate::view::View;
 
@@ -55,6 +55,20 @@ pub(super) async fn names(view: &View, _: &Status) -> Rendered {
     Ok(Page::new("Names and LAN addresses", body))
 }
 
+/// The URLs of a route as links, or else its rule.
+pub(super) fn requests(route: &IngressLine) -> Markup {
+    html! { @if route.urls.is_empty() { (code(&route.requests)) } @for url in &route.urls { div { (external_link(url)) } } }
+}
+
+pub(super) fn ready_tasks(route: &IngressLine) -> Markup {
+    let tone = if route.tasks == 0 {
+        Tone::Warning
+    } else {
+        Tone::Good
+    };
+    html! { @if !route.targets.is_empty() { (badge(tone, &format!("{} ready", route.tasks))) } }
+}
+
 pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
     let mut ingress: IngressStatus = view.api.get("/v1/ingress").await?;
     let mut certificates: Vec<CertifiedName> = match view.who.is_admin() {
@@ -80,19 +94,11 @@ pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
             Tls::Only => "HTTPS",
             Tls::Never => "HTTP",
         };
-        let ready = badge(
-            if route.tasks == 0 {
-                Tone::Warning
-            } else {
-                Tone::Good
-            },
-            &format!("{} ready", route.tasks),
-        );
         [
-            code(&route.requests),
+            requests(route),
             text(protocols),
             code(&route.targets.join(", ")),
-            ready,
+            ready_tasks(route),
             text(&route.name),
         ]
     });

@@ -62,6 +62,7 @@ pub(super) async fn cards(view: &View, nodes: &[&Node]) -> Markup {
                     @if node.may_answer() {
                         (meter("CPU", latest.map(|rates| rates[0]), u64::from(cpus) * 1000))
                         (meter("Memory", latest.map(|rates| rates[1]), memory))
+                        (meter("Disk", node.report.iter().flat_map(|report| &report.disks).map(|disk| disk.used_percent.into()).max(), 100))
                         small { (counted(running, "container")) " · " (counted(cpus as usize, "core")) " · " (bytes::binary(memory)) }
                     } @else {
                         p.muted { "Since " (time(node.since)) ". Last known: " (counted(running, "running container")) "." }
@@ -105,13 +106,19 @@ pub(super) async fn node(view: &View, status: &Status) -> Rendered {
             reported(|report| format!("{} ({})", report.cpus, report.arch)),
         ),
         ("Memory", reported(|report| bytes::binary(report.memory))),
+        (
+            "Disks",
+            html! { @for disk in node.report.iter().flat_map(|report| &report.disks) {
+                div { (code(&disk.path)) ": " (disk.used_percent) " % used, " (bytes::binary(disk.bytes)) " in all" }
+            } },
+        ),
         ("Engine", reported(|report| report.engine.clone())),
         ("Wharfie", text(&node.version)),
         ("Labels", code(&labels.join(", "))),
         ("Id", code(node.id.get(..12).unwrap_or_default())),
     ]);
     let body = html! {
-        div { @if !problems.is_empty() { (overview::list_problems(view, &problems)) } }
+        div { @if !problems.is_empty() { (overview::list_problems(view, status, &problems)) } }
         div { @if node.may_answer() { (chart::usage(view, scope).await) } }
         (section(if node.may_answer() { "Containers" } else { "Containers, as last known" }, &tasks::table_of(view, &scope.select(&status.nodes))))
         (section("Details", &html! { div.card { (details) } }))
@@ -124,7 +131,7 @@ pub(super) async fn node(view: &View, status: &Status) -> Rendered {
     Ok(Page {
         parents: vec![(href("nodes", []), "Nodes".to_owned())],
         state: state(node),
-        actions: html! { @if view.who.is_admin() { (button(label, action, scope.fields())) } },
+        actions: html! { @if view.who.is_admin() && (node.drained || members(status).len() > 1) { (button(label, action, scope.fields())) } },
         ..Page::new(&node.name, body)
     })
 }

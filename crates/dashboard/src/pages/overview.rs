@@ -5,7 +5,7 @@ use wharfie_api::access::Event;
 use wharfie_api::status::{Problem, Status, Subject, counted, verdict};
 use wharfie_core::desired::service_of;
 
-use super::{Rendered, nodes, tasks};
+use super::{Rendered, nodes, stacks, tasks};
 use crate::html::layout::Page;
 use crate::html::{Tone, badge, button, code, empty, link, section, sentence, text, time};
 use crate::now;
@@ -36,7 +36,7 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     let body = html! {
         p #health .health.(tone) role="status" { strong { (verdict(&problems)) ":" } " " (facts) }
         div {
-            @if !problems.is_empty() { (section("Problems", &list_problems(view, &problems))) }
+            @if !problems.is_empty() { (section("Problems", &list_problems(view, status, &problems))) }
         }
         section {
             h2 { "Nodes" }
@@ -55,11 +55,11 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     Ok(Page::new("Overview", body))
 }
 
-pub(super) fn list_problems(view: &View, problems: &[Problem]) -> Markup {
+pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) -> Markup {
     html! {
         ul.card.problems {
             @for problem in problems.iter().take(MAX_PROBLEMS) {
-                @let (advice, actions) = remedy(view, problem);
+                @let (advice, actions) = remedy(view, status, problem);
                 li { div { p { (sentence(&problem.text)) } (advice) } div.actions { (actions) } }
             }
             @if problems.len() > MAX_PROBLEMS { li { p { (code("wharfie status")) " lists all " (problems.len()) "." } } }
@@ -68,31 +68,38 @@ pub(super) fn list_problems(view: &View, problems: &[Problem]) -> Markup {
 }
 
 /// Buttons that help, and the advice of `wharfie status` where they cannot.
-fn remedy(view: &View, problem: &Problem) -> (Markup, Markup) {
+fn remedy(view: &View, status: &Status, problem: &Problem) -> (Markup, Markup) {
     let open = |href: String, label: &str| html! { a.button href=(href) { (label) } };
+    let roll_back = |name: &str| {
+        let stack = status.stacks.iter().find(|stack| stack.name == name);
+        stack.map(stacks::roll_back_button).unwrap_or_default()
+    };
     let advice = html! { p.muted { (sentence(&problem.fix)) } };
     match &problem.subject {
         Subject::Node(name) => (
             advice,
             html! { @if view.params.get("node") != name { (open(Scope::of_node(name).href("node"), "Open node")) } },
         ),
-        Subject::Stack(stack) => {
+        Subject::Stack(stack) | Subject::Routes(stack) => {
             let scope = Scope::of_stack(stack);
             let buttons = html! {
                 (open(scope.href("logs"), "Logs"))
-                @if view.may_change(stack) { (open(scope.href("editor"), "Edit")) (button("Roll back", "undo", scope.fields())) }
+                @if view.may_change(stack) { (open(scope.href("editor"), "Edit")) (roll_back(stack)) }
             };
-            (html! {}, buttons)
+            (advice, buttons)
         }
         Subject::Task(stack, task) => {
             let scope = Scope::of_service(stack, service_of(task));
             let buttons = html! {
                 (open(scope.href("logs"), "Logs"))
-                @if view.may_change(stack) { (button("Restart", "restart", scope.fields())) (button("Roll back", "undo", [("stack", stack.as_str())])) }
+                @if view.may_change(stack) { (button("Restart", "restart", scope.fields())) (roll_back(stack)) }
             };
             (html! {}, buttons)
         }
-        Subject::Job => (html! {}, open(href("jobs", []), "Open jobs")),
+        Subject::Job(stack, job) => (
+            html! {},
+            open(Scope::of_service(stack, job).href("job"), "Open job"),
+        ),
         Subject::Cluster => (advice, html! {}),
     }
 }

@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
+use wharfie_api::jobs::JobInfo;
 use wharfie_api::status::{Problem, Status, Subject};
 use wharfie_api::{Node, Rollout, StackInfo};
 use wharfie_core::desired::service_of;
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::rollout::Phase;
 
-use super::{Rendered, overview, tasks};
+use super::{Rendered, jobs, names, overview, tasks};
 use crate::html::layout::Page;
 use crate::html::table::{matcher, paged, search, table};
 use crate::html::{Tone, badge, button, chart, code, form, link, notice, section, text};
@@ -57,6 +58,7 @@ impl Tally {
             .troubles
             .iter()
             .map(|trouble| &trouble.task)
+            .chain(stack.crash_loops.iter().map(|found| &found.task))
             .chain(&stack.ended);
         Self {
             desired: stack
@@ -78,6 +80,13 @@ impl Tally {
         }
     }
 
+    /// Counts all tasks of a stack. It is in trouble if anything in it is: a route, a job, a rollout.
+    fn of_stack(stack: &StackInfo, tasks: &[Task<'_>], troubled: &BTreeSet<&str>) -> Self {
+        let mut tally = Self::of(stack, "", tasks);
+        tally.has_trouble |= troubled.contains(stack.name.as_str());
+        tally
+    }
+
     fn tone(self) -> Tone {
         match self {
             _ if self.has_trouble => Tone::Bad,
@@ -96,8 +105,13 @@ impl Tally {
     }
 }
 
+fn troubled_stacks(problems: &[Problem]) -> BTreeSet<&str> {
+    let subjects = problems.iter().map(|problem| &problem.subject);
+    subjects.filter_map(Subject::stack).collect()
+}
+
 /// Some names of a set, in one line.
-fn some_of(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
+pub(super) fn some_of(names: impl IntoIterator<Item = impl AsRef<str>>) -> String {
     const MOST: usize = 4;
     let names: BTreeSet<String> = names
         .into_iter()
@@ -121,18 +135,15 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
         .stacks
         .iter()
         .filter(|stack| matches(&[&stack.name, &stack.services.join(" ")]));
-    let mut stacks: Vec<_> = found
-        .map(|stack| {
-            (
-                stack,
-                Tally::of(
-                    stack,
-                    "",
-                    by_stack.get(stack.name.as_str()).unwrap_or(&&[][..]),
-                ),
-            )
-        })
-        .collect();
+    let problems = status.problems(now());
+    let troubled = troubled_stacks(&problems);
+    let mut stacks = Vec::from_iter(found.map(|stack| {
+        let tasks = by_stack.get(stack.name.as_str()).copied();
+        (
+            stack,
+            Tally::of_stack(stack, tasks.unwrap_or_default(), &troubled),
+        )
+    }));
     stacks.sort_by_key(|&(stack, tally)| (!tally.has_trouble, &stack.name));
     let (shown, pages) = paged(&stacks, &view.params);
     let rows = shown.iter().map(|(stack, tally)| {
@@ -178,21 +189,21 @@ pub(crate) fn framed(view: &View, status: &Status, current: &str, body: Markup) 
             ]),
             false => parents = vec![(href("containers", []), "Containers".to_owned())],
         }
-        let may_enter = view.may_change(&c.project);
+        let may_enter = view.may_change(&c.project) && node.may_answer();
         let tabs = vec![
             ("task", "Summary", true),
             ("logs", "Logs", true),
-            ("terminal", "Terminal", may_enter),
+            ("terminal", "Terminal", may_enter && c.is_running()),
             ("files", "Files", may_enter),
         ];
         (scope.container, tasks::state(node, c), tabs)
     } else {
-        let state = Tally::of(
-            view.stack(status)?,
-            scope.service,
-            &scope.select(&status.nodes),
-        )
-        .badge();
+        let (stack, tasks) = (view.stack(status)?, scope.select(&status.nodes));
+        let state = match scope.service {
+            "" => Tally::of_stack(stack, &tasks, &troubled_stacks(&status.problems(now()))),
+            service => Tally::of(stack, service, &tasks),
+        };
+        let state = state.badge();
         if scope.service.is_empty() {
             let may_edit = view.may_change(scope.stack);
             (
@@ -239,9 +250,9 @@ async fn alerts(view: &View, status: &Status) -> Result<Markup, Failure> {
     let is_meant = |service: &str| scope.service.is_empty() || scope.service == service;
     let mut problems: Vec<Problem> = status.problems(now());
     problems.retain(|problem| match &problem.subject {
-        Subject::Stack(stack) => stack == scope.stack,
         Subject::Task(stack, task) => stack == scope.stack && is_meant(service_of(task)),
-        _ => false,
+        Subject::Job(stack, _) => stack == scope.stack && scope.service.is_empty(),
+        subject => subject.stack() == Some(scope.stack),
     });
     let rollouts: Vec<Rollout> = view.api.get(&view.stack_path("/rollout")).await?;
     let describe = |Rollout { status, .. }: &Rollout| {
@@ -268,14 +279,61 @@ async fn alerts(view: &View, status: &Status) -> Result<Markup, Failure> {
     };
     Ok(html! {
         div.alerts {
-            @if !problems.is_empty() { (overview::list_problems(view, &problems)) }
+            @if !problems.is_empty() { (overview::list_problems(view, status, &problems)) }
             @for rollout in rollouts.iter().filter(|rollout| !rollout.over && is_meant(&rollout.status.service)) { (notice(Tone::Warning, &describe(rollout))) }
         }
     })
 }
 
-fn lifecycle_buttons(scope: Scope<'_>) -> Markup {
-    html! { @for (label, action) in [("Start", "start"), ("Stop", "stop"), ("Restart", "restart")] { (button(label, action, scope.fields())) } }
+/// The buttons that would change something. Those of a stack with jobs also start and stop their schedules.
+fn lifecycle_buttons(scope: Scope<'_>, tasks: &[Task<'_>], has_jobs: bool) -> Markup {
+    let tasks = || tasks.iter().filter(|(_, c)| !c.oneoff);
+    let runs = tasks().any(|(_, c)| c.is_running());
+    let only_jobs = has_jobs && tasks().next().is_none();
+    html! {
+        @if only_jobs || tasks().any(|(_, c)| !c.is_running()) { (button("Start", "start", scope.fields())) }
+        @if runs { (button("Restart", "restart", scope.fields())) }
+        @if runs || only_jobs { (button("Stop", "stop", scope.fields())) }
+    }
+}
+
+/// Nothing if the stack has no earlier version.
+pub(super) fn roll_back_button(stack: &StackInfo) -> Markup {
+    html! { @if stack.revision > 1 { (button("Roll back", "undo", [("stack", stack.name.as_str())])) } }
+}
+
+/// The routes, jobs, volumes and secrets of a stack, as far as it has any.
+fn parts(status: &Status, stack: &StackInfo, jobs: &[JobInfo]) -> Markup {
+    let prefix = format!("{}/", stack.name);
+    let routes = Vec::from_iter(
+        status
+            .routes
+            .iter()
+            .filter(|route| route.name.starts_with(&prefix)),
+    );
+    let route_rows = routes.iter().map(|route| {
+        [
+            names::requests(route),
+            code(&route.targets.join(", ")),
+            names::ready_tasks(route),
+        ]
+    });
+    let volumes = stack
+        .volumes
+        .iter()
+        .map(|(name, nodes)| [text(name), text(&some_of(nodes))]);
+    let secrets = stack.secrets.iter().map(|(name, users)| {
+        let (kind, name) = name.split_once(' ').unwrap_or_default();
+        [text(name), text(kind), text(&some_of(users))]
+    });
+    html! {
+        @if !routes.is_empty() { (section("Routes", &table(["Requests", "Target", "Tasks"], route_rows, ""))) }
+        @if !jobs.is_empty() { (section("Jobs", &jobs::table_of(jobs))) }
+        div.pair {
+            @if !stack.volumes.is_empty() { (section("Volumes", &table(["Volume", "Nodes"], volumes, ""))) }
+            @if !stack.secrets.is_empty() { (section("Secrets and configs", &table(["Name", "Kind", "Used by"], secrets, ""))) }
+        }
+    }
 }
 
 pub(super) async fn stack(view: &View, status: &Status) -> Rendered {
@@ -302,13 +360,16 @@ pub(super) async fn stack(view: &View, status: &Status) -> Rendered {
         rows,
         "the stack has no services besides its jobs.",
     );
+    let mut jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
+    jobs.retain(|job| job.name.split('/').next() == Some(&stack.name));
     let body = html! {
         (alerts(view, status).await?)
         (section("Services", &services))
+        (parts(status, stack, &jobs))
         (chart::usage(view, scope).await)
         (section("Tasks", &tasks::table_of(view, &tasks)))
     };
-    let actions = html! { @if view.may_change(&stack.name) { (lifecycle_buttons(scope)) (button("Roll back", "undo", scope.fields())) (button("Take down", "down", scope.fields())) } };
+    let actions = html! { @if view.may_change(&stack.name) { (roll_back_button(stack)) (lifecycle_buttons(scope, &tasks, !jobs.is_empty())) (button("Take down", "down", scope.fields())) } };
     Ok(Page {
         actions,
         ..framed(view, status, "stack", body)?
@@ -330,7 +391,7 @@ pub(super) async fn service(view: &View, status: &Status) -> Rendered {
         (chart::usage(view, scope).await)
     };
     let scale = html! { input type="number" name="replicas" min="0" max=(crate::actions::MAX_REPLICAS) value=(replicas) required aria-label="Number of tasks"; button { "Scale" } };
-    let actions = html! { @if view.may_change(&stack.name) { (form("scale", scope.fields(), &scale)) (lifecycle_buttons(scope)) } };
+    let actions = html! { @if view.may_change(&stack.name) { (form("scale", scope.fields(), &scale)) (lifecycle_buttons(scope, &scope.select(&status.nodes), false)) } };
     Ok(Page {
         actions,
         ..framed(view, status, "service", body)?

@@ -4,13 +4,18 @@ use std::collections::BTreeSet;
 
 use maud::{Markup, html};
 use wharfie_api::Node;
-use wharfie_api::status::Status;
+use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
+use wharfie_api::status::{Status, Subject};
+use wharfie_core::Health;
 use wharfie_core::report::ReportedContainer;
 
-use super::{Rendered, stacks};
+use super::{Rendered, overview, stacks};
 use crate::html::layout::Page;
 use crate::html::table::{matcher, paged, search, table};
-use crate::html::{Tone, badge, button, chart, code, facts, link, notice, section, sentence};
+use crate::html::{
+    Tone, badge, button, chart, code, facts, link, notice, section, sentence, text, time,
+};
+use crate::now;
 use crate::params::Scope;
 use crate::view::View;
 
@@ -80,6 +85,39 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
     ))
 }
 
+/// State, exit code, restarts and the output of the health check, with the problems of its task.
+async fn condition(view: &View, status: &Status, node: &Node, c: &ReportedContainer) -> Markup {
+    let read = async { view.engine(node).await.ok()?.outcome(&c.id, 0).await.ok() };
+    let Ok(Some(outcome)) = tokio::time::timeout(NODE_RESPONSE_TIMEOUT, read).await else {
+        return html! {};
+    };
+    let subject = Subject::Task(c.project.clone(), outcome.task());
+    let mut problems = status.problems(now());
+    problems.retain(|problem| problem.subject == subject);
+    let health = match (outcome.failed_check(), c.health) {
+        (Some(output), _) => html! { pre.output tabindex="0" { (text(output.trim_end())) } },
+        (None, Health::Healthy) if c.is_running() => text("passes"),
+        (None, Health::Starting) if c.is_running() => text("no result yet"),
+        _ => html! {},
+    };
+    let reason = if outcome.out_of_memory {
+        " (out of memory)"
+    } else {
+        ""
+    };
+    let details = facts([
+        ("State", text(outcome.state.as_str())),
+        (
+            "Exit code",
+            html! { @if let Some(code) = outcome.exit_code { (code) (reason) } },
+        ),
+        ("Restarts", html! { (outcome.restarts) }),
+        ("Health check", health),
+        ("Created", time(outcome.created)),
+    ]);
+    html! { div.alerts { @if !problems.is_empty() { (overview::list_problems(view, status, &problems)) } div.card { (details) } } }
+}
+
 pub(super) async fn task(view: &View, status: &Status) -> Rendered {
     let (node, c) = view.task(status)?;
     let scope = Scope::of_task(node, c);
@@ -95,7 +133,7 @@ pub(super) async fn task(view: &View, status: &Status) -> Rendered {
         ("Image", code(&c.image)),
         (
             "Addresses",
-            html! { @for (network, address) in addresses { div { (code(address)) " on " (crate::html::text(network)) } } },
+            html! { @for (network, address) in addresses { div { (code(address)) " on " (text(network)) } } },
         ),
         (
             "Ports",
@@ -105,6 +143,7 @@ pub(super) async fn task(view: &View, status: &Status) -> Rendered {
         ("Id", code(c.id.get(..12).unwrap_or(&c.id))),
     ]);
     let body = html! {
+        div { (condition(view, status, node, c).await) }
         div {
             @if node.may_answer() { (chart::usage(view, scope).await) }
             @else { (notice(Tone::Warning, &sentence(&format!("{}. This is its last report.", node.unreachable_reason())))) }

@@ -361,8 +361,9 @@ impl Plan {
                     add(
                         Level::Fault,
                         format!(
-                            "{parent} has the wrong address {lost:?} for {name}: the correct one \
-                             is {addresses:?}"
+                            "{parent} has the wrong address {} for {name}: the correct one is {}",
+                            listed(lost),
+                            listed(addresses)
                         ),
                     );
                 }
@@ -424,9 +425,9 @@ impl Plan {
                     add(
                         Level::Fault,
                         format!(
-                            "{resolver} does not find {name} {shown} (code {}): the correct answer \
-                             is {addresses:?}",
-                            reply.rcode
+                            "{resolver} does not find {name} {shown} (code {}): the correct answer is {}",
+                            reply.rcode,
+                            listed(addresses)
                         ),
                     );
                 } else {
@@ -438,8 +439,10 @@ impl Plan {
                     add(
                         Level::Warning,
                         format!(
-                            "{resolver} has {found:?} for {name} {shown} and caches it for {ttl} s \
-                             more: the correct answer is {addresses:?}"
+                            "{resolver} has {} for {name} {shown} and caches it for {ttl} s \
+                             more: the correct answer is {}",
+                            listed(&found),
+                            listed(addresses)
                         ),
                     );
                 }
@@ -519,4 +522,13 @@ pub async fn parents(zone: &Name, resolver: SocketAddr, wait: Duration) -> Vec<S
         above = name.parent();
     }
     Vec::new()
+}
+
+/// Addresses, for a message.
+fn listed<'a>(addresses: impl IntoIterator<Item = &'a IpAddr>) -> String {
+    let texts: Vec<String> = addresses.into_iter().map(ToString::to_string).collect();
+    match texts.is_empty() {
+        true => "no address".to_owned(),
+        false => texts.join(", "),
+    }
 }

@@ -90,7 +90,7 @@ async fn delegation_and_resolution_are_checked() {
             none.at
         ),
         format!(
-            "fault: {} has the wrong address [127.0.0.7] for n1.apps.example.org.",
+            "fault: {} has the wrong address 127.0.0.7 for n1.apps.example.org.",
             stale.at
         ),
         format!(

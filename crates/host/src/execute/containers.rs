@@ -352,6 +352,7 @@ impl Executor<'_> {
                     .await?;
                 self.stop(old, timeout).await?;
             }
+            self.before_removal(old).await;
             engine.remove_only(old, renew_volumes, true).await?;
             self.assign_name(&id, name, old).await
         };
@@ -359,6 +360,7 @@ impl Executor<'_> {
             // The old container still exists. Remove the new one, so that there are not two of
             // them.
             if engine.inspect(old).await.is_ok() {
+                self.before_removal(&id).await;
                 let _ = engine.remove(&id, false, true).await;
             }
             return Err(error);

@@ -65,6 +65,8 @@ pub struct ExecuteContext<'a> {
     pub addresses: Option<&'a NetworkAssigner>,
     /// Drains a running container before it is stopped.
     pub leave: Option<&'a ContainerDrainer>,
+    /// Sees each container before it is removed.
+    pub before_removal: Option<&'a RemovalHook>,
     /// Contents of secrets and configs that the agent keeps.
     pub contents: Option<&'a StoredContents>,
     /// Signs the tokens of services with an identity.
@@ -77,6 +79,9 @@ pub struct ExecuteContext<'a> {
 
 /// Stops new connections to a container, given by id or name, and waits until it may be stopped.
 pub type ContainerDrainer = dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync;
+
+/// Saves what is worth keeping of a container, given by id.
+pub type RemovalHook = dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Starts a container in a special way, given its service and its name or id. Returns `None` if a
 /// plain start is enough.
@@ -377,6 +382,7 @@ impl Executor<'_> {
                         result => result?,
                     }
                 }
+                self.before_removal(id).await;
                 engine.remove_only(id, *volumes, true).await
             }
         }
@@ -463,6 +469,12 @@ impl Executor<'_> {
     pub(super) async fn drain(&self, container: &str) {
         if let Some(leave) = self.context.leave {
             self.step_slots.release_while(leave(container)).await;
+        }
+    }
+
+    async fn before_removal(&self, id: &str) {
+        if let Some(hook) = self.context.before_removal {
+            hook(id).await;
         }
     }
 

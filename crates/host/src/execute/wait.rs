@@ -93,6 +93,11 @@ impl Executor<'_> {
                 ContainerStateStatusEnum::RUNNING | ContainerStateStatusEnum::PAUSED
             );
             let health = state.health.and_then(|h| h.status);
+            // A replacement is known by its id until it gets the name of its predecessor.
+            let subject = match name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit()) {
+                true => format!("the new container of {service}"),
+                false => format!("container {name}"),
+            };
             match condition {
                 Condition::CompletedSuccessfully if ended && code == 0 => return Ok(()),
                 Condition::CompletedSuccessfully if ended => {
@@ -108,14 +113,14 @@ impl Executor<'_> {
                 }
                 _ if ended => {
                     return Err(Error::Wait(format!(
-                        "container {name} exited with code {code}; see its log with `wharfie logs`"
+                        "{subject} exited with code {code}; `wharfie logs {service}` shows its output"
                     )));
                 }
                 Condition::Started | Condition::Healthy => match health {
                     Some(HealthStatusEnum::HEALTHY) => return Ok(()),
                     Some(HealthStatusEnum::UNHEALTHY) => {
                         return Err(Error::Wait(format!(
-                            "container {name} is unhealthy; see its log with `wharfie logs`"
+                            "{subject} is unhealthy; `wharfie logs {service}` shows its output"
                         )));
                     }
                     Some(HealthStatusEnum::STARTING) => {}

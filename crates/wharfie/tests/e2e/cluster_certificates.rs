@@ -21,7 +21,7 @@ const SHOP: &str = concat!(
 );
 
 /// An authority that finds `example.org` through the cluster's own DNS server.
-struct Authority {
+pub(crate) struct Authority {
     machine: Client,
     pebble: Spawned,
     /// URL of its directory.
@@ -29,7 +29,7 @@ struct Authority {
 }
 
 impl Authority {
-    fn start(cluster: &Cluster, server: &Node) -> Self {
+    pub(crate) fn start(cluster: &Cluster, server: &Node) -> Self {
         let machine = cluster.lab().client("authority").unwrap();
         let (dir, own) = (machine.dir(), machine.address().to_string());
         let certified = rcgen::generate_simple_self_signed([own.clone()]).unwrap();
@@ -64,6 +64,22 @@ impl Authority {
             directory: add_renewal_info(&machine, &certified, directory),
             machine,
         }
+    }
+
+    /// The options of `ingress init` that select it.
+    pub(crate) fn options(&self) -> String {
+        let roots = self.machine.dir().join("server.pem");
+        format!(
+            "--acme-server {} --acme-roots {}",
+            self.directory,
+            roots.display()
+        )
+    }
+
+    /// The root of the certificates that it issues.
+    pub(crate) fn root(&self) -> String {
+        let url = format!("https://{}:15000/roots/0", self.machine.address());
+        self.machine.run("curl", ["-sSk", &url]).unwrap()
     }
 
     /// Gets a page over HTTPS from a node, and accepts only certificates below this root.
@@ -126,13 +142,7 @@ fn another_node_finishes_the_order_of_one_that_died() {
 
     h1.fails(2, "ingress init --acme nobody")
         .says(["is not a mail address"]);
-    let server = authority.machine.dir().join("server.pem");
-    let address = authority.machine.address();
-    let init = format!(
-        "ingress init --acme it@example.org --acme-server {} --acme-roots {}",
-        authority.directory,
-        server.display()
-    );
+    let init = format!("ingress init --acme it@example.org {}", authority.options());
     third.ok(init.as_str());
     wait_until(|| {
         ensure!(
@@ -143,8 +153,7 @@ fn another_node_finishes_the_order_of_one_that_died() {
         Ok(())
     });
     first.kill_agent();
-    let roots = format!("https://{address}:15000/roots/0");
-    let root = authority.machine.run("curl", ["-sSk", &roots]).unwrap();
+    let root = authority.root();
     says_shop(second, "shop.example.org", &root);
     says_shop(third, "shop.example.org", &root);
     let orders = authority.pebble.log().matches("orders in the db").count();

@@ -280,13 +280,13 @@ fn long_a_tie_breaker_decides_which_half_runs_singletons() {
 }
 
 /// A file system for a node's state that can be filled up.
-struct SmallDisk {
-    path: String,
+pub(crate) struct SmallDisk {
+    pub(crate) path: String,
 }
 
 impl SmallDisk {
     /// Moves a node's state there while its agent is stopped.
-    fn with_state_of(node: &Node) -> Self {
+    pub(crate) fn with_state_of(node: &Node) -> Self {
         let [_, (_, state)] = agent_env(&node.host);
         let path = state.to_str().unwrap().to_owned();
         node.stop_agent();
@@ -296,7 +296,7 @@ impl SmallDisk {
         Self { path }
     }
 
-    fn fill(&self, node: &Node) {
+    pub(crate) fn fill(&self, node: &Node) {
         let fill = "cat /dev/zero >$0/filler 2>/dev/null; true";
         node.program("sh", ["-c", fill, &self.path]).has_code(0);
     }

@@ -466,7 +466,7 @@ fn secondaries_transfer_and_serve_the_zone() {
     h2.fails(2, "dns import bad.zone").says([
         "bad.zone:2: `192.0.2` is not an IPv4 address",
         "bad.zone:4: ",
-        "has 2 faults: nothing was imported",
+        "has 2 errors: nothing was imported",
     ]);
     h2.write(
         "good.zone",

@@ -62,7 +62,7 @@ fn stacks_survive_the_death_of_agents() {
     for node in [h1, h2] {
         node.wait_to_see(h3, "down");
         let listed = node.ok("ps -A");
-        listed.says(["dying-web-1", "node h3 is skipped: it is away since"]);
+        listed.says(["dying-web-1", "node h3 is skipped: it has been down since"]);
         node.ok("status").says(["2 up of 3 nodes", "! node h3"]);
         node.fails(1, "status -q").says(["node h3"]);
         wait_until(|| {

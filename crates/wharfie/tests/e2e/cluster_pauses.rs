@@ -65,7 +65,7 @@ fn a_paused_or_damaged_node_keeps_its_containers() {
 
     // The replica gets a successor, which never becomes ready. The only task of `cache` gets none.
     node.with_frozen_agent(|| {
-        wait_for_log(other, &format!("node {name} is down: no answer within 3s"));
+        wait_for_log(other, &format!("node {name} is down: no answer within 3 s"));
         let running = wait_for_tasks(&cluster, 5);
         assert_eq!(
             running.iter().filter(|(task, _)| task == "cache-1").count(),

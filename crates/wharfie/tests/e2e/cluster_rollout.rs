@@ -94,17 +94,33 @@ fn an_update_runs_in_steps_and_rolls_back_by_itself() {
     // If the new tasks fail, the update is rolled back by itself, and `up` reports it.
     let bad = APP
         .replace("\"1\"", "\"3\"")
-        .replace("sleep 1000", "sh -c 'exit 7'");
+        .replace("sleep 1000", "sh -c 'echo unknown flag; exit 7'");
     h1.write("compose.yaml", &bad);
     let up = h1.fails(1, "up -d");
-    up.says(["the rollout of app was rolled back", "exited with code 7"])
-        .never_says("rollout resume");
+    up.says([
+        "the rollout of app was rolled back",
+        "exited with code 7",
+        "unknown flag",
+    ])
+    .never_says("rollout resume");
     wait_until(|| {
         ensure!(running_versions(&cluster, "rolled") == ["VERSION=2".to_owned()].into());
         run(6)
     });
     assert_eq!(rollout_state(h1).0, "rolled-back");
     h1.ok("history").says(["rollback"]);
+
+    // The output of the removed containers outlives them and their agents, and any node shows it.
+    for node in cluster.nodes() {
+        node.kill_agent();
+        node.start_agent();
+    }
+    cluster.wait_until_all_up();
+    let h3 = cluster.node(3);
+    h3.ok("logs --previous app")
+        .says(["unknown flag", "code 7"]);
+    h3.ok("logs app").says(["(old)", "unknown flag"]);
+    h3.ok("logs --tail 5 app").never_says("unknown flag");
 }
 
 #[test]

@@ -166,7 +166,7 @@ fn a_volume_moves_together_with_its_tasks() {
         ["moves_data", "h2", "local", "moves", "yes"]
     );
     h3.fails(4, "volume move moves_data h1")
-        .says(["node h2 is away"]);
+        .says(["node h2 has been down"]);
     h2.host.machine().heal().unwrap();
     cluster.wait_until_all_up();
     wait_until(|| check_both_run_on(&cluster, "moves", h2));

@@ -15,8 +15,8 @@ const SHOP: &str = "services:
     secrets: [key]
 secrets: {key: {environment: KEY}}
 ";
-const PAGES: &str = "stacks containers nodes networks names routes jobs secrets stack?stack=shop service?stack=shop&service=web \
-    history?stack=shop editor?stack=shop logs?stack=shop task?node=h1&container=shop-web-1 node?node=h1";
+const PAGES: &str = "stacks containers nodes networks names routes jobs secrets volumes images stack?stack=shop \
+    service?stack=shop&service=web history?stack=shop editor?stack=shop logs?stack=shop task?node=h1&container=shop-web-1 node?node=h1";
 const PASSWORD: &str = "correct horse battery";
 
 /// A session on the loopback of a node.
@@ -147,7 +147,13 @@ fn nobody_gets_in_without_a_link_and_roles_hold() {
     );
     let external = "stack=new&source={services: {a: {image: busybox, secrets: [typed]}}, secrets: {typed: {external: true}}}";
     root.posts(h1, "check", external, "wharfie secret create");
-    h1.ok("secret create typed --random 8");
+    root.posts(h1, "create-secret", "name=typed&content=", "no content");
+    root.posts(
+        h1,
+        "create-secret",
+        "name=typed&content=sesame",
+        "is stored",
+    );
     root.posts(h1, "check", external, "create container new-a-1");
     root.posts(
         h1,

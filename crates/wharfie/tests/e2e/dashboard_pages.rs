@@ -25,9 +25,10 @@ services:
     networks: [front, back]
     ports: ['8080:80']
     secrets: [db-password]
-  db: {<<: *base, command: httpd -f -h /etc, networks: [back]}
+  db: {<<: *base, command: httpd -f -h /etc, networks: [back], volumes: ['data:/data'], healthcheck: {test: echo accepting connections, interval: 5s}}
   backup: {<<: *base, command: echo 412 rows saved, networks: [back], x-wharfie: {schedule: "0 3 * * *"}}
 networks: {front: {}, back: {}}
+volumes: {data: {}}
 secrets: {db-password: {environment: PASSWORD}}
 "#;
 const WIKI: &str = "services:
@@ -190,16 +191,18 @@ fn browser_shows_every_page_to_everybody() {
         ("routes", "routes", "days"),
         ("jobs", "jobs", "succeeded"),
         ("secrets", "secrets", "mail-password"),
+        ("volumes", "volumes", "shop_data"),
+        ("images", "images", "busybox"),
         ("users", "users", "ada"),
         ("audit", "audit", "stack up"),
         ("logs", "logs?stack=shop", "cache is cold"),
         ("files", &format!("files?{task}"), "Copy out"),
-        ("task", &format!("task?{task}"), "Details"),
+        ("task", &format!("task?{task}"), "accepting connections"),
         ("node", "node?node=h1", "Details"),
     ] {
         all.visit(name, &format!("{home}{page}"), text);
     }
-    all.dialog("drain", "Drain", "moved from h1");
+    all.dialog("drain", "Drain", "Moves");
     all.visit(
         "job",
         &format!("{home}job?stack=shop&service=backup"),
@@ -240,10 +243,11 @@ fn browser_shows_every_page_to_everybody() {
     all.check("editor");
 
     all.browser.open(&home);
+    h3.host.machine().cut().unwrap();
+    all.browser.sees(".problems", "Node h3 has been down");
+    all.check("overview-node-down");
     h1.write("failing.yaml", FAILING);
     h1.run(["-p", LONG, "-f", "failing.yaml", "up", "-d"]);
-    h3.host.machine().cut().unwrap();
-    all.browser.sees(".problems", "Node h3 is away");
     all.browser.sees(".problems", "importer");
     all.check("overview-degraded");
     all.visit("stacks", &format!("{home}stacks"), "degraded");

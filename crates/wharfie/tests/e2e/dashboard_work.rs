@@ -66,7 +66,7 @@ fn browser_does_the_work_of_the_command_line() {
     browser.open(&home);
     browser.evaluate("window.isSamePage = true").unwrap();
     h2.host.machine().cut().unwrap();
-    browser.sees(".problems", "Node h2 is away");
+    browser.sees(".problems", "Node h2 has been down");
     browser.sees(".problems", "wharfie node rm h2");
     browser.sees(".nodes", "unreachable");
     browser.holds("window.isSamePage");
@@ -345,7 +345,8 @@ fn drains_a_node(browser: &Browser, node: &Node) {
     browser.click("Nodes");
     browser.click("h3");
     browser.click("Drain");
-    confirm(browser, "moved from h3", "Drain");
+    browser.sees("[aria-label=Moves]", "shop/web/");
+    confirm(browser, "Moves", "Drain");
     browser.sees(".name", "drained");
     let tasks = node.ok("ps -A");
     tasks

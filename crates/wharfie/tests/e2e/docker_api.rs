@@ -363,7 +363,7 @@ fn a_node_dies(cluster: &Cluster, docker: &Docker<'_>) {
     cluster.node(1).wait_to_see(node, "down");
     assert_eq!(docker.ok("ps -q --filter name=^c").lines().count(), 2);
     docker.run("info").says(["node h3 is left out"]);
-    docker.refused("logs c3", "node h3 is away");
+    docker.refused("logs c3", "node h3 has been down");
     // What happens while a node is away arrives when it is back.
     node.host
         .engine()

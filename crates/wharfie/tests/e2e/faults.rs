@@ -176,7 +176,7 @@ fn invalid_files_are_refused_before_anything_is_created() {
         (
             "two faults",
             "    colour: red\n    init: maybe\n",
-            &["compose.yaml:5:5", "compose.yaml:6:11", "2 faults"],
+            &["compose.yaml:5:5", "compose.yaml:6:11", "2 errors"],
         ),
         ("bad text", "    hostname: a\u{7}b\n", &["compose.yaml:5:"]),
     ] {

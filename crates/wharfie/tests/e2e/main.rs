@@ -47,6 +47,7 @@ mod dashboard;
 mod dashboard_pages;
 mod dashboard_work;
 mod dependencies;
+mod diagnosis;
 mod director;
 mod director_faults;
 mod director_v6;
@@ -92,6 +93,7 @@ mod traefik;
 mod unit;
 mod upgrade;
 mod user;
+mod walk_through;
 mod watchdog;
 mod websocket;
 

@@ -73,7 +73,7 @@ fn run(system: &System, code: i32, command: &str) -> CommandOutput {
     output
 }
 
-/// Runs the four commands of the README, and prints their times. Docker's installation is confirmed.
+/// Runs the four commands of a first installation, and prints their times. Docker's installation is confirmed.
 #[track_caller]
 fn four_commands(system: &System, hosts: &str) -> CommandOutput {
     let commands = [

@@ -6,6 +6,7 @@ mod client;
 mod delays;
 mod due;
 mod files;
+mod findings;
 mod order;
 mod self_check;
 mod stored;
@@ -19,13 +20,14 @@ use tokio::sync::watch;
 use tracing::info;
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ImportedCertificate;
-use wharfie_core::heal::Millis;
+use wharfie_api::time::show as date;
 use wharfie_core::ingress::certificates::{
     Challenge, FROM_FILES, Issuer, Order, issuer, order_name, secret_name,
 };
 use wharfie_core::ingress::{
     Acme, CERTIFICATE, CertificateFiles, Filter, Route, Rule, Settings, Tls,
 };
+use wharfie_core::report::NetworkFault;
 use wharfie_proxy::Certificate;
 
 use crate::context::{Context, now};
@@ -96,11 +98,6 @@ fn answer_route(token: &str, answer: &str) -> Route {
         sticky: None,
         certified: Vec::new(),
     }
-}
-
-fn date(time: Millis) -> String {
-    let time = jiff::Timestamp::from_millisecond(time).unwrap_or_default();
-    time.strftime("%Y-%m-%d").to_string()
 }
 
 impl CertificateManager {
@@ -234,7 +231,15 @@ impl CertificateManager {
     }
 
     fn set_faults(&self, faults: BTreeSet<String>) {
-        self.networks.set_node_faults(FAULT_SOURCE, faults);
+        let fault = |what| {
+            NetworkFault {
+            what,
+            fix: "fix the cause: the agent tries again by itself, and `wharfie ingress renew NAME` orders at once".to_owned(),
+            ..NetworkFault::default()
+        }
+        };
+        let faults = faults.into_iter().map(fault).collect();
+        self.networks.set_network_faults(FAULT_SOURCE, faults);
     }
 
     /// Asks for new certificates before they are due.

@@ -7,9 +7,9 @@ use instant_acme::CertificateIdentifier;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, Der, ServerName};
 use wharfie_core::heal::Millis;
-use wharfie_core::ingress::CERTIFICATE;
 pub(super) use wharfie_core::ingress::certificates::AUTHORITY;
-use wharfie_core::ingress::certificates::{FROM_FILES, Order, order_name};
+use wharfie_core::ingress::certificates::{FROM_FILES, Order, issuer, order_name};
+use wharfie_core::ingress::{Acme, CERTIFICATE};
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
@@ -101,6 +101,11 @@ impl Stored {
     /// The certificate that clients get for a name.
     pub(super) fn find(&self, name: &str) -> Option<&StoredCertificate> {
         self.best(name, |_| true)
+    }
+
+    /// Whether a name has a certificate, or gets one.
+    pub(crate) fn is_secure(&self, name: &str, acme: Option<&Acme>) -> bool {
+        issuer(name, acme).is_some() || self.find(name).is_some()
     }
 
     /// The best valid certificate for a name that Wharfie got or imported.

@@ -12,10 +12,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wharfie_api::access::Revoked;
 use wharfie_api::failure::Failure;
+use wharfie_api::time::show as show_time;
 
 use crate::context::Context;
 use crate::output::table::Table;
-use crate::output::{self, Listing, when};
+use crate::output::{self, Listing};
 
 /// Options of a listing.
 #[derive(Debug, Args)]
@@ -66,8 +67,4 @@ async fn revoke(context: &Context, path: &str) -> Result<(), Failure> {
 fn plain_name(text: &str) -> Result<String, &'static str> {
     let name = wharfie_access::confine::is_plain_name(text).then(|| text.to_owned());
     name.ok_or("a name may contain only letters, digits, \"-\", \"_\" and \".\"")
-}
-
-fn show_time(millis: i64) -> String {
-    when::show(millis / 1000, &jiff::tz::TimeZone::system())
 }

@@ -45,8 +45,8 @@ impl Import {
         if !edited.faults.is_empty() {
             edited.faults.iter().for_each(|fault| output::say(fault));
             let count = match edited.faults.len() {
-                1 => "a fault".to_owned(),
-                n => format!("{n} faults"),
+                1 => "an error".to_owned(),
+                n => format!("{n} errors"),
             };
             return Err(Failure::usage(format!(
                 "{file} has {count}: nothing was imported"

@@ -1,7 +1,6 @@
 //! `history` and `rollback`.
 
 use clap::Args;
-use jiff::Timestamp;
 use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
@@ -48,13 +47,12 @@ impl History {
         }
         let mut table = Table::new(20, ["VERSION", "WHEN", "COMMAND", "SIZE"]);
         for version in &versions {
-            let when = Timestamp::from_millisecond(version.time).unwrap_or_default();
             let size = version
                 .size
                 .map_or_else(|| "removed".to_owned(), bytes::decimal);
             table.row([
                 version.id.clone(),
-                when.strftime("%Y-%m-%d %H:%M:%S").to_string(),
+                wharfie_api::time::show(version.time),
                 version.command.clone(),
                 match version.lost {
                     true => format!("{size} (lost to a concurrent change)"),

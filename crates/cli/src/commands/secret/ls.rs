@@ -70,7 +70,7 @@ impl Ls {
         for info in &infos {
             table.row([
                 info.name.clone(),
-                time(info).strftime("%Y-%m-%d %H:%M:%S").to_string(),
+                wharfie_api::time::show(info.time),
                 bytes::decimal(info.size),
                 info.used_by.join(", "),
                 info.nodes.join(", "),

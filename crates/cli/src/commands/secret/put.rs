@@ -13,6 +13,7 @@ use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 use super::path;
 use crate::context::Context;
 use crate::control::Control;
+use crate::control::near_miss;
 use crate::{output, terminal};
 
 /// Most random bytes that `--random` accepts.
@@ -101,17 +102,6 @@ impl Source {
             output::warn(&format!("{name} {warning}"));
         }
         Ok(content)
-    }
-}
-
-/// Describes a content that is rarely meant as a secret.
-fn near_miss(content: &[u8]) -> Option<&'static str> {
-    match content {
-        [] => Some("is empty, and so is the secret"),
-        [line @ .., b'\r', b'\n'] if !line.contains(&b'\n') => {
-            Some("ends with CRLF, and many programs take the CR as part of the secret")
-        }
-        _ => None,
     }
 }
 

@@ -1,11 +1,19 @@
 //! The state of a cluster in a few lines, for `wharfie status` and the dashboard.
 
-use wharfie_core::desired::service_of;
+mod stacks;
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::NetworkFault;
 
 use crate::failure::Failure;
-use crate::ingress::{IngressStatus, RouteFinding};
+use crate::ingress::{IngressLine, IngressStatus, RouteFinding};
 use crate::{Client, Node, NodeState, StackInfo};
+
+/// Most stacks whose failing containers are asked for their last lines.
+const MAX_EXPLAINED_STACKS: usize = 10;
 
 /// The answers from which the status is derived.
 #[derive(Debug, Clone, Default)]
@@ -14,10 +22,13 @@ pub struct Status {
     pub nodes: Vec<Node>,
     /// All stacks.
     pub stacks: Vec<StackInfo>,
+    /// All HTTP routes.
+    pub routes: Vec<IngressLine>,
     overwritten: Vec<String>,
     job_alarms: Vec<String>,
     agent_notes: Vec<String>,
-    routes: Vec<RouteFinding>,
+    route_findings: Vec<RouteFinding>,
+    failing: Vec<ContainerOutcome>,
 }
 
 /// Something that is wrong.
@@ -40,35 +51,62 @@ pub enum Subject {
     Stack(String),
     /// A task: its stack, and `service/number`.
     Task(String, String),
-    /// A job.
-    Job,
+    /// A job: its stack, and its name.
+    Job(String, String),
+    /// The routes of a stack.
+    Routes(String),
     /// The cluster.
     Cluster,
 }
 
+impl Subject {
+    /// The stack that it belongs to.
+    #[must_use]
+    pub fn stack(&self) -> Option<&str> {
+        match self {
+            Self::Stack(stack)
+            | Self::Task(stack, _)
+            | Self::Job(stack, _)
+            | Self::Routes(stack) => Some(stack),
+            Self::Node(_) | Self::Cluster => None,
+        }
+    }
+}
+
 impl Status {
-    /// Asks an agent.
+    /// Asks an agent. Its nodes connect to the tasks behind routes, unless that has worked within `max_age`.
     ///
     /// # Errors
     /// The agent does not answer.
-    pub async fn fetch(agent: &Client) -> Result<Self, Failure> {
-        Ok(Self {
+    pub async fn fetch(agent: &Client, max_age: Duration) -> Result<Self, Failure> {
+        // Older agents have neither jobs nor routes.
+        let ingress: IngressStatus = agent.get("/v1/ingress").await.unwrap_or_default();
+        let mut route_findings = ingress.findings;
+        if !ingress.routes.is_empty() {
+            let path = format!("/v1/ingress/check?max_age_ms={}", max_age.as_millis());
+            route_findings.extend(agent.get::<Vec<_>>(&path).await.unwrap_or_default());
+        }
+        let mut status = Self {
             nodes: agent.get("/v1/nodes").await?,
             stacks: agent.get("/v1/stacks").await?,
             overwritten: agent.get("/v1/lost").await?,
-            // Older agents have no jobs.
             job_alarms: agent.get("/v1/job-alarms").await.unwrap_or_default(),
-            routes: agent
-                .get::<IngressStatus>("/v1/ingress")
-                .await
-                .unwrap_or_default()
-                .findings,
-            agent_notes: agent
-                .info()
-                .await?
-                .map(|info| info.notes)
-                .unwrap_or_default(),
-        })
+            agent_notes: agent.info().await?.map(|i| i.notes).unwrap_or_default(),
+            routes: ingress.routes,
+            route_findings,
+            failing: Vec::new(),
+        };
+        let stacks = status.stacks_with_failing_tasks().into_iter();
+        let stacks = stacks.take(MAX_EXPLAINED_STACKS);
+        let failing = join_all(stacks.map(|name| agent.failing_containers(name, None))).await;
+        status.failing = failing.concat();
+        Ok(status)
+    }
+
+    /// Whether any route or certificate has a problem.
+    #[must_use]
+    pub fn has_failing_routes(&self) -> bool {
+        self.route_findings.iter().any(|f| f.fix.is_some())
     }
 
     /// Number of nodes that are up.
@@ -142,89 +180,31 @@ impl Status {
             add(Subject::Cluster, text.clone(), fix.to_owned());
         }
         for text in &self.job_alarms {
-            let fix = "`wharfie job ls` lists the jobs, and `wharfie job logs JOB` has the output of the last run";
-            add(Subject::Job, text.clone(), fix.to_owned());
-        }
-        for RouteFinding { stack, text, fix } in &self.routes {
-            if let Some(fix) = fix {
-                add(
-                    Subject::Stack(stack.clone()),
-                    format!("stack {stack}: {text}"),
-                    fix.clone(),
-                );
-            }
-        }
-        let mut tasks = Vec::new();
-        for stack in &self.stacks {
-            let name = &stack.name;
-            if let Some(trouble) = &stack.trouble {
-                let fix = match trouble.contains("`x-wharfie.move-after`") {
-                    true => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
-                    false if trouble.contains("its volume") => {
-                        "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good, `wharfie volume rm --force NAME` starts the service with an empty one".to_owned()
-                    }
-                    false => format!(
-                        "`wharfie -p {name} ps -a` lists its tasks. Remove the cause, or go back with `wharfie -p {name} undo`"
-                    ),
-                };
-                add(
-                    Subject::Stack(name.clone()),
-                    format!("stack {name}: {trouble}"),
-                    fix,
-                );
-            }
-            let troubles = stack.troubles.iter();
-            tasks.extend(troubles.map(|t| (name.as_str(), t.task.clone(), t.told(now), t.waits)));
-        }
-        let unwell = self.unwell_tasks();
-        tasks.extend(
-            unwell
-                .map(|(stack, task, text)| (stack, task.clone(), format!("{task} {text}"), false)),
-        );
-        for (stack, task, text, waits) in tasks {
-            let fix = match waits {
-                true => "provide what it waits for: the agent starts it then".to_owned(),
-                false => format!(
-                    "`wharfie -p {stack} logs {}` shows its output",
-                    service_of(&task)
-                ),
-            };
-            add(
-                Subject::Task(stack.to_owned(), task),
-                format!("stack {stack}: {text}"),
-                fix,
+            // Each alarm begins with `job STACK/NAME:`.
+            let job = text.split([' ', ':']).nth(1).unwrap_or_default();
+            let (stack, name) = job.split_once('/').unwrap_or_default();
+            let fix = format!(
+                "`wharfie job logs {job}` shows the output of its last run. Fix the cause, then `wharfie job run {job}`"
             );
+            add(Subject::Job(stack.into(), name.into()), text.clone(), fix);
         }
-        for text in self.boot().problems {
-            let fix = "correct the file or the host: the agent tries again by itself";
-            add(Subject::Cluster, text, fix.to_owned());
+        for RouteFinding { stack, text, fix } in &self.route_findings {
+            match (stack.as_str(), fix.clone()) {
+                (_, None) => {}
+                ("", Some(fix)) => add(Subject::Cluster, text.clone(), fix),
+                (_, Some(fix)) => {
+                    let text = format!("stack {stack}: {text}");
+                    add(Subject::Routes(stack.clone()), text, fix);
+                }
+            }
         }
+        all.extend(self.stack_problems(now));
+        all.extend(self.boot().problems.into_iter().map(|text| Problem {
+            subject: Subject::Cluster,
+            text,
+            fix: "correct the file or the host: the agent tries again by itself".to_owned(),
+        }));
         all
-    }
-
-    /// Tasks that fail without the agent's repairs, because their Engine restarts them or healing is off: stack, task and
-    /// what is wrong.
-    fn unwell_tasks(&self) -> impl Iterator<Item = (&str, String, &'static str)> {
-        let containers = self
-            .current_reports()
-            .flat_map(|(_, report)| &report.containers);
-        containers.filter(|c| !c.oneoff).filter_map(|c| {
-            let text = match c.condition() {
-                "restarting" => "has exited, and its Engine is about to restart it",
-                "unhealthy" => "is unhealthy",
-                _ => return None,
-            };
-            let stack = self
-                .stacks
-                .iter()
-                .find(|stack| stack.name == c.project && stack.services.contains(&c.service))?;
-            let task = wharfie_core::desired::task(&c.service, c.number);
-            stack
-                .troubles
-                .iter()
-                .all(|trouble| trouble.task != task)
-                .then_some((stack.name.as_str(), task, text))
-        })
     }
 
     /// Facts that users should know, and that are no problems.
@@ -239,8 +219,9 @@ impl Status {
             let texts = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
             notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));
         }
-        let routes = self.routes.iter().filter(|finding| finding.fix.is_none());
+        let routes = self.route_findings.iter().filter(|f| f.fix.is_none());
         notes.extend(routes.map(|finding| format!("stack {}: {}", finding.stack, finding.text)));
+        notes.extend(self.paused_rollouts());
         notes.extend(self.boot().notes);
         notes.extend(self.agent_notes.iter().cloned());
         notes
@@ -291,7 +272,21 @@ fn problems_of(node: &Node) -> Vec<(String, String)> {
     let report = node.report.as_ref().filter(|_| node.may_answer());
     let faults = report.into_iter().flat_map(|r| &r.network_faults);
     let faults = faults.filter(|f| f.peer.is_empty());
-    problems.extend(faults.map(|f| (format!("node {name}: {}", f.what), doctor())));
+    problems.extend(faults.map(|fault| {
+        let fix = Some(fault.fix.clone()).filter(|fix| !fix.is_empty());
+        (
+            format!("node {name}: {}", fault.what),
+            fix.unwrap_or_else(doctor),
+        )
+    }));
+    let disks = report.into_iter().flat_map(|r| &r.disks);
+    problems.extend(disks.filter_map(|disk| {
+        let fix = format!(
+            "free some space: `wharfie image prune` removes unused images, and `du -xh -d2 {}` on {name} shows what else takes it",
+            disk.path
+        );
+        Some((format!("node {name}: {}", disk.shortage()?), fix))
+    }));
     if let Some(skew) = node.skew.filter(|s| s.abs() > 5_000) {
         let text = format!(
             "node {name}: its clock is {} s {} this node's clock",
@@ -304,34 +299,4 @@ fn problems_of(node: &Node) -> Vec<(String, String)> {
         ));
     }
     problems
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn a_task_that_its_engine_keeps_restarting_is_a_problem() {
-        let container = |project, number, state| json!({"project": project, "service": "web", "number": number, "state": state});
-        let containers = [
-            container("shop", 1, "running"),
-            container("shop", 2, "restarting"),
-            container("unmanaged", 1, "restarting"),
-        ];
-        let node = json!({"id": "", "name": "h1", "me": true, "state": "up", "since": 0, "report": {"containers": containers}});
-        let stack = json!({"name": "shop", "revision": 1, "services": ["web"], "halted": [], "troubles": []});
-        let status = Status {
-            nodes: vec![serde_json::from_value(node).unwrap()],
-            stacks: vec![serde_json::from_value(stack).unwrap()],
-            ..Status::default()
-        };
-        let problem = Problem {
-            subject: Subject::Task("shop".to_owned(), "web/2".to_owned()),
-            text: "stack shop: web/2 has exited, and its Engine is about to restart it".to_owned(),
-            fix: "`wharfie -p shop logs web` shows its output".to_owned(),
-        };
-        assert_eq!(status.problems(0), [problem]);
-    }
 }

@@ -1,27 +1,18 @@
 //! Turns the output of a container into lines.
 
-use wharfie_host::Output;
-use wharfie_host::timestamps::TimestampParser;
+use wharfie_core::outcome::LogLine;
 
-use crate::text::plain;
+use crate::Output;
+use crate::timestamps::TimestampParser;
 
 /// The rest of a longer line is left out, in bytes.
 const MAX_LINE_BYTES: usize = 16 << 10;
 
-/// A line of a log.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct Line {
-    /// When it was written, as the Engine formats it. Sorting by this text sorts by time.
-    pub(crate) time: String,
-    pub(crate) text: String,
-    pub(crate) is_stderr: bool,
-}
-
 /// The unfinished lines of standard output and standard error.
-#[derive(Default)]
-pub(crate) struct Lines([Unfinished; 2]);
+#[derive(Debug, Default)]
+pub struct Lines([Unfinished; 2]);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Unfinished {
     parser: TimestampParser,
     time: String,
@@ -29,15 +20,16 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    fn take(&mut self, is_stderr: bool) -> Line {
+    fn take(&mut self, is_stderr: bool) -> LogLine {
         let bytes = std::mem::take(&mut self.bytes);
         let cut = if bytes.len() == MAX_LINE_BYTES {
             " …"
         } else {
             ""
         };
-        let text = plain(String::from_utf8_lossy(&bytes).trim_end_matches(['\r', '\n'])) + cut;
-        Line {
+        let text = String::from_utf8_lossy(&bytes);
+        let text = text.trim_end_matches(['\r', '\n']).to_owned() + cut;
+        LogLine {
             time: self.time.clone(),
             text,
             is_stderr,
@@ -47,7 +39,7 @@ impl Unfinished {
 
 impl Lines {
     /// Returns the lines that a piece of output completes.
-    pub(crate) fn add(&mut self, output: &Output) -> Vec<Line> {
+    pub fn add(&mut self, output: &Output) -> Vec<LogLine> {
         let stream = &mut self.0[usize::from(output.stderr)];
         let mut lines = Vec::new();
         for piece in stream.parser.split(&output.bytes) {
@@ -65,7 +57,7 @@ impl Lines {
     }
 
     /// Returns the lines that have no end.
-    pub(crate) fn finish(&mut self) -> Vec<Line> {
+    pub fn finish(&mut self) -> Vec<LogLine> {
         let streams = self.0.iter_mut().zip([false, true]);
         streams
             .filter(|(stream, _)| !stream.bytes.is_empty())
@@ -112,7 +104,10 @@ mod tests {
     }
 
     proptest! {
-        #![proptest_config(crate::text::tests::seeded())]
+        #![proptest_config(ProptestConfig {
+            rng_seed: proptest::test_runner::RngSeed::Fixed(1),
+            ..ProptestConfig::default()
+        })]
 
         #[test]
         fn lines_do_not_depend_on_the_chunks(texts in prop::collection::vec("[a-zü<]{1,40}", 1..5), chunk in 1..80usize) {

@@ -1,7 +1,5 @@
 //! The logs of a stack, a service or a container: the last lines in the order of their times, then new ones.
 
-pub(crate) mod lines;
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,16 +14,18 @@ use tokio::time::Instant;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::status::Status;
+use wharfie_core::outcome::{LogLine, retain_since_down};
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LogOptions;
+use wharfie_host::lines::Lines;
 
 use crate::feeds::Pace;
 use crate::html::table::{matcher, search};
 use crate::html::{self as ui, Tone, notice, sentence};
 use crate::pages::{Rendered, stacks};
 use crate::sse::{self, Sink, Update};
+use crate::text::plain;
 use crate::view::View;
-use lines::{Line, Lines};
 
 /// Containers whose logs one page shows.
 const MAX_CONTAINERS: usize = 50;
@@ -50,13 +50,13 @@ pub(crate) async fn page(view: &View, status: &Status) -> Rendered {
 }
 
 /// A line with the name of its container. The name is empty if the page has only one.
-type Entry = (Arc<str>, Line);
+type Entry = (Arc<str>, LogLine);
 
 fn render(entries: &[Entry], if_empty: &str) -> Markup {
     html! {
         div #log .output role="log" aria-live="off" aria-label="Log" tabindex="0" data-empty=(if_empty) {
             @for (source, line) in entries {
-                div.stderr[line.is_stderr] { time.clock datetime=(line.time) {} @if !source.is_empty() { b { (source) } } span { (line.text) } }
+                div.stderr[line.is_stderr] { time.clock datetime=(line.time) {} @if !source.is_empty() { b { (source) } } span { (plain(&line.text)) } }
             }
         }
     }
@@ -136,7 +136,7 @@ impl Reader {
             };
             for line in complete.into_iter().filter(|line| line.time > known) {
                 self.last = line.time.clone().max(std::mem::take(&mut self.last));
-                if matches(&[&line.text])
+                if matches(&[&plain(&line.text)])
                     && entries
                         .send((Arc::clone(&self.source), line))
                         .await
@@ -229,6 +229,44 @@ fn select<'s>(
     (containers, notes)
 }
 
+/// The kept lines of the removed containers of a stack or a service, each followed by how it ended.
+async fn previous_lines(view: &View, status: &Status) -> Vec<Entry> {
+    let scope = view.params.scope();
+    if scope.stack.is_empty() || !scope.container.is_empty() {
+        return Vec::new();
+    }
+    let service = Some(scope.service).filter(|service| !service.is_empty());
+    let removed = view.api.previous_containers(scope.stack, service).await;
+    let mut removed = removed.unwrap_or_default().containers;
+    retain_since_down(&mut removed);
+    let existing = scope.select(&status.nodes);
+    removed.retain(|old| existing.iter().all(|(_, c)| c.id != old.id));
+    let (prefix, matches) = (format!("{}-", scope.stack), matcher(&view.params));
+    let entries = removed.into_iter().flat_map(|old| {
+        let name = old.name.strip_prefix(&prefix).unwrap_or(&old.name);
+        let source: Arc<str> = format!("{name} (old)").into();
+        let removed = jiff::Timestamp::from_millisecond(old.removed.unwrap_or(0));
+        let check = old
+            .failed_check()
+            .and(old.clue())
+            .map(|clue| format!("; {clue}"));
+        let ending = LogLine {
+            time: format!("{:.9}", removed.unwrap_or_default()),
+            text: format!(
+                "{}, and was removed{}",
+                old.summary(),
+                check.unwrap_or_default()
+            ),
+            is_stderr: old.has_failed(),
+        };
+        let lines = old.lines.into_iter().chain([ending]);
+        lines.map(move |line| (Arc::clone(&source), line))
+    });
+    entries
+        .filter(|(_, line)| matches(&[&plain(&line.text)]))
+        .collect()
+}
+
 /// Shows the last lines, then follows the containers as they come and go.
 async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Result<(), Failure> {
     let mut pace = Pace::new(view);
@@ -241,6 +279,7 @@ async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Re
     );
     let histories = join_all(readers.iter_mut().map(Reader::history)).await;
     let mut first = Vec::from_iter(histories.into_iter().flatten());
+    first.extend(previous_lines(view, &status).await);
     first.sort_by(|a, b| a.1.time.cmp(&b.1.time));
     let if_empty = if view.params.get("q").is_empty() {
         "No lines yet."

@@ -1,0 +1,81 @@
+//! Names whose certificate has expired, or whose order is held back. The node that orders reports failed orders.
+
+use std::collections::BTreeMap;
+
+use wharfie_api::ingress::RouteFinding;
+use wharfie_core::ingress::certificates::{FROM_FILES, Issuer, issuer, names, order_at, renewal};
+use wharfie_core::ingress::{Acme, Route, Settings};
+
+use super::stored::Stored;
+use super::{CertificateManager, date};
+use crate::context::now;
+
+impl CertificateManager {
+    /// The problems with the certificates of routes.
+    pub(in crate::ingress) async fn findings(
+        &self,
+        settings: &Settings,
+        routes: &[Route],
+    ) -> Vec<RouteFinding> {
+        let mut stacks = BTreeMap::new();
+        for route in routes.iter().filter(|_| settings.https != 0) {
+            for name in names(std::slice::from_ref(route)) {
+                stacks.entry(name).or_insert(route.stack());
+            }
+        }
+        let (stored, acme) = (self.stored().await, settings.acme.as_ref());
+        let findings = stacks.into_iter().filter_map(|(name, stack)| {
+            let (text, fix) =
+                held_back(&stored, &name, acme).or_else(|| expired(&stored, &name, acme))?;
+            Some(RouteFinding {
+                stack: stack.to_owned(),
+                text,
+                fix: Some(fix),
+            })
+        });
+        findings.collect()
+    }
+}
+
+/// Description and fix, if clients get a certificate that has expired.
+fn expired(stored: &Stored, name: &str, acme: Option<&Acme>) -> Option<(String, String)> {
+    let certificate = stored.find(name).filter(|c| c.until <= now())?;
+    let secret = &certificate.secret;
+    let fix = match issuer(name, acme) {
+        Some(Issuer::Acme) => format!("`wharfie ingress renew {name}` orders a new one"),
+        Some(_) => "the agent issues a new one while most nodes are up".to_owned(),
+        None if secret.starts_with(FROM_FILES) => {
+            "replace the files that `wharfie ingress init --certificate` named".to_owned()
+        }
+        None if certificate.is_of_user() => {
+            format!("store a new one with `wharfie secret set {secret} FILE`")
+        }
+        None => "`wharfie ingress init --acme MAIL` orders a new one".to_owned(),
+    };
+    let until = date(certificate.until);
+    Some((
+        format!("the certificate for {name} expired on {until}"),
+        fix,
+    ))
+}
+
+/// Description and fix, if a certificate is due and an order would exceed the weekly limits.
+fn held_back(stored: &Stored, name: &str, acme: Option<&Acme>) -> Option<(String, String)> {
+    let has_failed = stored.orders.get(name).is_some_and(|o| o.failures > 0);
+    let due = stored
+        .find_own(name)
+        .map_or(0, |c| renewal(c.from, c.until));
+    let is_due = due.max(stored.needed_at(name)) <= now();
+    if issuer(name, acme) != Some(Issuer::Acme) || has_failed || !is_due {
+        return None;
+    }
+    let allowed = Some(order_at(name, &stored.orders, None, false)).filter(|at| *at > now())?;
+    let text = format!(
+        "the order of a certificate for {name} is held back until {}, to stay within the weekly limits",
+        date(allowed)
+    );
+    let fix = format!(
+        "wait, or store a certificate of your own with `wharfie secret create certificate.{name} FILE`"
+    );
+    Some((text, fix))
+}

@@ -1,0 +1,288 @@
+//! Measures whether routes work: on request, every node connects to the tasks behind them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{Query, State};
+use futures_util::StreamExt;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout};
+use wharfie_api::Node;
+use wharfie_api::ingress::{CheckRoutes, RouteFinding};
+use wharfie_core::ingress::Target;
+
+use super::IngressManager;
+use crate::json::Json;
+
+/// Route at which a node hands out its own results.
+pub(super) const PATH: &str = "/v1/ingress/probe";
+
+/// Time for a connection. It allows for one lost packet.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
+/// Time for the answer of a node.
+const NODE_TIMEOUT: Duration = Duration::from_secs(6);
+const MAX_PARALLEL_TARGETS: usize = 128;
+/// Most tasks of one target that a node tries.
+const MAX_LOCAL_TASKS: usize = 4;
+/// The Engine's resolver, which listens in every container.
+const ENGINE_RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
+
+/// What one node has found out about one target.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Probe {
+    /// The service, as `stack/service`.
+    service: String,
+    /// The port that the route names, if it names one.
+    named_port: Option<u16>,
+    /// Number of ready tasks that the node knows a way to.
+    tasks: usize,
+    /// The port at which a task refuses connections.
+    refused_port: Option<u16>,
+    /// Where that task listens instead, if it runs on the node.
+    listens: BTreeSet<SocketAddr>,
+    /// Another error.
+    error: Option<String>,
+}
+
+/// This node's last results without any failure, and when they were measured.
+pub(super) type GoodProbes = tokio::sync::Mutex<Option<(Instant, Vec<Probe>)>>;
+
+impl IngressManager {
+    /// Connects to this node's tasks of each target, and to one task of another node.
+    async fn probe(&self, max_age: Duration) -> Vec<Probe> {
+        let mut good = self.good_probes.lock().await;
+        if let Some((_, probes)) = good.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
+            return probes.clone();
+        }
+        let Some(settings) = self.context.ingress_settings() else {
+            return Vec::new();
+        };
+        let (table, sleepers) = (self.table(&settings), self.context.sleepers.all());
+        // A connection would keep a service awake.
+        let may_sleep = |t: &Target| {
+            let owner = self.context.pod_owner(&t.service);
+            owner.is_some_and(|owner| sleepers.contains_key(&owner))
+        };
+        let targets = table.routes.iter().flat_map(|route| &route.targets);
+        let targets: BTreeSet<&Target> = targets.filter(|t| !may_sleep(t)).collect();
+        let mut services = self.services(targets.iter().copied());
+        let report = Arc::clone(&self.context.nodes.report().borrow());
+        let local = report.containers.iter().flat_map(|c| {
+            let addresses = c.attachments.values().flat_map(|at| at.addresses());
+            addresses.map(|address| (address, c.id.as_str()))
+        });
+        let local: BTreeMap<IpAddr, &str> = local.collect();
+        let probes = targets.into_iter().filter_map(|target| {
+            let tasks = services.remove(&target.to_string())?;
+            Some(self.probe_target(target, tasks, &local))
+        });
+        let probes = futures_util::stream::iter(Vec::from_iter(probes));
+        let probes: Vec<Probe> = probes.buffered(MAX_PARALLEL_TARGETS).collect().await;
+        let works = |p: &Probe| p.refused_port.is_none() && p.error.is_none();
+        let is_good = probes.iter().all(|probe| works(probe) && probe.tasks > 0);
+        *good = is_good.then(|| (Instant::now(), probes.clone()));
+        probes
+    }
+
+    async fn probe_target(
+        &self,
+        target: &Target,
+        tasks: Vec<SocketAddr>,
+        local: &BTreeMap<IpAddr, &str>,
+    ) -> Probe {
+        let mut probe = Probe {
+            service: target.service.clone(),
+            named_port: target.port,
+            tasks: tasks.len(),
+            ..Probe::default()
+        };
+        let is_local =
+            |task: &SocketAddr| task.ip().is_loopback() || local.contains_key(&task.ip());
+        let (mut tried, remote): (Vec<_>, Vec<_>) = tasks.into_iter().partition(is_local);
+        tried.truncate(MAX_LOCAL_TASKS);
+        tried.extend(remote.get(rand::random_range(0..remote.len().max(1))));
+        let connect = |task: &SocketAddr| timeout(CONNECT_TIMEOUT, TcpStream::connect(*task));
+        let results = join_all(Vec::from_iter(tried.iter().map(connect))).await;
+        for (task, result) in tried.into_iter().zip(results) {
+            match result {
+                Ok(Ok(_)) => {}
+                Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
+                    probe.refused_port = Some(task.port());
+                    if let Some(id) = local.get(&task.ip()) {
+                        probe.listens = self.tcp_listeners(id).await.unwrap_or_default();
+                    }
+                }
+                Ok(Err(e)) => probe.error = Some(format!("{task}: {e}")),
+                Err(_) => probe.error = Some(format!("{task} does not answer")),
+            }
+        }
+        probe
+    }
+
+    async fn tcp_listeners(&self, container: &str) -> Option<BTreeSet<SocketAddr>> {
+        let engine = self.context.engine().ok()?;
+        let pid = timeout(CONNECT_TIMEOUT, engine.first_process(container));
+        let pid = pid.await.ok()?.ok()??;
+        let all = tokio::task::spawn_blocking(move || wharfie_hostnet::listeners(Some(pid)));
+        let all = all.await.ok()?.into_iter();
+        let tcp = all.filter(|l| l.protocol == wharfie_hostnet::Protocol::Tcp);
+        let addresses = tcp.map(|listener| listener.at);
+        Some(addresses.filter(|at| at.ip() != ENGINE_RESOLVER).collect())
+    }
+
+    /// The results of a node. There are none from older versions, and from a node that is about to count as down.
+    async fn probes_of(&self, node: &Node, query: &CheckRoutes) -> Vec<Probe> {
+        let ask = async {
+            match node.me {
+                true => Ok(self.probe(max_age(query)).await),
+                false => self.context.nodes.ask(node, PATH, query).await,
+            }
+        };
+        let answer = timeout(NODE_TIMEOUT, ask).await.ok();
+        answer.and_then(Result::ok).unwrap_or_default()
+    }
+}
+
+fn max_age(query: &CheckRoutes) -> Duration {
+    Duration::from_millis(query.max_age_ms.into())
+}
+
+/// The finding about one target, from the results of the nodes with these names.
+fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
+    let (stack, service) = results.first()?.1.service.split_once('/')?;
+    let finding = |text: String, fix: String| RouteFinding {
+        stack: stack.to_owned(),
+        text,
+        fix: Some(fix),
+    };
+    let probes = || results.iter().map(|(_, probe)| probe);
+    if let Some(port) = probes().find_map(|probe| probe.refused_port) {
+        let listens: BTreeSet<&SocketAddr> = probes().flat_map(|p| &p.listens).collect();
+        let text =
+            format!("the route to {service} fails: a task refuses connections on port {port}");
+        let is_loopback = |at: &&&SocketAddr| at.ip().is_loopback();
+        let on_loopback = listens
+            .iter()
+            .filter(is_loopback)
+            .find(|at| at.port() == port);
+        return Some(
+            match (on_loopback, listens.iter().find(|at| !is_loopback(at))) {
+                (Some(at), _) => finding(
+                    format!("{text}; it listens only on {at}"),
+                    format!("make {service} listen on 0.0.0.0:{port}, and run `wharfie up -d`"),
+                ),
+                (None, Some(at)) => finding(
+                    format!("{text}; it listens on port {}", at.port()),
+                    format!(
+                        "set the route's port to {}, and run `wharfie up -d`",
+                        at.port()
+                    ),
+                ),
+                (None, None) => finding(
+                    text,
+                    format!(
+                        "`wharfie -p {stack} logs {service}` shows why it does not listen. With a `healthcheck` it gets no requests until it is ready"
+                    ),
+                ),
+            },
+        );
+    }
+    let nodes = |is_meant: fn(&Probe) -> bool| {
+        let meant = results.iter().filter(|(_, probe)| is_meant(probe));
+        Vec::from_iter(meant.map(|(node, _)| *node))
+    };
+    if let Some(error) = probes().find_map(|probe| probe.error.as_ref()) {
+        let failing = nodes(|probe| probe.error.is_some());
+        return Some(finding(
+            format!(
+                "the route to {service} fails from {}: {error}",
+                failing.join(", ")
+            ),
+            format!(
+                "`wharfie network trace {} {stack}/{service}` shows where its packets stop",
+                failing[0]
+            ),
+        ));
+    }
+    let (cut_off, working) = (nodes(|p| p.tasks == 0), nodes(|p| p.tasks > 0));
+    (!cut_off.is_empty() && !working.is_empty()).then(|| {
+        finding(
+            format!(
+                "the route to {service} works only from {}: its tasks cannot be reached from {}",
+                working.join(", "),
+                cut_off.join(", ")
+            ),
+            format!("attach {service} to a network of its stack, and run `wharfie up -d`"),
+        )
+    })
+}
+
+/// `GET /v1/ingress/check`.
+pub(super) async fn check(
+    State(manager): State<Arc<IngressManager>>,
+    Query(query): Query<CheckRoutes>,
+) -> Json<Vec<RouteFinding>> {
+    let Some(settings) = manager.context.ingress_settings() else {
+        return Json(Vec::new());
+    };
+    let mut nodes = manager.context.nodes.remaining();
+    nodes.retain(|node| node.me || node.may_answer());
+    nodes.sort_by(|a, b| a.name.cmp(&b.name));
+    let answers = join_all(nodes.iter().map(|node| manager.probes_of(node, &query))).await;
+    let mut by_target = BTreeMap::<_, Vec<_>>::new();
+    for (node, probes) in nodes.iter().zip(&answers) {
+        for probe in probes {
+            let results = by_target.entry((&probe.service, probe.named_port));
+            results.or_default().push((node.name.as_str(), probe));
+        }
+    }
+    let mut findings = Vec::from_iter(by_target.values().filter_map(|results| judge(results)));
+    let table = manager.table(&settings);
+    findings.extend(
+        manager
+            .certificates
+            .findings(&settings, &table.routes)
+            .await,
+    );
+    Json(findings)
+}
+
+pub(super) async fn probe(
+    State(manager): State<Arc<IngressManager>>,
+    Json(query): Json<CheckRoutes>,
+) -> Json<Vec<Probe>> {
+    Json(manager.probe(max_age(&query)).await)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_route_is_judged_by_all_nodes() {
+        let probe = |tasks, error: Option<&str>| Probe {
+            service: "shop/web".to_owned(),
+            tasks,
+            error: error.map(str::to_owned),
+            ..Probe::default()
+        };
+        let text = |h1: &Probe, h2: &Probe| judge(&[("h1", h1), ("h2", h2)]).map(|f| f.text);
+        let (works, no_way) = (probe(2, None), probe(0, None));
+        assert_eq!(text(&works, &works), None);
+        assert_eq!(text(&no_way, &no_way), None, "a stopped service");
+        assert_eq!(
+            text(&works, &no_way).unwrap(),
+            "the route to web works only from h1: its tasks cannot be reached from h2"
+        );
+        assert_eq!(
+            text(&works, &probe(2, Some("10.0.0.2:80 does not answer"))).unwrap(),
+            "the route to web fails from h2: 10.0.0.2:80 does not answer"
+        );
+    }
+}

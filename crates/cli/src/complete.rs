@@ -1,0 +1,141 @@
+//! Completion in shells. Their scripts run the program with [`VARIABLE`] set, and it prints the candidates.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::time::Duration;
+
+use clap::{Arg, Command, CommandFactory, FromArgMatches};
+use clap_complete::env::Shells;
+use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
+use serde_json::Value;
+
+use crate::cli::{Cli, Global};
+use crate::context::Context;
+
+const VARIABLE: &str = "WHARFIE_COMPLETE";
+/// A key press must not wait longer for an agent.
+const TIMEOUT: Duration = Duration::from_secs(2);
+/// When zsh loads the script from its `fpath`, the first completion runs the script itself.
+const ZSH_AUTOLOAD: &str = "\n[[ $funcstack[1] != _wharfie ]] || _clap_dynamic_completer_wharfie\n";
+
+/// A kind of names.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Names {
+    Services,
+    Stacks,
+    Nodes,
+    Jobs,
+    Secrets,
+}
+
+/// The script that connects a shell to the program.
+pub(crate) fn script(shell: Shell) -> io::Result<Vec<u8>> {
+    let (shells, mut script) = (Shells::builtins(), Vec::new());
+    let completer = shells.completer(&shell.to_string());
+    let completer =
+        completer.ok_or_else(|| io::Error::other(format!("{shell} has no completion")))?;
+    completer.write_registration(VARIABLE, "wharfie", "wharfie", "wharfie", &mut script)?;
+    if shell == Shell::Zsh {
+        script.extend(ZSH_AUTOLOAD.as_bytes());
+    }
+    Ok(script)
+}
+
+/// If a shell has started the program for candidates, prints them and ends the process.
+pub(crate) fn answer_shell() {
+    let command = || with_names(Cli::command(), "");
+    CompleteEnv::with_factory(command).var(VARIABLE).complete();
+}
+
+/// The names that an argument takes. `path` is its command, as in `wharfie secret rm`.
+fn names_of(path: &str, arg: &Arg) -> Option<Names> {
+    let is_secret = path.starts_with("wharfie secret ") && !path.ends_with(" create");
+    match arg.get_value_names()?.first()?.as_str() {
+        _ if arg.get_id() == "project_name" => Some(Names::Stacks),
+        "SERVICE" => Some(Names::Services),
+        "STACK" => Some(Names::Stacks),
+        "NODE" => Some(Names::Nodes),
+        "JOB" => Some(Names::Jobs),
+        "NAME" if is_secret && arg.is_positional() => Some(Names::Secrets),
+        _ => None,
+    }
+}
+
+fn with_names(command: Command, parent: &str) -> Command {
+    let path = format!("{parent} {}", command.get_name());
+    let path = path.trim_start();
+    let command = command.mut_args(|arg| match names_of(path, &arg) {
+        Some(names) => arg.add(ArgValueCandidates::new(move || {
+            let found = candidates(names).into_iter().flatten();
+            found.map(CompletionCandidate::new).collect::<Vec<_>>()
+        })),
+        None => arg,
+    });
+    command.mut_subcommands(|subcommand| with_names(subcommand, path))
+}
+
+/// The global options among the words that the user has typed.
+fn typed_options() -> Option<Global> {
+    let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
+    let lenient = || Cli::command().ignore_errors(true).disable_help_flag(true);
+    let parse =
+        |words: Vec<_>| Global::from_arg_matches(&lenient().try_get_matches_from(words).ok()?).ok();
+    parse(words.collect()).or_else(|| parse(vec!["wharfie".into()]))
+}
+
+fn candidates(names: Names) -> Option<BTreeSet<String>> {
+    let mut context = Context::new(typed_options()?);
+    context.select_cluster().ok()?;
+    // Standard input belongs to the shell, and warnings would break its prompt.
+    let reads_files = matches!(names, Names::Services | Names::Jobs)
+        && !context.global.files.iter().any(|file| file == "-")
+        && (context.global.project_name.is_none() || !context.global.files.is_empty());
+    let options = context.load_options().ok().filter(|_| reads_files);
+    let project = options.and_then(|options| Some(wharfie_compose::load(&options).ok()?.project));
+    if let (Names::Services, Some(project)) = (names, &project) {
+        let services = project
+            .services
+            .keys()
+            .chain(project.disabled_services.keys());
+        return Some(services.cloned().collect());
+    }
+    let path = match names {
+        Names::Services | Names::Stacks => "/v1/stacks",
+        Names::Nodes => "/v1/nodes",
+        Names::Jobs => "/v1/jobs",
+        Names::Secrets => "/v1/secrets/secret",
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .ok()?;
+    let agent = context.agent();
+    let listed = runtime.block_on(async { tokio::time::timeout(TIMEOUT, agent.get(path)).await });
+    let listed: Vec<Value> = listed.ok()?.ok()?;
+    let stack = project.map(|p| p.name).or(context.global.project_name);
+    Some(select(names, &listed, stack.as_deref().unwrap_or_default()))
+}
+
+/// The names in a list of the API. Those of jobs are relative to the current stack.
+fn select(names: Names, listed: &[Value], stack: &str) -> BTreeSet<String> {
+    let found: Vec<&Value> = match names {
+        Names::Services => {
+            let own = listed.iter().filter(|item| item["name"] == stack);
+            own.filter_map(|item| item["services"].as_array())
+                .flatten()
+                .collect()
+        }
+        _ => listed.iter().map(|item| &item["name"]).collect(),
+    };
+    let prefix = format!("{stack}/");
+    let shorten = |name: &str| match names {
+        Names::Jobs => name.strip_prefix(&prefix).unwrap_or(name).to_owned(),
+        _ => name.to_owned(),
+    };
+    // Names with a colon are those of Wharfie's own secrets.
+    let found = found.into_iter().filter_map(Value::as_str);
+    found
+        .filter(|name| !name.contains(':'))
+        .map(shorten)
+        .collect()
+}

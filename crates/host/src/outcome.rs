@@ -1,0 +1,116 @@
+//! Reads how a container has fared.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bollard::models::{ContainerInspectResponse, ContainerStateStatusEnum as Status};
+use futures_util::StreamExt;
+use wharfie_core::outcome::{ContainerOutcome, LogLine};
+use wharfie_core::{State, labels};
+
+use crate::lines::Lines;
+use crate::{Engine, Error, LogOptions, compiled_here};
+
+/// Most text in the last lines of a container.
+const MAX_LOG_BYTES: usize = 32 << 10;
+/// Time for reading them. A logging plugin may hang.
+const LOG_TIMEOUT: Duration = Duration::from_secs(2);
+/// The Engine's default for `retries` of a health check.
+const DEFAULT_RETRIES: i64 = 3;
+
+impl Engine {
+    /// The state of a container, with up to `lines` last lines. They are missing if the logging driver cannot be read.
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or has no such container.
+    #[compiled_here]
+    pub async fn outcome(&self, id: &str, lines: usize) -> Result<ContainerOutcome, Error> {
+        let (inspected, lines) = tokio::join!(self.inspect(id), self.last_lines(id, lines));
+        Ok(ContainerOutcome {
+            lines,
+            ..outcome(inspected?)
+        })
+    }
+
+    async fn last_lines(&self, id: &str, count: usize) -> Vec<LogLine> {
+        if count == 0 {
+            return Vec::new();
+        }
+        let options = LogOptions {
+            tail: Some(count),
+            timestamps: true,
+            ..LogOptions::default()
+        };
+        let (mut kept, mut bytes) = (VecDeque::new(), 0);
+        let mut keep = |lines: Vec<LogLine>| {
+            for line in lines {
+                bytes += line.text.len();
+                kept.push_back(line);
+                while bytes > MAX_LOG_BYTES || kept.len() > count {
+                    bytes -= kept.pop_front().map_or(0, |line| line.text.len());
+                }
+            }
+        };
+        let mut lines = Lines::default();
+        let read = async {
+            let mut log = std::pin::pin!(self.logs(id, &options));
+            while let Some(Ok(output)) = log.next().await {
+                keep(lines.add(&output));
+            }
+        };
+        let _ = tokio::time::timeout(LOG_TIMEOUT, read).await;
+        keep(lines.finish());
+        kept.into()
+    }
+}
+
+fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
+    let config = inspected.config.unwrap_or_default();
+    let all_labels = config.labels.unwrap_or_default();
+    let label = |key: &str| all_labels.get(key).cloned().unwrap_or_default();
+    let reported = inspected.state.unwrap_or_default();
+    let state = match reported.status {
+        Some(Status::RUNNING) => State::Running,
+        Some(Status::PAUSED) => State::Paused,
+        Some(Status::RESTARTING) => State::Restarting,
+        Some(Status::CREATED) | None => State::Created,
+        Some(_) => State::Exited,
+    };
+    let has_ended = matches!(state, State::Exited | State::Restarting);
+    // The Engine marks every stopped container as unhealthy, so its status says nothing.
+    let health = reported.health.unwrap_or_default();
+    let retries = config.healthcheck.and_then(|check| check.retries);
+    let retries = retries.filter(|n| *n > 0).unwrap_or(DEFAULT_RETRIES);
+    let last_check = health.log.and_then(|mut checks| checks.pop());
+    let health_output = last_check.and_then(|check| {
+        let code = check.exit_code.filter(|code| *code != 0)?;
+        let output = check.output.filter(|text| !text.trim().is_empty());
+        Some(output.unwrap_or_else(|| format!("exit code {code}, no output")))
+    });
+    let created = inspected.created.and_then(|time| time.parse().ok());
+    let name = inspected.name.unwrap_or_default();
+    ContainerOutcome {
+        id: inspected.id.unwrap_or_default(),
+        name: final_name(name.trim_start_matches('/'), &label(labels::REPLACE)).to_owned(),
+        stack: label(labels::PROJECT),
+        service: label(labels::SERVICE),
+        number: match label(labels::ONEOFF).eq_ignore_ascii_case("true") {
+            true => 0,
+            false => label(labels::NUMBER).parse().unwrap_or(0),
+        },
+        state,
+        exit_code: reported.exit_code.filter(|_| has_ended),
+        out_of_memory: has_ended && reported.oom_killed == Some(true),
+        restarts: u32::try_from(inspected.restart_count.unwrap_or(0)).unwrap_or(0),
+        is_unhealthy: health.failing_streak >= Some(retries),
+        health_output,
+        created: created.map_or(0, jiff::Timestamp::as_millisecond),
+        ..ContainerOutcome::default()
+    }
+}
+
+/// A container's name without the prefix that it has until the container that it `replaces` is gone.
+fn final_name<'a>(name: &'a str, replaces: &str) -> &'a str {
+    let rest = replaces.get(..12).and_then(|id| name.strip_prefix(id));
+    rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+}

@@ -57,6 +57,7 @@ test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation
 	@scripts/prerequisites test-packages
 	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
+	$(CARGO) build --locked --release -p wharfie
 	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
 
 test-shop: ## take examples/shop through deploys and failures on three hosts (SHOP="--help" for options)

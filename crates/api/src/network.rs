@@ -116,7 +116,7 @@ pub struct TraceNetwork {
 pub struct Traced {
     /// The path, hop by hop.
     #[serde(flatten)]
-    #[schemars(with = "schema::Object")]
+    #[schemars(with = "schema::PacketPath")]
     pub way: PacketPath,
     /// Whether the connection reaches its destination.
     pub arrives: bool,

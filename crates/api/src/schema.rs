@@ -42,3 +42,15 @@ pub struct Definition {
     /// The output of `wharfie config --format json`.
     pub project: Option<Object>,
 }
+
+/// The path of a packet.
+#[derive(Debug, JsonSchema)]
+pub struct PacketPath {
+    /// The hops. If the packet is stopped, the last one says where.
+    pub hops: Vec<Object>,
+    /// Where the packet arrives, if that is in the cluster.
+    pub target: Option<Object>,
+    /// Further notes.
+    #[schemars(default)]
+    pub notes: Vec<String>,
+}

@@ -266,18 +266,13 @@ impl<'a> LogFollower<'a> {
                 piece,
             )
         });
-        let check = removed.failed_check().and(removed.clue());
-        let check = check.map(|clue| format!("; {clue}")).unwrap_or_default();
         let at = wharfie_api::time::show(removed.removed.unwrap_or(0));
-        let (summary, node) = (removed.summary(), &removed.node);
         MergedLog {
             id: removed.id.clone(),
             node: String::new(),
             output: None,
             waiting: pieces.collect(),
-            ending: Some(format!(
-                "{name} {summary}, and was removed from {node} at {at}{check}"
-            )),
+            ending: Some(format!("{name} {}", removed.ending(&at))),
         }
     }
 

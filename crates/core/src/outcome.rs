@@ -69,11 +69,12 @@ impl ContainerOutcome {
         task(&self.service, self.number)
     }
 
-    /// Whether it has failed. The signal that stops a container before its removal is no failure.
+    /// Whether it has failed. A signal that stops a container is no failure.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        let was_stopped = |code| self.removed.is_some() && is_ended_by_host(code);
-        let has_crashed = self.exit_code.is_some_and(|c| c != 0 && !was_stopped(c));
+        let has_crashed = self
+            .exit_code
+            .is_some_and(|c| c != 0 && !is_ended_by_host(c));
         has_crashed || self.out_of_memory || self.restarts > 0 || self.failed_check().is_some()
     }
 
@@ -82,6 +83,18 @@ impl ContainerOutcome {
     pub fn failed_check(&self) -> Option<&str> {
         let counts = self.is_unhealthy || self.state == State::Running;
         self.health_output.as_deref().filter(|_| counts)
+    }
+
+    /// Describes how a removed container ended, beginning with the verb.
+    #[must_use]
+    pub fn ending(&self, removed_at: &str) -> String {
+        let check = self.failed_check().and(self.clue());
+        let check = check.map(|clue| format!("; {clue}")).unwrap_or_default();
+        format!(
+            "{}, and was removed from {} at {removed_at}{check}",
+            self.summary(),
+            self.node
+        )
     }
 
     /// Describes its state, beginning with the verb: `exited with code 1 after 3 restarts`.

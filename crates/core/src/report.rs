@@ -166,7 +166,7 @@ impl DiskUsage {
         };
         let path = &self.path;
         Some(format!(
-            "the disk with {path} is nearly full: {percent} % of its {what} used"
+            "the disk with {path} is nearly full: {percent} % of its {what} in use"
         ))
     }
 }
@@ -178,6 +178,8 @@ pub const IMAGE_ID_LEVEL: u32 = 1;
 pub const SECRETS_LEVEL: u32 = 2;
 /// [`Report::level`] of agents that run jobs.
 pub const JOBS_LEVEL: u32 = 4;
+/// The level from which an agent checks routes on request.
+pub const ROUTE_CHECK_LEVEL: u32 = 8;
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde requires this signature
 fn is_zero(level: &u32) -> bool {

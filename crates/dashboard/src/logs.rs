@@ -246,17 +246,9 @@ async fn previous_lines(view: &View, status: &Status) -> Vec<Entry> {
         let name = old.name.strip_prefix(&prefix).unwrap_or(&old.name);
         let source: Arc<str> = format!("{name} (old)").into();
         let removed = jiff::Timestamp::from_millisecond(old.removed.unwrap_or(0));
-        let check = old
-            .failed_check()
-            .and(old.clue())
-            .map(|clue| format!("; {clue}"));
         let ending = LogLine {
             time: format!("{:.9}", removed.unwrap_or_default()),
-            text: format!(
-                "{}, and was removed{}",
-                old.summary(),
-                check.unwrap_or_default()
-            ),
+            text: old.ending(&wharfie_api::time::show(old.removed.unwrap_or(0))),
             is_stderr: old.has_failed(),
         };
         let lines = old.lines.into_iter().chain([ending]);

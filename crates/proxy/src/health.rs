@@ -82,7 +82,8 @@ async fn repeat(backend: Arc<Backend>, target: Target) {
             failing = None;
         } else {
             failing.get_or_insert_with(|| {
-                tracing::warn!(%address, ?status, "a task of {target} fails its health check");
+                let why = status.map_or_else(|e| e.to_string(), |code| format!("status {code}"));
+                tracing::warn!(%address, "a task of {target} fails its health check: {why}");
                 Failing::new(&backend)
             });
             pause = pause.min(RECHECK_INTERVAL);

@@ -50,6 +50,16 @@ pub(super) enum Place {
     Socket(String),
 }
 
+impl std::fmt::Display for Place {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Rest(address) => write!(f, "REST API at {address}"),
+            Self::Docker(address) => write!(f, "Docker API at {address}"),
+            Self::Socket(name) => write!(f, "socket {name}"),
+        }
+    }
+}
+
 /// Keeps the listeners as they are desired, as long as the agent runs.
 pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
     let mut directory = manager.context.access.directory.subscribe();
@@ -67,7 +77,7 @@ pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
             if let Place::Socket(name) = &place {
                 let _ = fs::remove_file(manager.socket_path(name));
             }
-            info!(?place, "listener closed");
+            info!(%place, "listener closed");
         }
         let mut faults = BTreeMap::new();
         let missing: Vec<Place> = desired
@@ -77,7 +87,7 @@ pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
         for place in missing {
             match manager.open(&place, &apis).await {
                 Ok(task) => {
-                    info!(?place, "listener opened");
+                    info!(%place, "listener opened");
                     open.insert(place, task);
                 }
                 Err(failure) => drop(faults.insert(place, failure.text())),

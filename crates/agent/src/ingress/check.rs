@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout};
 use wharfie_api::Node;
 use wharfie_api::ingress::{CheckRoutes, RouteFinding};
 use wharfie_core::ingress::Target;
+use wharfie_core::report::ROUTE_CHECK_LEVEL;
 
 use super::IngressManager;
 use crate::json::Json;
@@ -25,7 +26,10 @@ pub(super) const PATH: &str = "/v1/ingress/probe";
 /// Time for a connection. It allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Time for the answer of a node.
-const NODE_TIMEOUT: Duration = Duration::from_secs(6);
+const NODE_TIMEOUT: Duration = Duration::from_secs(8);
+/// Time in which all nodes learn that a task has started or stopped.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
+const WORKS_ONLY_FROM: &str = "works only from";
 const MAX_PARALLEL_TARGETS: usize = 128;
 /// Most tasks of one target that a node tries.
 const MAX_LOCAL_TASKS: usize = 4;
@@ -48,18 +52,29 @@ pub(super) struct Probe {
     listens: BTreeSet<SocketAddr>,
     /// Another error.
     error: Option<String>,
+    /// The port of the task with that error.
+    failed_port: u16,
 }
 
-/// This node's last results without any failure, and when they were measured.
-pub(super) type GoodProbes = tokio::sync::Mutex<Option<(Instant, Vec<Probe>)>>;
+impl Probe {
+    fn has_failed(&self) -> bool {
+        self.refused_port.is_some() || self.error.is_some()
+    }
+}
+
+/// The last results of this node.
+pub(super) struct Measurement {
+    began: Instant,
+    /// The tasks behind each target at that time.
+    tasks: BTreeMap<String, Vec<SocketAddr>>,
+    probes: Vec<Probe>,
+}
 
 impl IngressManager {
     /// Connects to this node's tasks of each target, and to one task of another node.
     async fn probe(&self, max_age: Duration) -> Vec<Probe> {
-        let mut good = self.good_probes.lock().await;
-        if let Some((_, probes)) = good.as_ref().filter(|(at, _)| at.elapsed() < max_age) {
-            return probes.clone();
-        }
+        let requested = Instant::now();
+        let mut last = self.last_measurement.lock().await;
         let Some(settings) = self.context.ingress_settings() else {
             return Vec::new();
         };
@@ -71,7 +86,15 @@ impl IngressManager {
         };
         let targets = table.routes.iter().flat_map(|route| &route.targets);
         let targets: BTreeSet<&Target> = targets.filter(|t| !may_sleep(t)).collect();
-        let mut services = self.services(targets.iter().copied());
+        let (began, services) = (Instant::now(), self.services(targets.iter().copied()));
+        // Callers that have waited for a measurement share the next one.
+        let is_current = |m: &&Measurement| {
+            let is_good = m.began.elapsed() < max_age && !m.probes.iter().any(Probe::has_failed);
+            m.tasks == services && (m.began > requested || is_good)
+        };
+        if let Some(measurement) = last.as_ref().filter(is_current) {
+            return measurement.probes.clone();
+        }
         let report = Arc::clone(&self.context.nodes.report().borrow());
         let local = report.containers.iter().flat_map(|c| {
             let addresses = c.attachments.values().flat_map(|at| at.addresses());
@@ -79,14 +102,16 @@ impl IngressManager {
         });
         let local: BTreeMap<IpAddr, &str> = local.collect();
         let probes = targets.into_iter().filter_map(|target| {
-            let tasks = services.remove(&target.to_string())?;
+            let tasks = services.get(&target.to_string())?.clone();
             Some(self.probe_target(target, tasks, &local))
         });
         let probes = futures_util::stream::iter(Vec::from_iter(probes));
         let probes: Vec<Probe> = probes.buffered(MAX_PARALLEL_TARGETS).collect().await;
-        let works = |p: &Probe| p.refused_port.is_none() && p.error.is_none();
-        let is_good = probes.iter().all(|probe| works(probe) && probe.tasks > 0);
-        *good = is_good.then(|| (Instant::now(), probes.clone()));
+        *last = Some(Measurement {
+            began,
+            tasks: services,
+            probes: probes.clone(),
+        });
         probes
     }
 
@@ -110,6 +135,9 @@ impl IngressManager {
         let connect = |task: &SocketAddr| timeout(CONNECT_TIMEOUT, TcpStream::connect(*task));
         let results = join_all(Vec::from_iter(tried.iter().map(connect))).await;
         for (task, result) in tried.into_iter().zip(results) {
+            if !matches!(result, Ok(Ok(_))) {
+                probe.failed_port = task.port();
+            }
             match result {
                 Ok(Ok(_)) => {}
                 Ok(Err(e)) if e.kind() == ErrorKind::ConnectionRefused => {
@@ -136,16 +164,55 @@ impl IngressManager {
         Some(addresses.filter(|at| at.ip() != ENGINE_RESOLVER).collect())
     }
 
-    /// The results of a node. There are none from older versions, and from a node that is about to count as down.
-    async fn probes_of(&self, node: &Node, query: &CheckRoutes) -> Vec<Probe> {
+    /// The results of a node, or why there are none.
+    async fn probes_of(&self, node: &Node, query: &CheckRoutes) -> Result<Vec<Probe>, String> {
         let ask = async {
             match node.me {
                 true => Ok(self.probe(max_age(query)).await),
                 false => self.context.nodes.ask(node, PATH, query).await,
             }
         };
-        let answer = timeout(NODE_TIMEOUT, ask).await.ok();
-        answer.and_then(Result::ok).unwrap_or_default()
+        match timeout(NODE_TIMEOUT, ask).await {
+            Ok(answer) => answer.map_err(|failure| failure.text()),
+            Err(_) => Err(format!("no answer within {} s", NODE_TIMEOUT.as_secs())),
+        }
+    }
+
+    /// Has all nodes connect to the tasks behind routes.
+    async fn check_targets(&self, query: &CheckRoutes) -> Vec<RouteFinding> {
+        let mut nodes = self.context.nodes.remaining();
+        nodes.retain(|node| node.me || node.may_answer());
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let (nodes, older): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| {
+            let report = self.context.nodes.report_of(node);
+            node.me || report.is_none_or(|report| report.level >= ROUTE_CHECK_LEVEL)
+        });
+        let unchecked = |node: &Node, why: &str, fix| RouteFinding {
+            stack: String::new(),
+            text: format!("routes could not be checked from {}: {why}", node.name),
+            fix,
+        };
+        let older = older
+            .iter()
+            .map(|node| unchecked(node, "it runs an older version", None));
+        let mut findings = Vec::from_iter(older);
+        let answers = join_all(nodes.iter().map(|node| self.probes_of(node, query))).await;
+        let mut by_target = BTreeMap::<_, Vec<_>>::new();
+        for (node, answer) in nodes.iter().zip(&answers) {
+            if let Err(why) = answer {
+                let fix = format!(
+                    "try again; if it persists, run `wharfie doctor` on {}",
+                    node.name
+                );
+                findings.push(unchecked(node, why, Some(fix)));
+            }
+            for probe in answer.iter().flatten() {
+                let results = by_target.entry((&probe.service, probe.named_port));
+                results.or_default().push((node.name.as_str(), probe));
+            }
+        }
+        findings.extend(by_target.values().filter_map(|results| judge(results)));
+        findings
     }
 }
 
@@ -197,7 +264,7 @@ fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
         let meant = results.iter().filter(|(_, probe)| is_meant(probe));
         Vec::from_iter(meant.map(|(node, _)| *node))
     };
-    if let Some(error) = probes().find_map(|probe| probe.error.as_ref()) {
+    if let Some((error, port)) = probes().find_map(|p| Some((p.error.as_ref()?, p.failed_port))) {
         let failing = nodes(|probe| probe.error.is_some());
         return Some(finding(
             format!(
@@ -205,7 +272,7 @@ fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
                 failing.join(", ")
             ),
             format!(
-                "`wharfie network trace {} {stack}/{service}` shows where its packets stop",
+                "`wharfie network trace {} {stack}/{service} --port {port}` shows where its packets stop",
                 failing[0]
             ),
         ));
@@ -214,7 +281,7 @@ fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
     (!cut_off.is_empty() && !working.is_empty()).then(|| {
         finding(
             format!(
-                "the route to {service} works only from {}: its tasks cannot be reached from {}",
+                "the route to {service} {WORKS_ONLY_FROM} {}: its tasks cannot be reached from {}",
                 working.join(", "),
                 cut_off.join(", ")
             ),
@@ -231,18 +298,14 @@ pub(super) async fn check(
     let Some(settings) = manager.context.ingress_settings() else {
         return Json(Vec::new());
     };
-    let mut nodes = manager.context.nodes.remaining();
-    nodes.retain(|node| node.me || node.may_answer());
-    nodes.sort_by(|a, b| a.name.cmp(&b.name));
-    let answers = join_all(nodes.iter().map(|node| manager.probes_of(node, &query))).await;
-    let mut by_target = BTreeMap::<_, Vec<_>>::new();
-    for (node, probes) in nodes.iter().zip(&answers) {
-        for probe in probes {
-            let results = by_target.entry((&probe.service, probe.named_port));
-            results.or_default().push((node.name.as_str(), probe));
-        }
+    let mut findings = manager.check_targets(&query).await;
+    if findings
+        .iter()
+        .any(|finding| finding.text.contains(WORKS_ONLY_FROM))
+    {
+        tokio::time::sleep(REPORT_DELAY).await;
+        findings = manager.check_targets(&query).await;
     }
-    let mut findings = Vec::from_iter(by_target.values().filter_map(|results| judge(results)));
     let table = manager.table(&settings);
     findings.extend(
         manager

@@ -59,7 +59,7 @@ pub(crate) struct IngressManager {
     lookups: Lookups,
     /// The last routes, with what they were made from.
     table: Mutex<Option<(TableSources, Arc<Table>)>>,
-    good_probes: check::GoodProbes,
+    last_measurement: tokio::sync::Mutex<Option<check::Measurement>>,
 }
 
 /// The sources of the cluster's routes.
@@ -97,7 +97,7 @@ impl IngressManager {
             listening: OnceCell::new(),
             reached: Mutex::default(),
             table: Mutex::default(),
-            good_probes: check::GoodProbes::default(),
+            last_measurement: tokio::sync::Mutex::default(),
         })
     }
 

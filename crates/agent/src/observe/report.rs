@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::displaced::DISPLACED_LEVEL;
+use wharfie_core::report::ROUTE_CHECK_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_host::Engine;
 
@@ -323,7 +323,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: DISPLACED_LEVEL,
+        level: ROUTE_CHECK_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

@@ -10,6 +10,8 @@ use serde_json::{Map, Value, json};
 use super::route::Message;
 
 const SAMPLES: usize = 200;
+/// Schemas that only outline a type of another crate.
+const STAND_INS: [&str; 2] = ["#/$defs/Intent", "#/$defs/Definition"];
 
 /// The type of a body or an answer.
 pub(super) struct MessageType {
@@ -47,6 +49,7 @@ impl Generator<'_> {
 
     fn value(&mut self, schema: &Value) -> Value {
         if let Some(reference) = schema["$ref"].as_str() {
+            self.has_guessed |= STAND_INS.contains(&reference);
             let root = self.root;
             return self.value(root.pointer(&reference[1..]).unwrap());
         }
@@ -83,7 +86,7 @@ impl Generator<'_> {
             (Some("string"), _) => json!(match schema["format"].as_str() {
                 Some("ip" | "ipv4") => "192.0.2.1",
                 Some("ipv6") => "2001:db8::1",
-                _ => ["", "web", "ü \"\n", "7"][self.rng.random_range(0..4)],
+                _ => ["", "web", "ü \"\n", "7", "192.0.2.1:53"][self.rng.random_range(0..5)],
             }),
             (Some("integer"), _) => json!(self.rng.random_range(1..=200)),
             (Some("number"), _) => json!(0.5),
@@ -149,7 +152,10 @@ fn check(message: &MessageType) -> Result<(), String> {
                 Ok(again) => return Err(format!("{written} becomes {again}")),
                 Err(e) => return Err(format!("{written} is written, but cannot be read: {e}")),
             },
-            Err(e) if generator.has_guessed => refusals.push(format!("{sample}: {e}")),
+            // The schema of a socket address is that of any text.
+            Err(e) if generator.has_guessed || e.to_string().contains("socket address") => {
+                refusals.push(format!("{sample}: {e}"))
+            }
             Err(e) => return Err(format!("{sample} fits the schema, but cannot be read: {e}")),
         }
     }

@@ -14,6 +14,7 @@ use tokio::time::timeout;
 use tracing::warn;
 use wharfie_access::Caller;
 use wharfie_api::Node;
+use wharfie_api::failure::Failure;
 use wharfie_api::outcomes::{OfService, Outcomes, Within};
 use wharfie_core::crashes::{CrashLoop, Crashes};
 use wharfie_core::desired::task;
@@ -158,6 +159,8 @@ impl StackManager {
             return Vec::new();
         };
         let mut containers = engine.containers(stack, false).await.unwrap_or_default();
+        // Those that are only starting must not use up the quota.
+        containers.sort_by_key(|c| c.exit_code.is_none() && c.health == Health::Starting);
         let mut counts = BTreeMap::new();
         containers.retain(|c| {
             let is_suspect = c.exit_code.is_some_and(|code| code != 0)
@@ -217,7 +220,8 @@ impl StackManager {
         };
         let ask = async |node: &Node| match node.me {
             true => Ok(self.own_outcomes(question.clone()).await),
-            false => self.context.nodes.ask(node, PATH, &question).await,
+            false if node.may_answer() => self.context.nodes.ask(node, PATH, &question).await,
+            false => Err(Failure::failed(node.unreachable_reason())),
         };
         let nodes = self.nodes_for(&question);
         let answers = join_all(nodes.iter().map(|node| timeout(NODE_TIMEOUT, ask(node)))).await;

@@ -52,7 +52,7 @@ fn short(entry: &StackEntry, running: &Tasks, ended: &[Trouble]) -> BTreeSet<Str
         let service = service_of(&t.task);
         let run = running.get(service).map_or(0, BTreeMap::len);
         let wanted = replicas(entry, service);
-        format!("{service}: {run} of {wanted} run; {}", t.reason)
+        format!("{service}: {run} of {wanted} running; {}", t.reason)
     };
     ended.iter().map(line).collect()
 }
@@ -103,6 +103,19 @@ fn paused_rollouts(entry: &StackEntry) -> BTreeMap<String, String> {
             },
         );
     paused.collect()
+}
+
+fn paused_rollbacks(entry: &StackEntry) -> Vec<String> {
+    let goes_back = |service: &String| {
+        let rollout = &entry.assignments[service].rollout;
+        rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.back.is_some())
+    };
+    paused_rollouts(entry)
+        .into_keys()
+        .filter(goes_back)
+        .collect()
 }
 
 /// The secrets and configs of a stack, each with the services that use it.
@@ -211,6 +224,7 @@ fn describe(
         troubles,
         crash_loops,
         paused_rollouts: paused_rollouts(&entry),
+        paused_rollbacks: paused_rollbacks(&entry),
         volumes,
         secrets: secrets(&entry.stack),
         ended: ended

@@ -5,8 +5,9 @@ mod stacks;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use serde::de::DeserializeOwned;
 use wharfie_core::outcome::ContainerOutcome;
-use wharfie_core::report::NetworkFault;
+use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
 
 use crate::failure::Failure;
 use crate::ingress::{IngressLine, IngressStatus, RouteFinding};
@@ -79,18 +80,23 @@ impl Status {
     /// # Errors
     /// The agent does not answer.
     pub async fn fetch(agent: &Client, max_age: Duration) -> Result<Self, Failure> {
-        // Older agents have neither jobs nor routes.
-        let ingress: IngressStatus = agent.get("/v1/ingress").await.unwrap_or_default();
+        let nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+        let own = nodes
+            .iter()
+            .filter(|node| node.me)
+            .flat_map(|node| &node.report);
+        let is_current = own.map(|report| report.level).max() >= Some(ROUTE_CHECK_LEVEL);
+        let ingress: IngressStatus = get_if_known(agent, "/v1/ingress", is_current).await?;
         let mut route_findings = ingress.findings;
         if !ingress.routes.is_empty() {
             let path = format!("/v1/ingress/check?max_age_ms={}", max_age.as_millis());
-            route_findings.extend(agent.get::<Vec<_>>(&path).await.unwrap_or_default());
+            route_findings.extend(get_if_known::<Vec<_>>(agent, &path, is_current).await?);
         }
         let mut status = Self {
-            nodes: agent.get("/v1/nodes").await?,
+            nodes,
             stacks: agent.get("/v1/stacks").await?,
             overwritten: agent.get("/v1/lost").await?,
-            job_alarms: agent.get("/v1/job-alarms").await.unwrap_or_default(),
+            job_alarms: get_if_known(agent, "/v1/job-alarms", is_current).await?,
             agent_notes: agent.info().await?.map(|i| i.notes).unwrap_or_default(),
             routes: ingress.routes,
             route_findings,
@@ -188,7 +194,11 @@ impl Status {
             );
             add(Subject::Job(stack.into(), name.into()), text.clone(), fix);
         }
-        for RouteFinding { stack, text, fix } in &self.route_findings {
+        // Admins also see the failed orders of certificates among the problems of the node that orders.
+        let faults = Vec::from_iter(self.current_reports().flat_map(|(_, r)| &r.network_faults));
+        let is_new =
+            |finding: &&RouteFinding| faults.iter().all(|f| !f.what.contains(&finding.text));
+        for RouteFinding { stack, text, fix } in self.route_findings.iter().filter(is_new) {
             match (stack.as_str(), fix.clone()) {
                 (_, None) => {}
                 ("", Some(fix)) => add(Subject::Cluster, text.clone(), fix),
@@ -220,11 +230,26 @@ impl Status {
             notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));
         }
         let routes = self.route_findings.iter().filter(|f| f.fix.is_none());
-        notes.extend(routes.map(|finding| format!("stack {}: {}", finding.stack, finding.text)));
+        notes.extend(routes.map(|finding| match finding.stack.as_str() {
+            "" => finding.text.clone(),
+            stack => format!("stack {stack}: {}", finding.text),
+        }));
         notes.extend(self.paused_rollouts());
         notes.extend(self.boot().notes);
         notes.extend(self.agent_notes.iter().cloned());
         notes
+    }
+}
+
+/// Gets an answer that older agents do not have. If a current agent fails to give it, nobody knows whether all is well.
+async fn get_if_known<T: DeserializeOwned + Default>(
+    agent: &Client,
+    path: &str,
+    is_current: bool,
+) -> Result<T, Failure> {
+    match agent.get(path).await {
+        Err(_) if !is_current => Ok(T::default()),
+        answer => answer,
     }
 }
 
@@ -273,11 +298,12 @@ fn problems_of(node: &Node) -> Vec<(String, String)> {
     let faults = report.into_iter().flat_map(|r| &r.network_faults);
     let faults = faults.filter(|f| f.peer.is_empty());
     problems.extend(faults.map(|fault| {
-        let fix = Some(fault.fix.clone()).filter(|fix| !fix.is_empty());
-        (
-            format!("node {name}: {}", fault.what),
-            fix.unwrap_or_else(doctor),
-        )
+        let fix = match fault.fix.as_str() {
+            "" if fault.what.contains("`wharfie ") => "run that command".to_owned(),
+            "" => doctor(),
+            fix => fix.to_owned(),
+        };
+        (format!("node {name}: {}", fault.what), fix)
     }));
     let disks = report.into_iter().flat_map(|r| &r.disks);
     problems.extend(disks.filter_map(|disk| {

@@ -10,7 +10,7 @@ use super::{Problem, Status, Subject};
 use crate::StackInfo;
 
 /// Parts of the reasons why a task waits or a stack cannot be repaired, each with the fix.
-const FIXES: [(&str, &str); 6] = [
+const FIXES: [(&str, &str); 7] = [
     (
         "`x-wharfie.move-after`",
         "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait",
@@ -28,7 +28,11 @@ const FIXES: [(&str, &str); 6] = [
         "`wharfie node undrain NODE` lets a node run tasks again",
     ),
     (
-        " free",
+        "has port",
+        "publish another port or run fewer replicas, and run `wharfie up -d`",
+    ),
+    (
+        "no node has",
         "lower its `reservations` and run `wharfie up -d`, or add a node",
     ),
     (
@@ -43,14 +47,14 @@ fn known_fix(reason: &str) -> Option<String> {
 }
 
 /// The fix for a task that fails, given the clue to its cause.
-fn fix_of_task(stack: &str, task: &str, clue: Option<&str>) -> String {
+fn fix_of_task(stack: &str, task: &str, clue: Option<&str>, or_undo: &str) -> String {
     let service = service_of(task);
     match clue {
         Some(OUT_OF_MEMORY) => format!(
             "raise the memory limit of {service} and run `wharfie up -d`. Without a limit, its node needs more memory"
         ),
         _ => format!(
-            "`wharfie -p {stack} logs {service}` shows its output. Fix the cause and run `wharfie up -d`, or go back with `wharfie -p {stack} undo`"
+            "`wharfie -p {stack} logs {service}` shows its output. Fix the cause and run `wharfie up -d`{or_undo}"
         ),
     }
 }
@@ -63,6 +67,7 @@ impl Status {
         let containers = self.current_reports().flat_map(|(_, r)| &r.containers);
         let unwell = containers.filter(|c| !c.oneoff).filter_map(|c| {
             let state = match (c.state, c.exit_code) {
+                (wharfie_core::State::Restarting, Some(0)) => return None,
                 (wharfie_core::State::Restarting, Some(code)) => {
                     format!("exited with code {code}, and is about to be restarted")
                 }
@@ -89,6 +94,18 @@ impl Status {
         reported.chain(unwell).collect()
     }
 
+    /// The end of a fix, if the stack has an earlier revision.
+    fn or_undo(&self, stack: &str) -> String {
+        match self
+            .stacks
+            .iter()
+            .any(|s| s.name == stack && s.revision > 1)
+        {
+            true => format!(", or go back with `wharfie -p {stack} undo`"),
+            false => String::new(),
+        }
+    }
+
     fn clue(&self, stack: &str, task: &str) -> Option<String> {
         let mut failing = self.failing.iter();
         let outcome = failing.find(|o| o.stack == stack && o.task() == task)?;
@@ -105,7 +122,8 @@ impl Status {
         let clue = clue.or_else(|| self.clue(stack, task));
         Problem {
             subject: Subject::Task(stack.to_owned(), task.to_owned()),
-            fix: known_fix(text).unwrap_or_else(|| fix_of_task(stack, task, clue.as_deref())),
+            fix: known_fix(text)
+                .unwrap_or_else(|| fix_of_task(stack, task, clue.as_deref(), &self.or_undo(stack))),
             text: match clue {
                 Some(clue) => format!("stack {stack}: {text}; {clue}"),
                 None => format!("stack {stack}: {text}"),
@@ -125,7 +143,10 @@ impl Status {
                 subject,
                 text: format!("stack {name}: {trouble}"),
                 fix: known_fix(trouble).unwrap_or_else(|| {
-                    format!("`wharfie -p {name} ps -a` lists its tasks. Fix the cause, or go back with `wharfie -p {name} undo`")
+                    format!(
+                        "`wharfie -p {name} ps -a` lists its tasks. Fix the cause{}",
+                        self.or_undo(name)
+                    )
                 }),
             },
         }
@@ -152,7 +173,10 @@ impl Status {
             whole.extend(paused.filter(|(_, why)| *why != USER_PAUSE).map(|(service, why)| Problem {
                 subject: Subject::Stack(name.to_owned()),
                 text: format!("stack {name}: the rollout of {service} is paused: {why}"),
-                fix: format!("`wharfie -p {name} rollout undo` rolls it back, and `wharfie -p {name} rollout resume` continues it"),
+                fix: match stack.paused_rollbacks.contains(service) {
+                    true => format!("fix the cause, then `wharfie -p {name} rollout resume {service}` continues the rollback"),
+                    false => format!("`wharfie -p {name} rollout undo {service}` rolls it back, and `wharfie -p {name} rollout resume {service}` continues it"),
+                },
             }));
             for trouble in &stack.troubles {
                 let mut problem =
@@ -200,6 +224,23 @@ mod tests {
             failing: vec![serde_json::from_value(outcome).unwrap()],
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn a_fix_suits_its_cause() {
+        let fix = |reason| known_fix(reason).unwrap_or_default();
+        assert!(fix("no node has port 80 free").starts_with("publish another port"));
+        assert!(fix("no node has 2 GiB of memory free").contains("`reservations`"));
+        assert_eq!(fix("there is no free subnet"), "");
+        let first_revision = status(
+            &json!([]),
+            &json!([{"task": "web/2", "exit_code": 1, "crashes": 3, "seconds": 1}]),
+        );
+        assert!(
+            first_revision.problems(0)[0]
+                .fix
+                .ends_with("run `wharfie up -d`")
+        );
     }
 
     #[test]

@@ -68,7 +68,7 @@ fn line(service: &str, mut addresses: Vec<String>) -> Option<String> {
     addresses.retain(|address| known.insert(address.clone()));
     let more = addresses.len().saturating_sub(MAX_ADDRESSES);
     addresses.truncate(MAX_ADDRESSES);
-    addresses.extend((more > 0).then(|| format!("{more} more")));
+    addresses.extend((more > 0).then(|| format!("and {more} more")));
     (!addresses.is_empty()).then(|| format!("{service} is at {}", addresses.join(", ")))
 }
 

@@ -40,10 +40,7 @@ async fn ask_agent(
     let seen = control.observe_name(&target.name).await?;
     let (intent, plan) = make(target, &seen, services)?;
     if seen.containers.is_empty() && !is_known(&control, &target.name).await? {
-        output::warn(&format!(
-            "project {:?} has no containers; `wharfie ls -a` lists the projects",
-            target.name
-        ));
+        super::pick::warn_of_unknown(&target.name);
     }
     let progress = context.progress();
     let mut interrupts = Interrupts::listen()?;

@@ -157,7 +157,9 @@ impl Logs {
         context: &Context,
         selection: &Selection,
     ) -> Vec<ContainerOutcome> {
-        let Some(target) = selection.target().filter(|_| self.tail == Tail::All) else {
+        // Only the prefix tells their lines from live ones.
+        let is_wanted = self.tail == Tail::All && !self.no_log_prefix;
+        let Some(target) = selection.target().filter(|_| is_wanted) else {
             return Vec::new();
         };
         if let Some(host) = context.global.host.as_ref().filter(|host| !host.is_empty()) {

@@ -18,6 +18,13 @@ pub(crate) struct Selection {
     pub(crate) named: Vec<Container>,
 }
 
+/// Warns of a project name that is probably misspelt.
+pub(super) fn warn_of_unknown(project: &str) {
+    crate::output::warn(&format!(
+        "project {project:?} has no containers; `wharfie ls -a` lists the projects"
+    ));
+}
+
 impl Selection {
     /// The project, if any of its services are selected.
     pub(crate) fn target(&self) -> Option<&Target> {
@@ -42,9 +49,7 @@ impl Selection {
         let mut containers = control.list(of, false).await?;
         let is_by_name = self.target().is_some_and(|target| target.loaded.is_none());
         if is_by_name && containers.is_empty() && self.services.is_empty() {
-            crate::output::warn(&format!(
-                "project {project:?} has no containers; `wharfie ls -a` lists the projects"
-            ));
+            warn_of_unknown(project);
         }
         containers.retain(|c| self.includes(c));
         Ok(containers)

@@ -18,6 +18,8 @@ use crate::{ClusterSnapshot, Health, State, extension};
 pub const OVERDUE: &str = "job-overdue";
 /// The event of a service that cannot be healed.
 const SERVICE_FAILED: &str = "service-failed";
+/// A shorter crash loop is often a service that waits for its database.
+const LASTING_LOOP_SECONDS: u32 = 60;
 /// Number of skipped runs in a row after which a job counts as stuck.
 const STUCK_RUNS: usize = 3;
 /// Number of repairs in a row after which a service counts as failing.
@@ -221,7 +223,7 @@ fn failing_services(report: &Report) -> impl Iterator<Item = (&String, &str, Str
         lasting.map(move |t| (stack, service_of(&t.task), t.reason.clone()))
     });
     let loops = report.crash_loops.iter().flat_map(|(stack, loops)| {
-        let loops = loops.iter();
+        let loops = loops.iter().filter(|l| l.seconds >= LASTING_LOOP_SECONDS);
         loops.map(move |l| (stack, service_of(&l.task), l.to_string()))
     });
     troubles.chain(loops)

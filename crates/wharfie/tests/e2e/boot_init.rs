@@ -44,7 +44,7 @@ fn a_bare_init_runs_the_agent_on_a_read_only_root_until_it_is_uninstalled() {
     command: httpd -f
     restart: always
     expose: [80]
-    x-wharfie: {ingress: shop.test, firewall: {}}";
+    x-wharfie: {ingress: shop.test, firewall: {ingress: [{protocol: tcp, ports: 80}]}}";
     system.append("/etc/wharfie/stacks/shop.yaml", &(compose("1") + guarded));
     system.ok(READ_ONLY);
     system.ok("sh /etc/rc.wharfie start");

@@ -81,7 +81,11 @@ fn services_come_back_in_order() {
         node.host.power_on().unwrap();
         node.start_agent();
     }
-    wait_for_output(h1, "status", "api: 0 of 1 run; waits for db to be healthy");
+    wait_for_output(
+        h1,
+        "status",
+        "api: 0 of 1 running; waits for db to be healthy",
+    );
     wait_for_log("db\n");
     // The wait holds up no other repair. The deadline is below the minute after which any repair is planned again.
     h2.host
@@ -99,7 +103,7 @@ fn services_come_back_in_order() {
     wait_for_output(
         h1,
         "status",
-        "web: 0 of 1 run; waits for the address 192.0.2.7",
+        "web: 0 of 1 running; waits for the address 192.0.2.7",
     );
     h1.ok("start web").says(["web waits for"]);
     h1.fails(1, "up --wait web").says(["web waits for"]);

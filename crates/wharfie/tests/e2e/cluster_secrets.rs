@@ -219,7 +219,8 @@ fn secrets_change_while_containers_run() {
         for word in [FIRST, SECOND, THIRD] {
             // The services `told` and `new` print it, so their logs have it.
             let logs = files_with(&node.host.dir(), word);
-            let others: Vec<&String> = logs.iter().filter(|f| !f.ends_with("-json.log")).collect();
+            let is_log = |f: &str| f.ends_with("-json.log") || f.contains("/previous-logs/");
+            let others: Vec<&String> = logs.iter().filter(|f| !is_log(f)).collect();
             assert!(others.is_empty(), "{word} is in {others:?}");
         }
     }

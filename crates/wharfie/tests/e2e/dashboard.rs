@@ -125,7 +125,7 @@ fn nobody_gets_in_without_a_link_and_roles_hold() {
     let editor = root.posts(h1, "source", "stack=shop", "value-of-a-variable");
     assert!(!editor.contains("content-of-a-secret"), "{editor}");
     let file = editor
-        .split("verdict\\\">")
+        .split("keys-hint\\\">")
         .nth(1)
         .unwrap()
         .split("</textarea>")
@@ -247,6 +247,7 @@ fn nobody_gets_in_without_a_link_and_roles_hold() {
             "only admins",
         );
     }
+    eve.posts(h1, "create-secret", "name=mine&content=x", "is a viewer");
     ada.posts(
         h1,
         "deploy",

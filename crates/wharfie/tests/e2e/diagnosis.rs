@@ -34,14 +34,16 @@ struct Mistake {
 enum Step {
     /// Replaces the changes in the file, and runs `up -d`.
     Edit(&'static str),
-    /// Runs the first command in the fix that has these words, and expects this output.
-    Follow(&'static str, &'static str),
+    /// Runs the first command in the fix that has these words.
+    Follow(&'static str),
+    /// The same for a command that only informs, with a part of its output.
+    Read(&'static str, &'static str),
     /// Runs a command that the fix gives with placeholders.
     Run(&'static str),
 }
-use Step::{Edit, Follow, Run};
+use Step::{Edit, Follow, Read, Run};
 
-const MISTAKES: [Mistake; 15] = [
+const MISTAKES: [Mistake; 16] = [
     Mistake {
         stack: "port",
         changes: "environment: {LISTEN: 8080}",
@@ -63,7 +65,7 @@ const MISTAKES: [Mistake; 15] = [
         changes: "environment: {BEFORE: 'echo waiting for the database; sleep 1000'}",
         cause: &["a task refuses connections on port 80"],
         fix: "shows why it does not listen",
-        steps: &[Follow("logs", "waiting for the database"), Edit("")],
+        steps: &[Read("logs", "waiting for the database"), Edit("")],
     },
     Mistake {
         stack: "bridge",
@@ -73,11 +75,23 @@ const MISTAKES: [Mistake; 15] = [
         steps: &[Edit("networks: [default]")],
     },
     Mistake {
+        stack: "firewall",
+        changes: "x-wharfie: {ingress: {host: firewall.lan, port: 80}, firewall: {ingress: []}}",
+        cause: &["the route to web fails from h1, h2", "does not answer"],
+        fix: "shows where its packets stop",
+        steps: &[
+            Read("network trace", "dropped"),
+            Edit(
+                "x-wharfie: {ingress: {host: firewall.lan, port: 80}, firewall: {ingress: [{protocol: tcp, ports: 80}]}}",
+            ),
+        ],
+    },
+    Mistake {
         stack: "crash",
         changes: "environment: {BEFORE: 'echo no such table; exit 3'}",
         cause: &["crash-looping: exit code 3", "last line: no such table"],
         fix: "shows its output",
-        steps: &[Follow("logs", "no such table"), Follow("undo", "")],
+        steps: &[Read("logs", "no such table"), Follow("undo")],
     },
     Mistake {
         stack: "later",
@@ -91,7 +105,7 @@ const MISTAKES: [Mistake; 15] = [
         changes: "restart: 'no', environment: {BEFORE: 'echo bad option; exit 5'}",
         cause: &["code 5", "last line: bad option"],
         fix: "shows its output",
-        steps: &[Follow("logs", "bad option"), Edit("")],
+        steps: &[Read("logs", "bad option"), Edit("")],
     },
     Mistake {
         stack: "memory",
@@ -107,14 +121,14 @@ const MISTAKES: [Mistake; 15] = [
         changes: "healthcheck: {test: 'echo no pool; false', interval: 1s, retries: 1}",
         cause: &["unhealthy", "health check: no pool"],
         fix: "go back with",
-        steps: &[Follow("undo", "")],
+        steps: &[Follow("undo")],
     },
     Mistake {
         stack: "program",
         changes: "init: false, command: [htpd]",
         cause: &["htpd", "not found"],
         fix: "go back with",
-        steps: &[Follow("undo", "")],
+        steps: &[Follow("undo")],
     },
     Mistake {
         stack: "secret",
@@ -144,7 +158,7 @@ const MISTAKES: [Mistake; 15] = [
         changes: "deploy: {update_config: {order: start-first, monitor: 5s, failure_action: pause}}, environment: {BEFORE: exit 6}",
         cause: &["the rollout of web is paused", "code 6"],
         fix: "rolls it back",
-        steps: &[Follow("rollout undo", "")],
+        steps: &[Follow("rollout undo")],
     },
     Mistake {
         stack: "job",
@@ -152,9 +166,9 @@ const MISTAKES: [Mistake; 15] = [
         cause: &["job job/web", "code 1"],
         fix: "shows the output of its last run",
         steps: &[
-            Follow("job logs", "/tmp/export"),
+            Read("job logs", "/tmp/export"),
             Run("-p job exec -T web touch /tmp/export"),
-            Follow("job run", ""),
+            Follow("job run"),
         ],
     },
 ];
@@ -173,7 +187,7 @@ fn fix_of(node: &Node, parts: &[&str]) -> Result<String> {
     let problem =
         lines.find(|line| line.starts_with('!') && parts.iter().all(|p| line.contains(p)));
     ensure!(problem.is_some(), "{parts:?} is not in {status}");
-    status.has_code(1).never_says("All is well");
+    status.never_says("All is well");
     Ok(lines.next().context("there is no fix")?.to_owned())
 }
 
@@ -221,16 +235,17 @@ impl Mistake {
     }
 
     fn repair(&self, node: &Node, fix: &str) {
+        let suggested = |words: &str| {
+            let mut commands = fix.split('`').filter_map(|c| c.strip_prefix("wharfie "));
+            let command = commands.find(|command| command.contains(words));
+            command.unwrap_or_else(|| panic!("{words}: {fix}"))
+        };
         for step in self.steps {
             match *step {
                 Edit(changes) => _ = deploy(node, self.stack, changes).has_code(0),
                 Run(command) => _ = node.ok(command),
-                Follow(words, output) => {
-                    let mut commands = fix.split('`').filter_map(|c| c.strip_prefix("wharfie "));
-                    let command = commands.find(|command| command.contains(words));
-                    node.ok(command.unwrap_or_else(|| panic!("{words}: {fix}")))
-                        .says([output]);
-                }
+                Follow(words) => _ = node.ok(suggested(words)),
+                Read(words, output) => _ = node.run(suggested(words)).says([output]),
             }
         }
     }
@@ -243,7 +258,7 @@ fn mistakes_in_a_deployment_are_named_with_a_fix_that_works() {
     };
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));
     // A few at a time, so that the crashes do not starve the machine.
-    for mistakes in MISTAKES.chunks(5) {
+    for mistakes in MISTAKES.chunks(8) {
         let stacks = Vec::from_iter(mistakes.iter().map(|mistake| mistake.stack));
         for stack in &stacks {
             let up = deploy(h1, stack, "");
@@ -325,6 +340,7 @@ fn failures_of_hosts_are_named_with_a_fix_that_works() {
     for failure in failures {
         (failure.make)();
         wait_for_fix(h1, failure.cause, failure.fix);
+        h1.fails(1, "status --quiet");
         (failure.repair)();
         wait_until_well(&cluster, &["app"]);
     }

@@ -440,13 +440,21 @@ fn check_plan(stack: &Stack, args: &str, at_least: usize) {
     let json = stack
         .ok(format!("plan --format json {args}").as_str())
         .json();
+    let changes = json["changes"].as_array().cloned().unwrap_or_default();
+    let changes: Vec<String> = changes.iter().map(text).collect();
+    let lines = plan.lines();
+    let steps = &lines[changes.len()..];
     assert_eq!(
         json["steps"].as_array().map(Vec::len),
-        Some(plan.lines().len()),
+        Some(steps.len()),
         "{json}"
     );
     let up = stack.ok(format!("up -d {args}").as_str());
-    let mut planned: Vec<String> = plan.lines().into_iter().map(progress_line).collect();
+    for change in &changes {
+        plan.says([change.as_str()]);
+        up.says([change.as_str()]);
+    }
+    let mut planned: Vec<String> = steps.iter().copied().map(progress_line).collect();
     planned.sort();
     assert_eq!(planned, completed_operations(&up), "{plan}\n{up}");
     assert!(planned.len() >= at_least, "{plan}");

@@ -132,12 +132,10 @@ fn four_commands_on_one_server() {
     assert_eq!(server.ok(CONTAINERS), containers);
 }
 
-#[test]
-#[ignore = "make test-packages"]
-fn four_commands_for_three_servers() {
-    let Some(host) = lab_host() else { return };
-    let laptop = boot(&host, "laptop");
-    let servers = ["s1", "s2", "s3"].map(|name| boot(&host, name));
+/// Boots a laptop, and three servers that it reaches over SSH.
+fn laptop_and_servers(host: &SharedHost, names: [&str; 3]) -> (System, [System; 3]) {
+    let laptop = boot(host, "laptop");
+    let servers = names.map(|name| boot(host, name));
     let key =
         laptop.ok("ssh-keygen -q -t ed25519 -N '' -f /root/.ssh/id_ed25519; cat /root/.ssh/*.pub");
     for server in &servers {
@@ -146,6 +144,58 @@ fn four_commands_for_three_servers() {
         laptop.append("/etc/hosts", &format!("{address} {name}"));
         laptop.ok(&format!("ssh-keyscan {name} >>/root/.ssh/known_hosts"));
     }
+    (laptop, servers)
+}
+
+#[test]
+#[ignore = "make test-packages"]
+fn the_first_screen_of_the_readme_works_as_written() {
+    const README: &str = include_str!("../../../../README.md");
+    let block = |start: &str| {
+        let rest = &README[README.find(start).unwrap()..];
+        rest[..rest.find("```").unwrap()].to_owned()
+    };
+    let Some(host) = lab_host() else { return };
+    let (laptop, servers) = laptop_and_servers(&host, ["s1", "s2", "s3"]);
+    let folder = laptop.machine.dir().join("root/root/shop");
+    std::fs::write(folder.join("compose.yaml"), block("services:")).unwrap();
+    // `make` has run the build.
+    std::fs::create_dir_all(folder.join("target/release")).unwrap();
+    let program = "release/wharfie";
+    std::fs::copy(in_target(program), folder.join("target").join(program)).unwrap();
+    laptop.ok("apt-get -qq update; apt-get -qq install -y curl >/dev/null");
+
+    // The lab's own host is h1.
+    let commands = block("cargo build")
+        .replace("@h", "@s")
+        .replace("//h1", "//s1");
+    let mut lines = commands.lines();
+    let (_, set_path) = lines.next().unwrap().split_once("&&").unwrap();
+    let mut next = || {
+        let (line, start) = (lines.next().unwrap(), Instant::now());
+        let output = run(&laptop, 0, &format!("{set_path}; echo y | {line}"));
+        println!("{:6.1} s  {line}", start.elapsed().as_secs_f64());
+        output
+    };
+    next().says(["s1", "s2", "s3"]);
+    // The lab reaches no registry, so another web server gets the name of the image.
+    let changes = r#"-c 'EXPOSE 80' -c 'CMD echo welcome >/tmp/index.html; exec httpd -f -h /tmp'"#;
+    run(
+        &servers[0],
+        0,
+        &format!("docker import {changes} base.tar nginx:alpine"),
+    );
+    next().says(["web is at https://web.localhost/"]);
+    next().says(["All is well", "3 up of 3 nodes", "3 containers running"]);
+    next().says(["welcome"]);
+    assert_eq!(lines.next(), None);
+}
+
+#[test]
+#[ignore = "make test-packages"]
+fn four_commands_for_three_servers() {
+    let Some(host) = lab_host() else { return };
+    let (laptop, servers) = laptop_and_servers(&host, ["s1", "s2", "s3"]);
     four_commands(&laptop, "root@s1 root@s2 root@s3").says([
         "3 up of 3 nodes",
         "4 containers running",

@@ -31,7 +31,7 @@ fn the_walk_through_works_as_written() {
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));
     // The reader has a domain, and trusts a public authority.
     let address = h2.host.address();
-    h1.ok("director init --zone example.org --dns-port 5300");
+    h1.ok("director init --zone example.org --dns-port 5300 --default labelled");
     h1.ok(format!("dns add www A {address}").as_str());
     let authority = Authority::start(&cluster, h2);
     h1.write("root.pem", &authority.root());

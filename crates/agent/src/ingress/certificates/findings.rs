@@ -1,4 +1,4 @@
-//! Names whose certificate has expired, or whose order is held back. The node that orders reports failed orders.
+//! Names whose certificate has expired, or whose order has failed or is held back.
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,9 @@ impl CertificateManager {
         }
         let (stored, acme) = (self.stored().await, settings.acme.as_ref());
         let findings = stacks.into_iter().filter_map(|(name, stack)| {
-            let (text, fix) =
-                held_back(&stored, &name, acme).or_else(|| expired(&stored, &name, acme))?;
+            let (text, fix) = failed(&stored, &name, acme)
+                .or_else(|| held_back(&stored, &name, acme))
+                .or_else(|| expired(&stored, &name, acme))?;
             Some(RouteFinding {
                 stack: stack.to_owned(),
                 text,
@@ -57,6 +58,18 @@ fn expired(stored: &Stored, name: &str, acme: Option<&Acme>) -> Option<(String, 
         format!("the certificate for {name} expired on {until}"),
         fix,
     ))
+}
+
+/// Description and fix, if the last order has failed.
+fn failed(stored: &Stored, name: &str, acme: Option<&Acme>) -> Option<(String, String)> {
+    let order = stored.orders.get(name).filter(|o| o.failures > 0)?;
+    let is_needed = issuer(name, acme) == Some(Issuer::Acme) && stored.needed_at(name) <= now();
+    is_needed.then(|| {
+        (
+            format!("cannot get a new certificate for {name}: {}", order.error),
+            format!("fix the cause; the agent retries by itself, or at once after `wharfie ingress renew {name}`"),
+        )
+    })
 }
 
 /// Description and fix, if a certificate is due and an order would exceed the weekly limits.

@@ -231,12 +231,11 @@ impl CertificateManager {
     }
 
     fn set_faults(&self, faults: BTreeSet<String>) {
-        let fault = |what| {
-            NetworkFault {
+        let fix = "fix the cause; the agent retries by itself, or at once after `wharfie ingress renew NAME`";
+        let fault = |what| NetworkFault {
             what,
-            fix: "fix the cause: the agent tries again by itself, and `wharfie ingress renew NAME` orders at once".to_owned(),
+            fix: fix.to_owned(),
             ..NetworkFault::default()
-        }
         };
         let faults = faults.into_iter().map(fault).collect();
         self.networks.set_network_faults(FAULT_SOURCE, faults);

@@ -65,9 +65,9 @@ pub struct StackInfo {
     /// Why rollouts are paused, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub paused_rollouts: BTreeMap<String, String>,
-    /// Those of these services that were being rolled back.
+    /// Services whose last update is being rolled back, or was.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub paused_rollbacks: Vec<String>,
+    pub rolled_back: Vec<String>,
     /// Named volumes, each with the names of the nodes that have it.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<String, Vec<String>>,

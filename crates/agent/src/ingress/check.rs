@@ -12,8 +12,8 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
-use wharfie_api::Node;
 use wharfie_api::ingress::{CheckRoutes, RouteFinding};
+use wharfie_api::{Node, NodeState};
 use wharfie_core::ingress::Target;
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
 
@@ -197,9 +197,16 @@ impl IngressManager {
             .map(|node| unchecked(node, "it runs an older version", None));
         let mut findings = Vec::from_iter(older);
         let answers = join_all(nodes.iter().map(|node| self.probes_of(node, query))).await;
+        let remaining = self.context.nodes.remaining();
         let mut by_target = BTreeMap::<_, Vec<_>>::new();
         for (node, answer) in nodes.iter().zip(&answers) {
-            if let Err(why) = answer {
+            // A node that has failed meanwhile is reported as down.
+            let is_up = || {
+                remaining
+                    .iter()
+                    .any(|n| n.id == node.id && n.state == NodeState::Up)
+            };
+            if let Some(why) = answer.as_ref().err().filter(|_| is_up()) {
                 let fix = format!(
                     "try again; if it persists, run `wharfie doctor` on {}",
                     node.name
@@ -285,7 +292,7 @@ fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
                 working.join(", "),
                 cut_off.join(", ")
             ),
-            format!("attach {service} to a network of its stack, and run `wharfie up -d`"),
+            format!("attach {service} to a network of its stack if it has none, and run `wharfie up -d`. If the stack was started on a single host, that restarts all of its containers at once"),
         )
     })
 }

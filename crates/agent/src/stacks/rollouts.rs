@@ -99,6 +99,7 @@ impl StackManager {
                     }
                     Phase::Updating | Phase::RollingBack(_) => left = true,
                     Phase::Completed => {}
+                    Phase::RolledBack(why) if why == wharfie_core::rollout::REDEPLOYED => {}
                     Phase::Paused(why) => {
                         let help = format!(
                             "`wharfie -p {name} logs {service}` shows the output; continue with `wharfie -p {name} \

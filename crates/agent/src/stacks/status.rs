@@ -105,17 +105,16 @@ fn paused_rollouts(entry: &StackEntry) -> BTreeMap<String, String> {
     paused.collect()
 }
 
-fn paused_rollbacks(entry: &StackEntry) -> Vec<String> {
-    let goes_back = |service: &String| {
-        let rollout = &entry.assignments[service].rollout;
-        rollout
-            .as_ref()
-            .is_some_and(|rollout| rollout.back.is_some())
-    };
-    paused_rollouts(entry)
-        .into_keys()
-        .filter(goes_back)
-        .collect()
+fn rolled_back(entry: &StackEntry) -> Vec<String> {
+    let services = entry
+        .assignments
+        .iter()
+        .filter_map(|(service, assignment)| {
+            let rollout = assignment.rollout.as_ref()?;
+            let is_back = rollout.back.is_some() || matches!(rollout.phase, Phase::RolledBack(_));
+            is_back.then(|| service.clone())
+        });
+    services.collect()
 }
 
 /// The secrets and configs of a stack, each with the services that use it.
@@ -224,7 +223,7 @@ fn describe(
         troubles,
         crash_loops,
         paused_rollouts: paused_rollouts(&entry),
-        paused_rollbacks: paused_rollbacks(&entry),
+        rolled_back: rolled_back(&entry),
         volumes,
         secrets: secrets(&entry.stack),
         ended: ended

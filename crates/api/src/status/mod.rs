@@ -2,10 +2,12 @@
 
 mod stacks;
 
-use std::time::Duration;
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use wharfie_core::desired::service_of;
 use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
 
@@ -15,6 +17,7 @@ use crate::{Client, Node, NodeState, StackInfo};
 
 /// Most stacks whose failing containers are asked for their last lines.
 const MAX_EXPLAINED_STACKS: usize = 10;
+const MAX_AGE_OF_NODES: Duration = Duration::from_millis(500);
 
 /// The answers from which the status is derived.
 #[derive(Debug, Clone, Default)]
@@ -81,6 +84,7 @@ impl Status {
     /// The agent does not answer.
     pub async fn fetch(agent: &Client, max_age: Duration) -> Result<Self, Failure> {
         let nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+        let began = Instant::now();
         let own = nodes
             .iter()
             .filter(|node| node.me)
@@ -93,7 +97,11 @@ impl Status {
             route_findings.extend(get_if_known::<Vec<_>>(agent, &path, is_current).await?);
         }
         let mut status = Self {
-            nodes,
+            // The check takes seconds if a node fails meanwhile.
+            nodes: match began.elapsed() < MAX_AGE_OF_NODES {
+                true => nodes,
+                false => agent.get("/v1/nodes").await?,
+            },
             stacks: agent.get("/v1/stacks").await?,
             overwritten: agent.get("/v1/lost").await?,
             job_alarms: get_if_known(agent, "/v1/job-alarms", is_current).await?,
@@ -226,6 +234,13 @@ impl Status {
             .filter_map(|stack| stack.stays.clone())
             .collect();
         for stack in &self.stacks {
+            let stopped = BTreeSet::from_iter(stack.halted.iter().map(|task| service_of(task)));
+            notes.extend(stopped.into_iter().map(|service| {
+                format!(
+                    "stack {0}: {service} was stopped; `wharfie -p {0} start {service}` starts it",
+                    stack.name
+                )
+            }));
             let texts = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
             notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));
         }

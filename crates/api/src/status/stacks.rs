@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_core::desired::{service_of, task};
-use wharfie_core::outcome::OUT_OF_MEMORY;
+use wharfie_core::outcome::{ContainerOutcome, OUT_OF_MEMORY};
 use wharfie_core::rollout::USER_PAUSE;
 
 use super::{Problem, Status, Subject};
@@ -94,21 +94,25 @@ impl Status {
         reported.chain(unwell).collect()
     }
 
-    /// The end of a fix, if the stack has an earlier revision.
+    /// The end of a fix, if the stack has an earlier revision. After a rollback, `undo` would go back too far.
     fn or_undo(&self, stack: &str) -> String {
-        match self
-            .stacks
-            .iter()
-            .any(|s| s.name == stack && s.revision > 1)
-        {
-            true => format!(", or go back with `wharfie -p {stack} undo`"),
-            false => String::new(),
+        match self.stacks.iter().find(|s| s.name == stack) {
+            Some(s) if !s.rolled_back.is_empty() => {
+                format!(
+                    "; the last update of {} was rolled back",
+                    s.rolled_back.join(", ")
+                )
+            }
+            Some(s) if s.revision > 1 => format!(", or go back with `wharfie -p {stack} undo`"),
+            _ => String::new(),
         }
     }
 
-    fn clue(&self, stack: &str, task: &str) -> Option<String> {
+    fn clue(&self, stack: &str, task: &str, text: &str) -> Option<String> {
         let mut failing = self.failing.iter();
-        let outcome = failing.find(|o| o.stack == stack && o.task() == task)?;
+        // A removed container explains only a task that is replaced because of its health check.
+        let explains = |o: &&ContainerOutcome| o.removed.is_none() || text.contains("unhealthy");
+        let outcome = failing.find(|o| o.stack == stack && o.task() == task && explains(o))?;
         outcome.clue()
     }
 
@@ -119,7 +123,7 @@ impl Status {
         text: &str,
         clue: Option<String>,
     ) -> Problem {
-        let clue = clue.or_else(|| self.clue(stack, task));
+        let clue = clue.or_else(|| self.clue(stack, task, text));
         Problem {
             subject: Subject::Task(stack.to_owned(), task.to_owned()),
             fix: known_fix(text)
@@ -173,7 +177,7 @@ impl Status {
             whole.extend(paused.filter(|(_, why)| *why != USER_PAUSE).map(|(service, why)| Problem {
                 subject: Subject::Stack(name.to_owned()),
                 text: format!("stack {name}: the rollout of {service} is paused: {why}"),
-                fix: match stack.paused_rollbacks.contains(service) {
+                fix: match stack.rolled_back.contains(service) {
                     true => format!("fix the cause, then `wharfie -p {name} rollout resume {service}` continues the rollback"),
                     false => format!("`wharfie -p {name} rollout undo {service}` rolls it back, and `wharfie -p {name} rollout resume {service}` continues it"),
                 },
@@ -224,6 +228,18 @@ mod tests {
             failing: vec![serde_json::from_value(outcome).unwrap()],
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn undo_is_not_suggested_after_a_rollback() {
+        let mut status = status(&json!([]), &json!([]));
+        status.stacks[0].revision = 3;
+        assert!(status.or_undo("shop").contains("undo"));
+        status.stacks[0].rolled_back.push("web".to_owned());
+        assert_eq!(
+            status.or_undo("shop"),
+            "; the last update of web was rolled back"
+        );
     }
 
     #[test]

@@ -77,7 +77,11 @@ impl Plan {
             return Ok(output::json(&plan)?);
         }
         output::lines(placement.iter().map(ToString::to_string))?;
-        if plan.lines().next().is_none() && !placement.iter().any(|task| task.moves) {
+        if plan.lines().next().is_none()
+            && !placement
+                .iter()
+                .any(|task| task.moves || task.node.is_none())
+        {
             say("Nothing to do: all containers match the compose file");
         }
         Ok(output::lines(plan.lines())?)

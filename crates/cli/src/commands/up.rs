@@ -288,7 +288,9 @@ async fn bring_up(
     }
     if control.several() {
         let placed = control.placement(&loaded.project, options, &ready.seen);
-        for task in placed.await?.iter().filter(|t| t.node.is_none()) {
+        let mut waiting = placed.await?;
+        waiting.retain(|task| task.node.is_none());
+        for task in &waiting {
             let why = task.why.strip_prefix("waits").unwrap_or(&task.why);
             let colon = if why.len() == task.why.len() {
                 ": "
@@ -301,6 +303,23 @@ async fn bring_up(
         let info: Result<StackInfo, Failure> = control.agent().get(&path).await;
         let tied = info.map(|i| i.tied).unwrap_or_default();
         tied.iter().for_each(|t| progress.line(t));
+        let fits_nowhere = waiting.iter().find(|task| task.why.contains("no node "));
+        if let Some(task) = fits_nowhere.filter(|_| options.wait) {
+            let message = format!("task {} fits on no node", task.task);
+            return Err(Failure::failed(message).help("`wharfie status` shows how to fix that"));
+        }
+    } else {
+        for (name, service) in &loaded.project.services {
+            if service
+                .deploy
+                .iter()
+                .any(|deploy| !deploy.placement.constraints.is_empty())
+            {
+                crate::output::warn(&format!(
+                    "the placement constraints of {name} have no effect on a single host; they apply once another node joins"
+                ));
+            }
+        }
     }
     if !options.no_start {
         let addresses = super::addresses::describe(&control, &loaded.project).await;

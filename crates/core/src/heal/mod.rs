@@ -353,7 +353,11 @@ fn to_replace(stack: &Stack, seen: &Observed, events: &EngineEvents) -> BTreeMap
         let reason = if events.changed.contains(&container.id) {
             "it was changed outside Wharfie"
         } else if container.name != name && !stack.adopted.has(container) {
-            "it was renamed outside Wharfie"
+            // A replacement has a prefix until its predecessor is gone.
+            match container.name.ends_with(&format!("_{name}")) {
+                true => "its update was interrupted",
+                false => "it was renamed outside Wharfie",
+            }
         } else if sick && policy != Policy::Never {
             "it is unhealthy"
         } else {

@@ -85,7 +85,7 @@ fn start_rollout(
         }
     }
     if back {
-        next.back = Some("the previous version was deployed again".to_owned());
+        next.back = Some(super::REDEPLOYED.to_owned());
         next.phase = next.active_phase();
     } else {
         next.updated.extend(&new);

@@ -35,6 +35,9 @@ use crate::assignment::Assignments;
 use crate::desired::Stack;
 use crate::heal::Millis;
 
+/// The reason of a rollback that a user has caused with `up` or `undo`.
+pub const REDEPLOYED: &str = "the previous version was deployed again";
+
 /// Progress of a rollout.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Rollout {

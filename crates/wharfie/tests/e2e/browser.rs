@@ -204,11 +204,16 @@ impl<'a> Browser<'a> {
         self.command(("css selector", selector), "value", &json!({"text": keys}));
     }
 
-    /// Types a text over that of a field.
+    /// Replaces the text of a field. Several lines are pasted, because the editor indents typed ones.
     #[track_caller]
     pub(crate) fn fill(&self, selector: &str, text: &str) {
         self.command(("css selector", selector), "clear", &json!({}));
-        self.type_in(selector, text);
+        if text.contains('\n') {
+            self.type_in(selector, "");
+            self.devtools("Input.insertText", json!({"text": text}));
+        } else {
+            self.type_in(selector, text);
+        }
     }
 
     /// Presses a key wherever the focus is.

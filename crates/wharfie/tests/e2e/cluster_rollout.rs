@@ -183,6 +183,21 @@ fn a_rollout_pauses_resumes_and_survives_its_coordinator() {
     });
     settled.unwrap();
     h1.fails(1, "rollout undo app").says(["is over"]);
+
+    // Whoever asks for the previous version in the middle of a rollout gets it, and no error.
+    h1.write(
+        "compose.yaml",
+        &slow
+            .replace("\"1\"", "\"3\"")
+            .replace("delay: 2s", "delay: 1h"),
+    );
+    let mut up = h1.start("up -d");
+    up.says("1 of 6 updated");
+    h2.ok("undo").says(["was restored"]);
+    assert_eq!(
+        running_versions(&cluster, "driven"),
+        ["VERSION=2".to_owned()].into()
+    );
 }
 
 /// The server refuses new connections after SIGTERM and completes the open ones. The client tries the

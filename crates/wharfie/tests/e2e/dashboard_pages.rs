@@ -25,7 +25,7 @@ services:
     networks: [front, back]
     ports: ['8080:80']
     secrets: [db-password]
-  db: {<<: *base, command: httpd -f -h /etc, networks: [back], volumes: ['data:/data'], healthcheck: {test: echo accepting connections, interval: 5s}}
+  db: {<<: *base, command: httpd -f -h /etc, networks: [back], volumes: ['data:/data'], healthcheck: {test: pidof httpd, interval: 5s}}
   backup: {<<: *base, command: echo 412 rows saved, networks: [back], x-wharfie: {schedule: "0 3 * * *"}}
 networks: {front: {}, back: {}}
 volumes: {data: {}}
@@ -197,7 +197,7 @@ fn browser_shows_every_page_to_everybody() {
         ("audit", "audit", "stack up"),
         ("logs", "logs?stack=shop", "cache is cold"),
         ("files", &format!("files?{task}"), "Copy out"),
-        ("task", &format!("task?{task}"), "accepting connections"),
+        ("task", &format!("task?{task}"), "passes"),
         ("node", "node?node=h1", "Details"),
     ] {
         all.visit(name, &format!("{home}{page}"), text);
@@ -245,6 +245,7 @@ fn browser_shows_every_page_to_everybody() {
     all.browser.open(&home);
     h3.host.machine().cut().unwrap();
     all.browser.sees(".problems", "Node h3 has been down");
+    all.browser.sees(".nodes", "unreachable");
     all.check("overview-node-down");
     h1.write("failing.yaml", FAILING);
     h1.run(["-p", LONG, "-f", "failing.yaml", "up", "-d"]);

@@ -102,6 +102,13 @@ fn deploys_after_mending_a_fault(browser: &Browser, other: &Node) {
     browser.click("Stacks");
     browser.click("New stack");
     browser.fill("[name=stack]", "blog");
+    browser.type_in(
+        "#source",
+        &format!("services:{ENTER}app:{ENTER}a: b{ENTER}c"),
+    );
+    browser
+        .holds(r"document.querySelector('#source').value == 'services:\n  app:\n    a: b\n    c'");
+    browser.sees("#highlighted .key", "services");
     browser.fill("#source", BLOG);
     browser.sees("#gutter .bad", "6");
     browser.sees(".faults", "restart");
@@ -346,7 +353,9 @@ fn drains_a_node(browser: &Browser, node: &Node) {
     browser.click("h3");
     browser.click("Drain");
     browser.sees("[aria-label=Moves]", "shop/web/");
-    confirm(browser, "Moves", "Drain");
+    browser.click("Drain");
+    browser.sees("#result", "Done.");
+    browser.click("Close");
     browser.sees(".name", "drained");
     let tasks = node.ok("ps -A");
     tasks

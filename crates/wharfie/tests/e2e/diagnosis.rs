@@ -80,7 +80,7 @@ const MISTAKES: [Mistake; 16] = [
         cause: &["the route to web fails from h1, h2", "does not answer"],
         fix: "shows where its packets stop",
         steps: &[
-            Read("network trace", "dropped"),
+            Read("network trace", "drops"),
             Edit(
                 "x-wharfie: {ingress: {host: firewall.lan, port: 80}, firewall: {ingress: [{protocol: tcp, ports: 80}]}}",
             ),
@@ -224,8 +224,14 @@ impl Mistake {
     fn make(&self, node: &Node) {
         // Whether `up` notices the mistake depends on how soon it shows.
         deploy(node, self.stack, self.changes);
-        if self.stack == "job" {
-            node.fails(1, "job run job/web");
+        match self.stack {
+            "job" => _ = node.fails(1, "job run job/web"),
+            "label" => {
+                _ = node
+                    .fails(1, "-p label -f label.yaml up -d --wait")
+                    .says(["fits on no node"])
+            }
+            _ => {}
         }
     }
 

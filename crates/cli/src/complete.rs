@@ -52,7 +52,7 @@ fn names_of(path: &str, arg: &Arg) -> Option<Names> {
     let is_secret = path.starts_with("wharfie secret ") && !path.ends_with(" create");
     match arg.get_value_names()?.first()?.as_str() {
         _ if arg.get_id() == "project_name" => Some(Names::Stacks),
-        "SERVICE" => Some(Names::Services),
+        "SERVICE" | "SERVICE=NUMBER" => Some(Names::Services),
         "STACK" => Some(Names::Stacks),
         "NODE" => Some(Names::Nodes),
         "JOB" => Some(Names::Jobs),

@@ -15,14 +15,18 @@ use crate::{extension, shared};
 fn describe_image_change(old: &Stack, new: &Stack, service: &str) -> Option<String> {
     let image = |stack: &Stack| {
         let of = stack.project.any_service(service)?;
-        let id = stack.project.builds.get(service).map(|b| b.id.clone());
-        Some((crate::names::image(&stack.project, of), id))
+        Some(crate::names::image(&stack.project, of))
     };
-    let (before, after) = (image(old)?, image(new)?);
-    match (before.0 == after.0, before.1 == after.1) {
-        (false, _) => Some(format!("image {} → {}", before.0, after.0)),
-        (true, false) => Some(format!("image {} rebuilt", after.0)),
-        (true, true) => None,
+    let (old_name, name) = (image(old)?, image(new)?);
+    if old_name != name {
+        return Some(format!("image {old_name} → {name}"));
+    }
+    match [old, new].map(|stack| stack.project.builds.get(service)) {
+        [old, new] if old.map(|b| &b.id) == new.map(|b| &b.id) => None,
+        [Some(old), Some(new)] if new.since < old.since => {
+            Some(format!("image {name} restored to an earlier build"))
+        }
+        _ => Some(format!("image {name} rebuilt")),
     }
 }
 

@@ -200,6 +200,7 @@ fn a_shell_completes_commands_and_services() {
     };
     assert_eq!(complete(&["roll"]), ["rollout"]);
     assert_eq!(complete(&["logs", "w"]), ["web", "worker"]);
+    assert_eq!(complete(&["scale", "d"]), ["db"]);
     assert_eq!(complete(&["-f", "missing.yaml", "logs", "w"]), [""; 0]);
 }
 

@@ -117,8 +117,9 @@ impl Ps {
             .map(Selection::project)
             .filter(|p| !p.is_empty());
         let mut containers = control.list(project, self.size).await?;
-        containers.retain(|c| self.matches(c, selection.as_ref()));
         let target = selection.as_ref().and_then(Selection::target);
+        let unknown = target.filter(|target| target.loaded.is_none() && containers.is_empty());
+        containers.retain(|c| self.matches(c, selection.as_ref()));
         if let (Some(project), false) = (target.and_then(Target::project), self.orphans) {
             containers.retain(|c| project.any_service(&c.service).is_some());
         }
@@ -140,6 +141,9 @@ impl Ps {
             )
         } else {
             output::print(&self.table(&containers, control.several()))?;
+            if let Some(target) = unknown {
+                pick::warn_of_unknown(&target.name);
+            }
             if let Some(target) = target {
                 warn_about_unhealthy_tasks(&control, &target.name).await;
             }

@@ -100,6 +100,8 @@ fn a_build_is_the_same_on_nodes_with_both_stores() {
         .says(["`undo` could not restore"]);
     h2.ok("undo");
     wait_for_versions(&all, &["1"; 3]);
+    h2.ok("history")
+        .says(["web image built-web restored to an earlier build"]);
     h1.ok("status").says(["All is well"]);
 }
 

@@ -59,6 +59,7 @@ impl Engine {
     /// The Engine refuses.
     #[compiled_here]
     pub async fn restart(&self, id: &str, timeout: Option<i64>) -> Result<(), Error> {
+        self.kill_if_without_grace(id, timeout).await;
         let mut options = RestartContainerOptionsBuilder::default();
         if let Some(seconds) = timeout {
             options = options.t(i32::try_from(seconds).unwrap_or(i32::MAX));
@@ -67,6 +68,26 @@ impl Engine {
             .restart_container(id, Some(options.build()))
             .await
             .map_err(|e| Error::from_engine(format!("cannot restart {id}"), e))
+    }
+
+    /// Kills a container that is about to be restarted, if it gets no time to stop. The stop that follows reports errors.
+    ///
+    /// The Engine would send two signals at once. If the second one finds no process, Engines up to at least 28.5 handle
+    /// the exit twice, and may then list the restarted container as exited while it runs (`killWithSignal` in moby).
+    pub(crate) async fn kill_if_without_grace(&self, id: &str, timeout: Option<i64>) {
+        if timeout.is_some_and(|seconds| seconds != 0) {
+            return;
+        }
+        let Ok(container) = self.inspect(id).await else {
+            return;
+        };
+        let grace = timeout.or(container.config.and_then(|config| config.stop_timeout));
+        let is_running = container.state.and_then(|state| state.running) == Some(true);
+        // Such a container survives a restart, but not a kill.
+        let removes_itself = container.host_config.and_then(|c| c.auto_remove) == Some(true);
+        if grace == Some(0) && is_running && !removes_itself {
+            _ = self.kill(id, None).await;
+        }
     }
 
     /// Sends a signal, by default `SIGKILL`.

@@ -433,6 +433,7 @@ impl Executor<'_> {
                 self.step_slots.release_while(restarted).await
             }
             Some(start) => {
+                engine.kill_if_without_grace(name, timeout).await;
                 self.stop(name, timeout).await?;
                 start.await
             }

@@ -550,6 +550,27 @@ fn volume_at(stack: &Stack, path: &str) -> String {
     text(&mounts.iter().find(|m| m["Destination"] == path).unwrap()["Name"])
 }
 
+/// After two signals at once, the Engine may list the restarted container as exited.
+#[test]
+fn a_restart_without_a_grace_period_sends_one_signal() {
+    let compose =
+        "services: {a: {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s}}";
+    let Some(stack) = Stack::new("graceless", compose) else {
+        return;
+    };
+    stack.ok("up -d");
+    let host = format!("--host={}", stack.host.docker_host());
+    let only = format!("--filter=container={}", stack.id("a-1"));
+    let format = "--format={{.Action}}:{{index .Actor.Attributes \"signal\"}}";
+    let mut events = stack.spawn("docker", &[&host, "events", "--since=10m", &only, format]);
+    stack.ok("restart");
+    events.says("restart:");
+    let events = events.stdout();
+    let kills = events.lines().filter(|line| line.starts_with("kill:"));
+    assert_eq!(Vec::from_iter(kills), ["kill:9"]);
+    assert_eq!(stack.inspect("a-1")["State"]["Status"], "running");
+}
+
 #[test]
 fn containers_are_stopped_started_and_removed() {
     let Some(stack) = Stack::new("verbs", TWO) else {
@@ -591,6 +612,14 @@ fn containers_are_stopped_started_and_removed() {
     stack.ok("kill db");
     assert_eq!(stack.inspect("db-1")["State"]["ExitCode"], 137);
     assert_eq!(stack.ids(), ids);
+    for command in ["-p vrebs stop", "-p vrebs ps"] {
+        stack
+            .program(
+                crate::stack::wharfie(),
+                format!("--project-directory / {command}").as_str(),
+            )
+            .says(["project \"vrebs\" has no containers"]);
+    }
     stack.ok("rm -f");
     assert_eq!(stack.names(), ["verbs-web-1"]);
     stack.ok("top").says(["sleep 1000"]);

@@ -68,11 +68,10 @@ use tracing::{error, info, warn};
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
-use wharfie_cluster::{Cluster, Config, NodeId, Options, Replica, Store};
+use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store};
 
 use crate::access::AccessManager;
 use crate::context::Context;
-use crate::context::cache::DECIDED;
 use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
 use crate::executors::{Executors, blocking};
@@ -308,6 +307,7 @@ impl Agent {
         }
         self.open_dockermod(&new).await?;
         self.log.apply(new.log_level, new.log_format);
+        kinds::limit_history(&self.context.replica, new.history);
         self.context.settings.send_replace(new);
         self.context.notify.repair_stacks();
         // The report says which encryption this node demands.
@@ -370,19 +370,8 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     let socket = settings.socket.clone();
     let time = u64::try_from(context::now()).unwrap_or(0);
     let replica = Arc::new(Replica::open(store, NodeId::NONE, time)?);
-    replica.keep_unstored(wharfie_access::directory::ACCESS);
-    replica.set_options(Options {
-        history: settings.history,
-    });
-    for kind in DECIDED {
-        // Only the newest version matters.
-        replica.set_history(kind, 1);
-    }
-    replica.set_history(secrets::KEY, 1);
-    replica.set_history(wharfie_core::jobs::LEDGER, 1);
-    for kind in wharfie_core::secrets::Kind::ALL {
-        replica.set_history(kind.word(), secrets::HISTORY);
-    }
+    replica.keep_unstored(kinds::ACCESS.name);
+    kinds::limit_history(&replica, settings.history);
     let listener = http::bind(&socket, settings.socket_group.as_deref()).await?;
     boot::start_dom0(&settings).await;
     let streams = Arc::new(IncomingConnections::default());

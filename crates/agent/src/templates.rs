@@ -28,10 +28,6 @@ fn templates(context: &Context) -> Templates {
     Templates::new(Arc::clone(&context.replica), Arc::clone(&context.nodes))
 }
 
-fn history(context: &Context) -> usize {
-    context.settings.borrow().history
-}
-
 fn not_found(name: &str) -> Response {
     let failure = Failure::failed(format!("there is no template {name}"))
         .help("`wharfie template ls` lists them");
@@ -61,17 +57,14 @@ async fn put(
             return reply::<()>(Err(Failure::usage(fault.of(&format!("template {name}")))));
         }
     };
-    match templates(&context)
-        .put(&name, body, history(&context))
-        .await
-    {
+    match templates(&context).put(&name, body).await {
         Ok(info) => Json(info).into_response(),
         Err(failure) => reply::<()>(Err(failure)),
     }
 }
 
 async fn remove(State(context): State<Arc<Context>>, Path(name): Path<String>) -> Response {
-    match templates(&context).remove(&name, history(&context)).await {
+    match templates(&context).remove(&name).await {
         Ok(true) => Json(()).into_response(),
         Ok(false) => not_found(&name),
         Err(failure) => reply::<()>(Err(failure)),

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 
 use tracing::warn;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Key, Record};
+use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
 use wharfie_core::{Intent, labels};
 
 use crate::context::Context;
-use crate::context::cache::{VOLUME, VolumePlace};
+use crate::kinds::{VOLUME, VolumePlace};
 
 /// Id of the node that has a volume, if that is known.
 pub(crate) fn tied_to(context: &Context, volume: &str) -> Option<String> {
@@ -30,10 +30,9 @@ pub(crate) async fn tie(
     if ties.is_empty() {
         return Ok(Vec::new());
     }
-    let puts = ties.into_iter().map(|(name, place)| {
-        let value = place.and_then(|p| serde_json::to_value(p).ok());
-        (Key::new(VOLUME, name), value)
-    });
+    let puts = ties
+        .into_iter()
+        .map(|(name, place)| VOLUME.put_or_delete(name, place.as_ref()));
     let records = context.put_all(puts.collect(), note).await?;
     context.reread()?;
     context.notify.place_stacks();

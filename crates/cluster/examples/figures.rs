@@ -19,7 +19,7 @@ use wharfie_cluster::swim::Timing;
 use wharfie_cluster::transport::memory::Network;
 use wharfie_cluster::transport::{BoxFuture, Listen, QuicTransport, Stream, Transport};
 use wharfie_cluster::wire::ClusterId;
-use wharfie_cluster::{Event, Identity, Key, NodeId, Options, Record, Replica, Store};
+use wharfie_cluster::{Event, Identity, Key, NodeId, Record, Replica, Store};
 
 struct Nothing;
 
@@ -129,14 +129,8 @@ fn records(members: &[(NodeId, Member)]) -> Vec<Record> {
     let replica = Replica::open(store, NodeId([7; 32]), now_millis()).unwrap();
     let put = |(id, member): &(NodeId, Member)| {
         let (value, name) = (serde_json::to_value(member).unwrap(), id.to_string());
-        let (options, now) = (Options::default(), now_millis());
-        let put = replica.put(
-            (MEMBER, &name),
-            Some(value),
-            ("figures", now),
-            options,
-            None,
-        );
+        let now = now_millis();
+        let put = replica.put((MEMBER, &name), Some(value), ("figures", now), None);
         put.unwrap()
     };
     members.iter().map(put).collect()

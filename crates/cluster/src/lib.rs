@@ -38,7 +38,7 @@ pub use replica::{
     Refusal, Replica, Summary, TOMBSTONE_TTL_MS, Version, decode, encode,
 };
 pub use store::{
-    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, Error, FILE as STORE_FILE, FORMAT, MEMBERS_FILE, Options,
+    DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, Error, FILE as STORE_FILE, FORMAT, MEMBERS_FILE,
     PREVIOUS_FILE, Store,
 };
 pub use token::Token;

@@ -9,7 +9,7 @@ use wharfie_cluster::roster::{MEMBER, Member, Membership};
 use wharfie_cluster::transport::memory::Network;
 use wharfie_cluster::transport::{BoxFuture, Stream};
 use wharfie_cluster::wire::ClusterId;
-use wharfie_cluster::{Key, NodeId, Options, Record, Replica, Store};
+use wharfie_cluster::{Key, NodeId, Record, Replica, Store};
 
 const NODES: usize = 60;
 
@@ -36,7 +36,7 @@ fn members() -> Vec<Record> {
         let (value, name) = (serde_json::to_value(&member).unwrap(), id(i).to_string());
         let said = ("test", now_millis());
         let object = (MEMBER, name.as_str());
-        replica.put(object, Some(value), said, Options::default(), None)
+        replica.put(object, Some(value), said, None)
     };
     (0..NODES).map(|i| put(i).unwrap()).collect()
 }

@@ -9,7 +9,7 @@ use wharfie_cluster::swim::{Life, Liveness};
 use wharfie_cluster::transport::memory::Network;
 use wharfie_cluster::transport::{BoxFuture, CloseReason, Ended, Link, Purpose, Stream, Transport};
 use wharfie_cluster::wire::{self, ClusterId, Hello, Opened, Opening};
-use wharfie_cluster::{Event, Key, NodeId, Options, Replica, Store};
+use wharfie_cluster::{Event, Key, NodeId, Replica, Store};
 
 /// Sends back what it receives.
 struct Echo;
@@ -75,10 +75,9 @@ fn replica(i: usize, n: usize) -> Arc<Replica> {
         };
         let value = serde_json::to_value(&member).unwrap();
         // All replicas hold the same member objects, as if all nodes had joined before.
-        let options = Options::default();
         let name = id(m).to_string();
         replica
-            .put((MEMBER, &name), Some(value), ("test", 1), options, None)
+            .put((MEMBER, &name), Some(value), ("test", 1), None)
             .unwrap();
     }
     replica.set_node_id(id(i)).unwrap();
@@ -311,16 +310,9 @@ async fn an_invalid_record_blocks_nothing() {
     many.all_up().await;
     let store = Arc::new(Store::in_memory().unwrap());
     let ahead = Replica::open(store, id(0), now_millis()).unwrap();
-    let options = Options::default();
     let future = now_millis() + 3_600_000;
     let poison = ahead
-        .put(
-            ("stack", "poison"),
-            Some(1.into()),
-            ("test", future),
-            options,
-            None,
-        )
+        .put(("stack", "poison"), Some(1.into()), ("test", future), None)
         .unwrap();
     many.nodes[0].push(std::slice::from_ref(&poison));
     put(&many.nodes[0], "good", 1).await;
@@ -340,15 +332,11 @@ async fn late_confirmations_count() {
     many.all_up().await;
     many.network.partition(&[vec![id(2)]]);
     eventually("2 is away", || !many.nodes[0].is_linked(id(2))).await;
-    let options = Options::default();
     let now = now_millis();
-    let written = many.nodes[0].replica().put(
-        ("stack", "web"),
-        Some(1.into()),
-        ("test", now),
-        options,
-        None,
-    );
+    let written =
+        many.nodes[0]
+            .replica()
+            .put(("stack", "web"), Some(1.into()), ("test", now), None);
     let node = Arc::clone(&many.nodes[0]);
     let record = written.unwrap();
     let count = tokio::spawn(async move {

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use wharfie_cluster::{
     DELETED_HISTORY_TTL_MS, Error, Key, MAX_AHEAD_MS, MAX_BATCH_BYTES, MAX_VALUE_BYTES, Malformed,
-    NodeId, Options, Record, Refusal, Replica, Stamp, TOMBSTONE_TTL_MS, decode, encode,
+    NodeId, Record, Refusal, Replica, Stamp, TOMBSTONE_TTL_MS, decode, encode,
 };
 
 const HOUR: u64 = 60 * 60 * 1000;
@@ -188,7 +188,6 @@ fn invalid_records_are_refused_and_block_nothing() {
 #[test]
 fn invalid_records_are_not_written() {
     let a = replica(0);
-    let options = Options::default();
     let before = put(&a, "shop", Some(json!(1)), NOW);
     let local = Some(("key", Some(b"value".as_slice())));
     for (name, value, note) in [
@@ -196,7 +195,7 @@ fn invalid_records_are_not_written() {
         ("", json!(1), "up"),
         ("shop", json!(1), "up".repeat(3000).as_str()),
     ] {
-        let error = a.put(("stack", name), Some(value), (note, NOW), options, local);
+        let error = a.put(("stack", name), Some(value), (note, NOW), local);
         let error = error.unwrap_err();
         assert!(matches!(error, Error::Refused { .. }), "{error}");
         assert!(error.to_string().contains("cannot store stack shop: its ") || name.is_empty());
@@ -446,11 +445,11 @@ fn the_encoding_is_stable() {
 fn history_limits_are_separate_by_kind() {
     let (a, b) = (replica(0), replica(1));
     let edits = [1, 2, 3].map(|n| put(&a, "shop", Some(json!(n)), NOW + n));
-    let brief = Options { history: 1 };
+    a.set_history("assignment", 1);
     let id = ("assignment", "shop/web");
     let moves: [Record; 3] = [4, 5, 6].map(|n| {
         let note = ("schedule", NOW + n);
-        a.put(id, Some(json!(n)), note, brief, None).unwrap()
+        a.put(id, Some(json!(n)), note, None).unwrap()
     });
     b.set_history("assignment", 1);
     send(&moves, &b, NOW);
@@ -471,8 +470,7 @@ fn several_objects_are_written_atomically() {
     let (a, b) = (replica(0), replica(1));
     put(&a, "first", Some(json!(1)), NOW);
     let all = |names: &[&str]| names.iter().map(|n| (key(n), Some(json!(2)))).collect();
-    let options = Options { history: 1 };
-    let written = a.put_all(all(&["first", "second"]), ("note", NOW + 1), options);
+    let written = a.put_all(all(&["first", "second"]), ("note", NOW + 1));
     let written = written.unwrap();
     assert_eq!(
         written.iter().map(|r| r.revision).collect::<Vec<_>>(),
@@ -485,16 +483,16 @@ fn several_objects_are_written_atomically() {
     let large = Value::String("x".repeat(MAX_VALUE_BYTES));
     let mut puts: Vec<(Key, Option<Value>)> = all(&["third"]);
     puts.push((key("fourth"), Some(large)));
-    let refused = a.put_all(puts, ("note", NOW + 2), options);
+    let refused = a.put_all(puts, ("note", NOW + 2));
     assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
     assert_eq!(a.get("stack", "third").unwrap(), None);
     assert_eq!(a.summary(NOW + 2), b.summary(NOW + 2));
     // Deletions work too, and so does an empty list.
     let gone = vec![(key("first"), None), (key("second"), None)];
-    a.put_all(gone, ("note", NOW + 3), options).unwrap();
+    a.put_all(gone, ("note", NOW + 3)).unwrap();
     assert!(a.list("stack").unwrap().is_empty());
     assert!(
-        a.put_all(Vec::new(), ("note", NOW + 4), options)
+        a.put_all(Vec::new(), ("note", NOW + 4),)
             .unwrap()
             .is_empty()
     );

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use redb::{Database, TableDefinition};
 use serde_json::json;
-use wharfie_cluster::{Error, FORMAT, NodeId, Options, Record, Replica, Stamp, Store};
+use wharfie_cluster::{Error, FORMAT, NodeId, Record, Replica, Stamp, Store};
 
 const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 
@@ -16,9 +16,9 @@ fn open(dir: &Path) -> Replica {
 }
 
 fn put(replica: &Replica, name: &str, value: serde_json::Value) -> u64 {
-    let options = Options { history: 3 };
+    replica.set_history("stack", 3);
     replica
-        .put(("stack", name), Some(value), ("up", 7), options, None)
+        .put(("stack", name), Some(value), ("up", 7), None)
         .unwrap()
         .revision
 }
@@ -34,11 +34,8 @@ fn versions_are_kept_and_bounded() {
     let history = store.history("stack", "a").unwrap();
     let revisions: Vec<u64> = history.iter().map(|v| v.record.revision).collect();
     assert_eq!(revisions, [6, 5, 4, 3]);
-    let options = Options::default();
     let local = Some(("unfinished/a", Some(b"down".as_slice())));
-    store
-        .put(("stack", "a"), None, ("down", 8), options, local)
-        .unwrap();
+    store.put(("stack", "a"), None, ("down", 8), local).unwrap();
     assert_eq!(
         store.store().local("unfinished/a").unwrap().unwrap(),
         b"down"

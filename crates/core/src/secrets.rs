@@ -38,7 +38,7 @@ impl Kind {
 
     /// The word for it, which is also the kind of its objects in the store.
     #[must_use]
-    pub fn word(self) -> &'static str {
+    pub const fn word(self) -> &'static str {
         match self {
             Self::Secret => "secret",
             Self::Config => "config",

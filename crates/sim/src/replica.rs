@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use wharfie_cluster::{Difference, Key, NodeId, Options, Record, Replica, Stamp, Store, Summary};
+use wharfie_cluster::{Difference, Key, NodeId, Record, Replica, Stamp, Store, Summary};
+use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT};
 
 use crate::mutation::Mutation;
 
@@ -27,7 +28,11 @@ impl DiskReplica {
 
     fn open(store: &Arc<Store>, me: NodeId, stamp: u64) -> Replica {
         #[allow(clippy::expect_used)] // it is in memory
-        Replica::open(Arc::clone(store), me, stamp).expect("the store can be read")
+        let replica = Replica::open(Arc::clone(store), me, stamp).expect("the store can be read");
+        for kind in [ASSIGNMENT, ROLLOUT] {
+            replica.set_history(kind, 1);
+        }
+        replica
     }
 
     /// Opens the store again for a new agent.
@@ -43,15 +48,8 @@ impl DiskReplica {
         note: &str,
         stamp: u64,
     ) -> Result<Record, String> {
-        let options = Options {
-            history: if matches!(key.kind.as_str(), "assignment" | "rollout") {
-                1
-            } else {
-                50
-            },
-        };
         let id = (key.kind.as_str(), key.name.as_str());
-        let put = self.replica.put(id, value, (note, stamp), options, None);
+        let put = self.replica.put(id, value, (note, stamp), None);
         put.map_err(|e| e.to_string())
     }
 

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Key, Stamp};
-use wharfie_core::boot::files::{ClusterFile, Fingerprint, STACK_FILE};
+use wharfie_cluster::Stamp;
+use wharfie_core::boot::files::{ClusterFile, Fingerprint};
 
 use crate::context::{Context, with_replica};
-use crate::kinds::STACK;
+use crate::kinds::{STACK, STACK_FILE};
 
 /// Prefix of the keys under which this node stores a [`LocalFile`] for each stack.
 const LOCAL_PREFIX: &str = "stack-file/";
@@ -36,17 +35,17 @@ pub(super) struct Attempt {
 
 impl Attempt {
     pub(super) fn begin(context: &Context, stack: &str, file: Fingerprint) -> Self {
-        let before = context.replica.newest(&Key::new(STACK, stack));
+        let before = context.replica.newest(&STACK.key(stack));
         Self { file, before }
     }
 
     /// Whether the command stored the desired state, or a later `up` superseded it. Repairs then do the rest, and
     /// another attempt would undo later commands or a rollback.
     pub(super) fn is_stored(&self, context: &Context, stack: &str) -> Result<bool, Failure> {
-        if context.replica.newest(&Key::new(STACK, stack)) == self.before {
+        if context.replica.newest(&STACK.key(stack)) == self.before {
             return Ok(false);
         }
-        let history = context.replica.history(STACK, stack)?;
+        let history = context.replica.history(STACK.name, stack)?;
         let mut records = history.iter().map(|version| &version.record);
         Ok(records.any(|r| r.note == "up" && Some(r.stamp) > self.before))
     }
@@ -76,8 +75,7 @@ pub(super) async fn write_local(
 
 /// Reads the cluster's record of a stack. It is empty if there is none.
 pub(super) fn read_cluster(context: &Context, stack: &str) -> Result<ClusterFile, Failure> {
-    let record = context.replica.get(STACK_FILE, stack)?;
-    let file = record.and_then(|r| serde_json::from_value(r.value?).ok());
+    let file = STACK_FILE.get(&context.replica, stack)?;
     Ok(file.unwrap_or_default())
 }
 
@@ -87,7 +85,7 @@ pub(super) async fn write_cluster(
     stack: &str,
     file: Option<&ClusterFile>,
 ) -> Result<(), Failure> {
-    let put = (Key::new(STACK_FILE, stack), file.map(|file| json!(file)));
+    let put = STACK_FILE.put_or_delete(stack, file);
     let records = context.put_all(vec![put], "stack file").await?;
     context.nodes.send_records(records);
     Ok(())

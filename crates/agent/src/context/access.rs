@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
-use wharfie_access::directory::{ACCESS, Directory, OWNER};
+use wharfie_access::directory::{Directory, OWNER};
 use wharfie_access::{Action, Caller, Denied, Object, Owners, Ownership, Principal, Role, confine};
 use wharfie_api::access::Revoked;
 use wharfie_api::failure::Failure;
@@ -17,7 +17,7 @@ use wharfie_core::secrets::Kind;
 
 use super::Context;
 use super::audit::AuditLog;
-use super::cache::{STACK, read_all};
+use crate::kinds::{ACCESS, STACK};
 
 /// Longest wait until a change is on the disks of all nodes that are up.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -53,10 +53,14 @@ impl Access {
         let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
         // Before the store is read, so that a change that is stored in between is not missed.
         let unstored = replica.unstored();
-        let result =
-            read_all(replica, ACCESS).map(|objects| *stored = objects.into_iter().collect());
+        let result = ACCESS
+            .all(replica)
+            .map(|objects| *stored = objects.into_iter().collect());
         let mut objects = stored.clone();
-        for record in unstored.into_iter().filter(|record| record.kind == ACCESS) {
+        for record in unstored
+            .into_iter()
+            .filter(|record| record.kind == ACCESS.name)
+        {
             match record.value {
                 Some(value) => objects.insert(record.name, value),
                 None => objects.remove(&record.name),
@@ -121,7 +125,7 @@ impl Context {
     ) -> Result<Revoked, Failure> {
         let writing = self.access.writing.lock().await;
         let changes = decide(&self.access.directory())?.into_iter();
-        let puts = changes.map(|(name, value)| (Key::new(ACCESS, name), value));
+        let puts = changes.map(|(name, value)| (ACCESS.key(name), value));
         let records = self.put_all(puts.collect(), note).await?;
         self.access.reread(&self.replica)?;
         drop(writing);
@@ -214,7 +218,7 @@ impl Context {
             .remaining()
             .into_iter()
             .filter_map(|node| self.nodes.report_of(&node));
-        if self.replica.get(STACK, stack)?.is_some()
+        if self.replica.get(STACK.name, stack)?.is_some()
             || self.replica.keys().iter().any(is_secret)
             || reports.any(|report| report.containers.iter().any(|c| c.project == stack))
         {

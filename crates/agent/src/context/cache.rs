@@ -3,41 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use serde::{Deserialize, Serialize};
 use tracing::warn;
-use wharfie_access::directory::ACCESS;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
-use wharfie_core::assignment::{ASSIGNMENT, Assignments, ROLLOUT};
+use wharfie_core::assignment::Assignments;
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador};
 use wharfie_core::ingress::hosts::{Claim, HOST};
 use wharfie_core::ingress::old_proxy::{OLD_PROXY, OldProxy};
-use wharfie_core::ingress::sleep::SLEEP;
-use wharfie_core::ingress::{self, INGRESS, Route};
+use wharfie_core::ingress::{self, Route};
 use wharfie_core::presence::Presence;
 use wharfie_core::snapshot::{StackEntry, StoredState};
 
-use super::{DirectorObjects, NetworkObjects, Puts, is_of_director, is_of_networks, now};
-pub(crate) use crate::kinds::{DECIDED, NODE, STACK, VOLUME};
-
-/// Desired state of a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct DesiredNode {
-    /// Whether the node is drained: its tasks move to other nodes.
-    pub(crate) drained: bool,
-}
-
-/// Where a local volume is.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct VolumePlace {
-    /// Id of the node. Empty if the volume was given up with its node.
-    pub(crate) node: String,
-    /// The stack that it was created for.
-    pub(crate) stack: String,
-}
+use super::{DirectorObjects, NetworkObjects, Puts, now};
+use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, VOLUME, VolumePlace};
 
 /// The objects of the store, parsed.
 #[derive(Debug, Default)]
@@ -214,10 +193,10 @@ impl StateCache {
     /// Parses again the objects of nodes, volumes, networks, the director and the proxy.
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-        let drained = read_all::<DesiredNode>(replica, NODE)?;
+        let drained = NODE.all(replica)?;
         let drained = drained.into_iter().filter(|(_, node)| node.drained);
         let drained = drained.map(|(node, _)| node).collect();
-        let volumes = Arc::new(read_all(replica, VOLUME)?.into_iter().collect());
+        let volumes = Arc::new(VOLUME.all(replica)?.into_iter().collect());
         let networks = NetworkObjects::read(replica)?;
         let director = DirectorObjects::read(replica)?.after(&self.director());
         let ingress = IngressObjects::read(replica)?;
@@ -291,7 +270,7 @@ impl IngressObjects {
     fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {
         use serde_json::from_value;
         let mut objects = Self::default();
-        for (name, value) in read_all::<serde_json::Value>(replica, INGRESS)? {
+        for (name, value) in INGRESS.all(replica)? {
             if name == ingress::SETTINGS {
                 objects.settings = from_value(value).ok();
             } else if name == OLD_PROXY {
@@ -314,26 +293,13 @@ impl IngressObjects {
     }
 }
 
-/// Parses all objects of a kind; those that cannot be parsed are left out.
-pub(crate) fn read_all<T: serde::de::DeserializeOwned>(
-    replica: &Replica,
-    kind: &str,
-) -> Result<Vec<(String, T)>, wharfie_cluster::Error> {
-    let records = replica.list(kind)?.into_iter();
-    let read = records.filter_map(|record| {
-        let value = serde_json::from_value(record.value?).ok()?;
-        Some((record.name, value))
-    });
-    Ok(read.collect())
-}
-
 /// Reads the assignments of a stack, with their rollouts.
 pub(crate) fn assignments(
     replica: &Replica,
     stack: &str,
 ) -> Result<Assignments, wharfie_cluster::Error> {
-    let mut all: Assignments = of_services(replica, ASSIGNMENT, stack)?;
-    let mut rollouts = of_services(replica, ROLLOUT, stack)?;
+    let mut all: Assignments = of_services(replica, ASSIGNMENT.name, stack)?;
+    let mut rollouts = of_services(replica, ROLLOUT.name, stack)?;
     for (service, assignment) in &mut all {
         assignment.rollout = rollouts.remove(service);
     }
@@ -355,16 +321,4 @@ fn of_services<T: serde::de::DeserializeOwned>(
         }
     }
     Ok(all)
-}
-
-/// The stack in the name of an assignment, which is `stack/service`.
-pub(crate) fn stack_of(name: &str) -> &str {
-    name.split_once('/').map_or(name, |(stack, _)| stack)
-}
-
-/// Whether [`super::Context::reread`] reads a kind of objects.
-pub(crate) fn is_cached(kind: &str) -> bool {
-    matches!(kind, NODE | VOLUME | INGRESS | SLEEP | ACCESS)
-        || is_of_networks(kind)
-        || is_of_director(kind)
 }

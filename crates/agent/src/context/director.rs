@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use wharfie_cluster::{Record, Replica};
-use wharfie_core::director::{
-    ADDRESS, Address, Addresses, DIRECTOR, Director, Owner, RECORD, RecordSet, SETTINGS,
-};
+use wharfie_core::director::{Address, Addresses, Director, Owner, RecordSet, SETTINGS};
+
+use crate::kinds::{ADDRESS, DIRECTOR, RECORD};
 
 /// The objects of LAN addresses and of the zone.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -27,11 +27,6 @@ pub(crate) struct DirectorObjects {
     pub(crate) records: Arc<BTreeMap<String, RecordSet>>,
     /// Time of the last change, in seconds since 1970. It is the same on all nodes.
     pub(crate) changed: u64,
-}
-
-/// Whether [`DirectorObjects`] contains a kind of objects.
-pub(crate) fn is_of_director(kind: &str) -> bool {
-    matches!(kind, DIRECTOR | ADDRESS | RECORD)
 }
 
 /// Collects all addresses in a value of any form.
@@ -75,9 +70,9 @@ impl DirectorObjects {
     /// Reads the objects from the store. Those that cannot be parsed are left out: a newer version wrote them, or they
     /// are damaged.
     pub(crate) fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {
-        let settings = replica.list(DIRECTOR)?;
-        let addresses = replica.list(ADDRESS)?;
-        let records = replica.list(RECORD)?;
+        let settings = replica.list(DIRECTOR.name)?;
+        let addresses = replica.list(ADDRESS.name)?;
+        let records = replica.list(RECORD.name)?;
         let all = settings.iter().chain(&addresses).chain(&records);
         let changed = all.map(|r| r.stamp.millis / 1_000).max().unwrap_or(0);
         let said = settings.iter().filter(|r| r.name == SETTINGS);
@@ -120,7 +115,7 @@ mod tests {
     #[test]
     fn what_a_newer_version_wrote_is_reserved() {
         let record = |name: &str, value: Value| Record {
-            kind: ADDRESS.to_owned(),
+            kind: ADDRESS.name.to_owned(),
             name: name.to_owned(),
             revision: 1,
             stamp: wharfie_cluster::Stamp::default(),

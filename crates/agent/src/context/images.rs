@@ -1,12 +1,11 @@
 //! The image names that stacks depend on.
 
-use wharfie_access::directory::ACCESS;
-use wharfie_cluster::Key;
 use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::names;
 use wharfie_docker::StackImage;
 
 use super::{Context, Puts};
+use crate::kinds::ACCESS;
 
 /// Begins the names of the objects with the images that a stack had built when it was taken down. Its name follows.
 const BUILT_IMAGES: &str = "built-images/";
@@ -55,7 +54,7 @@ impl Context {
     pub(crate) fn reserve_built_images(&self, project: &Project) -> Puts {
         let built = project.services.values().filter(|s| s.build.is_some());
         let names: Vec<String> = built.map(|s| names::image(project, s)).collect();
-        let key = Key::new(ACCESS, format!("{BUILT_IMAGES}{}", project.name));
+        let key = ACCESS.key(format!("{BUILT_IMAGES}{}", project.name));
         Vec::from_iter((!names.is_empty()).then(|| (key, Some(names.into()))))
     }
 

@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use wharfie_api::Fault;
 use wharfie_api::failure::Failure;
 use wharfie_api::settings::Settings;
-use wharfie_cluster::{Key, Options, Record, Replica};
+use wharfie_cluster::{Key, Record, Replica};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress;
 use wharfie_core::ingress::ambassador::{self, Ambassador};
@@ -34,6 +34,8 @@ use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_host::Engine;
 
 use crate::executors::Executors;
+use crate::kinds::LEDGER;
+use crate::kinds::{Cache, Put, rules_of};
 use crate::nodes::Nodes;
 use crate::supervisor::Supervisor;
 use crate::traces::Tracer;
@@ -41,8 +43,8 @@ use crate::traces::Tracer;
 pub(crate) use access::{Access, AccessChanges};
 pub(crate) use audit::keep_latest;
 pub(crate) use cache::StateCache;
-pub(crate) use director::{DirectorObjects, is_of_director};
-pub(crate) use networks::{NetworkObjects, addressed, holder_of, is_of_networks};
+pub(crate) use director::DirectorObjects;
+pub(crate) use networks::{NetworkObjects, addressed, holder_of};
 pub(crate) use notify::{
     Busy, BusyStacks, ContainerEvent, Notifications, ROLLOUT_DEBOUNCE, ReportChanges,
 };
@@ -53,8 +55,8 @@ pub(crate) use sleep::{Sleeper, Sleepers};
 /// Size of the write that tests whether the disk is full.
 const DISK_PROBE_BYTES: usize = 256 << 10;
 
-/// Objects to write; one without a value is deleted.
-pub(crate) type Puts = Vec<(Key, Option<serde_json::Value>)>;
+/// Objects to write in one transaction.
+pub(crate) type Puts = Vec<Put>;
 
 /// State that all parts of the agent share.
 pub(crate) struct Context {
@@ -166,7 +168,10 @@ impl Context {
     /// Parses the objects again after these have changed. Most changes concern networks alone, and the cost of those
     /// does not include the other objects.
     pub(crate) fn reread_changed(&self, keys: &[Key]) -> Result<(), Failure> {
-        if !keys.iter().all(|key| is_of_networks(&key.kind)) {
+        if !keys
+            .iter()
+            .all(|key| rules_of(&key.kind).cache == Cache::Networks)
+        {
             return self.reread();
         }
         self.cache.reread_networks(&self.replica, keys)?;
@@ -176,6 +181,13 @@ impl Context {
             names.any(|name| interest.includes_network(&name, &objects.networks))
         });
         Ok(())
+    }
+
+    /// Has the ledgers of all jobs read again.
+    pub(crate) fn announce_all_ledgers(&self) {
+        let keys = self.replica.keys().into_iter();
+        let ledgers = keys.filter(|key| key.kind == LEDGER.name);
+        self.notify.ledgers(ledgers.map(|key| key.name));
     }
 
     /// The inputs of the routes, besides the stacks and the settings.
@@ -194,7 +206,7 @@ impl Context {
         }
     }
 
-    /// Writes objects of which only the latest version matters, and returns their records.
+    /// Writes objects, and returns their records.
     pub(crate) async fn put_all(
         &self,
         puts: Puts,
@@ -215,8 +227,7 @@ impl Context {
         }
         with_replica(&self.replica, move |r| {
             let at = u64::try_from(time).unwrap_or(0);
-            let options = Options { history: 1 };
-            r.put_all(puts, (note, at), options)
+            r.put_all(puts, (note, at))
         })
         .await
     }

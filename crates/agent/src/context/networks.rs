@@ -7,12 +7,12 @@ use serde::de::DeserializeOwned;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
 use wharfie_core::network::{
-    self, Holder, NETWORK, Networks, NodeAddresses, SLICE, Slice, Slices, StaticAddresses, VIP,
-    Vip, Vips, slice_of_name, vip_of_name,
+    self, Holder, Networks, NodeAddresses, Slices, StaticAddresses, Vips, slice_of_name,
+    vip_of_name,
 };
 
 use super::Puts;
-use super::cache::read_all;
+use crate::kinds::{NETWORK, SLICE, VIP, Wakes, rules_of};
 
 /// The objects of networks.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -22,17 +22,10 @@ pub(crate) struct NetworkObjects {
     pub(crate) vips: Vips,
 }
 
-/// Whether objects of a kind are about networks.
-pub(crate) fn is_of_networks(kind: &str) -> bool {
-    matches!(kind, NETWORK | SLICE | VIP)
-}
-
 /// The name of the network that an object belongs to.
 pub(super) fn network_of(key: &Key) -> Option<String> {
-    match key.kind.as_str() {
-        NETWORK => Some(key.name.clone()),
-        SLICE => slice_of_name(&key.name).map(|(network, _)| network.to_owned()),
-        VIP => vip_of_name(&key.name).map(|vip| vip.network),
+    match (rules_of(&key.kind).wakes)(&key.name) {
+        Wakes::Network(name) | Wakes::UsersOf(name) => Some(name),
         _ => None,
     }
 }
@@ -42,16 +35,16 @@ impl NetworkObjects {
     /// are damaged.
     pub(crate) fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {
         let mut slices = Slices::new();
-        for (name, slice) in read_all::<Slice>(replica, SLICE)? {
+        for (name, slice) in SLICE.all(replica)? {
             if let Some((network, index)) = slice_of_name(&name) {
                 let of = slices.entry(network.to_owned()).or_default();
                 of.insert(index, slice);
             }
         }
-        let vips = read_all::<Vip>(replica, VIP)?.into_iter();
+        let vips = VIP.all(replica)?.into_iter();
         let vips = vips.filter_map(|(name, vip)| Some((vip_of_name(&name)?, vip)));
         Ok(Self {
-            networks: read_all(replica, NETWORK)?.into_iter().collect(),
+            networks: NETWORK.all(replica)?.into_iter().collect(),
             slices,
             vips: vips.collect(),
         })
@@ -68,23 +61,20 @@ impl NetworkObjects {
     pub(super) fn apply(&mut self, puts: &Puts) {
         for (key, value) in puts {
             let value = value.clone();
-            match key.kind.as_str() {
-                NETWORK => set(&mut self.networks, key.name.clone(), value),
-                VIP => {
-                    if let Some(name) = vip_of_name(&key.name) {
-                        set(&mut self.vips, name, value);
-                    }
+            if key.kind == NETWORK.name {
+                set(&mut self.networks, key.name.clone(), value);
+            } else if key.kind == VIP.name
+                && let Some(name) = vip_of_name(&key.name)
+            {
+                set(&mut self.vips, name, value);
+            } else if key.kind == SLICE.name
+                && let Some((network, index)) = slice_of_name(&key.name)
+            {
+                let slices = self.slices.entry(network.to_owned()).or_default();
+                set(slices, index, value);
+                if slices.is_empty() {
+                    self.slices.remove(network);
                 }
-                SLICE => {
-                    if let Some((network, index)) = slice_of_name(&key.name) {
-                        let slices = self.slices.entry(network.to_owned()).or_default();
-                        set(slices, index, value);
-                        if slices.is_empty() {
-                            self.slices.remove(network);
-                        }
-                    }
-                }
-                _ => {}
             }
         }
     }

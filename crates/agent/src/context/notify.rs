@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use wharfie_cluster::Key;
-use wharfie_core::jobs::LEDGER;
 use wharfie_core::network::interest::Interest;
 use wharfie_host::{Change, WatchEvent};
 
@@ -164,12 +162,8 @@ impl Notifications {
         }
     }
 
-    /// Notes the ledgers among objects that have changed in the store.
-    pub(crate) fn ledgers(&self, keys: impl IntoIterator<Item = Key>) {
-        let changed = keys
-            .into_iter()
-            .filter(|key| key.kind == LEDGER)
-            .map(|key| key.name);
+    /// Notes jobs whose ledgers have changed in the store.
+    pub(crate) fn ledgers(&self, changed: impl IntoIterator<Item = String>) {
         self.ledgers
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

@@ -6,13 +6,13 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tracing::{info, warn};
-use wharfie_cluster::{Key, Replica};
+use wharfie_cluster::Replica;
 use wharfie_core::director::Owner;
-use wharfie_core::ingress::sleep::{self, Phase, SLEEP, SLEEP_LEVEL, Sleep};
+use wharfie_core::ingress::sleep::{self, Phase, SLEEP_LEVEL, Sleep};
 use wharfie_core::{Stack, pod};
 
-use super::cache::read_all;
 use super::{Context, ServiceName, now};
+use crate::kinds::SLEEP;
 
 /// A service with `sleep-after`.
 #[derive(Debug, Clone)]
@@ -76,7 +76,8 @@ impl Sleepers {
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
         // The lock comes first, so that an earlier read cannot replace a later one.
         let mut known = self.lock();
-        let objects = read_all(replica, SLEEP)?
+        let objects = SLEEP
+            .all(replica)?
             .into_iter()
             .filter_map(|(name, object)| {
                 let (stack, service) = name.split_once('/')?;
@@ -157,9 +158,8 @@ impl Context {
             return;
         }
         let (stack, service) = name;
-        let key = Key::new(SLEEP, format!("{stack}/{service}"));
-        let value = to.as_ref().and_then(|to| serde_json::to_value(to).ok());
-        match self.put_all(vec![(key, value)], "sleep").await {
+        let put = SLEEP.put_or_delete(format!("{stack}/{service}"), to.as_ref());
+        match self.put_all(vec![put], "sleep").await {
             Ok(records) => self.nodes.send_records(records),
             Err(e) => return warn!(stack, service, "{}", e.text()),
         }

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use wharfie_api::TemplateInfo;
 use wharfie_api::failure::Failure;
 use wharfie_api::template;
-use wharfie_cluster::{Options, Record, Replica};
+use wharfie_cluster::{Record, Replica};
 
 use crate::kinds::TEMPLATE;
 use crate::nodes::Nodes;
@@ -29,7 +29,7 @@ impl Templates {
     /// # Errors
     /// The store cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<TemplateInfo>, Failure> {
-        let list = self.with(|replica| replica.list(TEMPLATE)).await?;
+        let list = self.with(|replica| replica.list(TEMPLATE.name)).await?;
         Ok(list.into_iter().map(|record| info(&record)).collect())
     }
 
@@ -39,16 +39,10 @@ impl Templates {
     /// The store cannot be read.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Map<String, Value>>, Failure> {
         let name = name.to_owned();
-        let object = self
-            .with(move |replica| replica.get(TEMPLATE, &name))
-            .await?;
-        Ok(match object.and_then(|o| o.value) {
-            Some(Value::Object(template)) => Some(template),
-            _ => None,
-        })
+        self.with(move |replica| TEMPLATE.get(replica, &name)).await
     }
 
-    /// Writes a template and returns its description. `history` is the number of earlier versions to keep.
+    /// Writes a template and returns its description.
     ///
     /// # Errors
     /// The name or the template is invalid, or the store cannot be written.
@@ -56,7 +50,6 @@ impl Templates {
         &self,
         name: &str,
         body: Map<String, Value>,
-        history: usize,
     ) -> Result<TemplateInfo, Failure> {
         if let Some(fault) = template::name_fault(name) {
             return Err(Failure::usage(fault));
@@ -66,7 +59,7 @@ impl Templates {
         let written = self.with(move |replica| {
             let value = Some(Value::Object(body));
             let of = ("template put", now());
-            replica.put((TEMPLATE, &name), value, of, Options { history }, None)
+            replica.put((TEMPLATE.name, &name), value, of, None)
         });
         let record = written.await?;
         let shown = info(&record);
@@ -78,17 +71,16 @@ impl Templates {
     ///
     /// # Errors
     /// The store cannot be written.
-    pub(crate) async fn remove(&self, name: &str, history: usize) -> Result<bool, Failure> {
+    pub(crate) async fn remove(&self, name: &str) -> Result<bool, Failure> {
         let name = name.to_owned();
         let removed = self.with(move |replica| {
-            let current = replica.get(TEMPLATE, &name)?;
+            let current = replica.get(TEMPLATE.name, &name)?;
             if current.is_none_or(|o| o.value.is_none()) {
                 return Ok(None);
             }
             let of = ("template rm", now());
-            let options = Options { history };
             replica
-                .put((TEMPLATE, &name), None, of, options, None)
+                .put((TEMPLATE.name, &name), None, of, None)
                 .map(Some)
         });
         let removed = removed.await?;

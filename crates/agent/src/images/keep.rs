@@ -117,8 +117,8 @@ impl ImageManager {
         }
         let needed = with_replica(&self.context.replica, move |replica| {
             let keys = replica.keys().into_iter().chain(replica.deleted_keys());
-            for key in keys.filter(|key| key.kind == STACK) {
-                let versions = replica.history(STACK, &key.name)?.into_iter();
+            for key in keys.filter(|key| key.kind == STACK.name) {
+                let versions = replica.history(STACK.name, &key.name)?.into_iter();
                 for stack in versions.filter_map(|version| version.record.value) {
                     // Only the builds are parsed: a history has many versions.
                     let builds = &stack["project"]["builds"];

@@ -13,12 +13,11 @@ use wharfie_api::ingress::{
     AllowHost, CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine,
     IngressStatus, LabelNote, SetIngress,
 };
-use wharfie_cluster::Key;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
 use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::OLD_PROXY;
 use wharfie_core::ingress::{
-    self, ADDED, INGRESS, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
+    self, ADDED, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
 };
 use wharfie_core::{Stack, desired::Definition};
 
@@ -27,6 +26,7 @@ use super::{IngressManager, check, connect, ports, sleep};
 use crate::context::{PORT_OWNER_PATH, Puts};
 use crate::handler::reply;
 use crate::json::Json;
+use crate::kinds::INGRESS;
 
 /// Longest wait until a change is on the disks of all nodes that are up.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -172,7 +172,7 @@ impl IngressManager {
     ) -> Result<(), Failure> {
         let value = value.map(serde_json::to_value).transpose();
         let value = value.map_err(|e| Failure::failed(e.to_string()))?;
-        let puts: Puts = vec![(Key::new(INGRESS, name), value)];
+        let puts: Puts = vec![(INGRESS.key(name), value)];
         let records = self.networks.put_networks(puts, note).await?;
         let nodes = &self.context.nodes;
         let (up, _) = nodes.count_up();

@@ -4,15 +4,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Key, Record};
+use wharfie_cluster::Record;
 use wharfie_core::director::Confidence;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
-use wharfie_core::jobs::{LEDGER, Ledger, Ledgers, SnapshotSurroundings, Step, alarm};
+use wharfie_core::jobs::{Ledger, Ledgers, SnapshotSurroundings, Step, alarm};
 
 use super::{JobManager, MAX_SLEEP_MS, RETRY_MS, notify};
-use crate::context::cache::{VolumePlace, stack_of};
 use crate::context::now;
+use crate::kinds::{LEDGER, VolumePlace, stack_of};
 
 /// The changes that this node proposes, for all of its stacks.
 #[derive(Default)]
@@ -142,9 +142,7 @@ impl JobManager {
         ledgers: Ledgers,
         time: Millis,
     ) -> Result<Vec<Record>, Failure> {
-        let puts = ledgers
-            .iter()
-            .map(|(key, ledger)| (Key::new(LEDGER, key), serde_json::to_value(ledger).ok()));
+        let puts = ledgers.iter().map(|(key, ledger)| LEDGER.put(key, ledger));
         let records = self.context.put_all_at(puts.collect(), "job", time).await?;
         let mut state = self.state();
         for (key, ledger) in ledgers {

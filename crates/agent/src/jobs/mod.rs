@@ -16,14 +16,13 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::Key;
 use wharfie_core::Stack;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Grants;
-use wharfie_core::jobs::{self, Job, Journal, LEDGER, Ledger, Ledgers, Outcome, Scheduler, TaskId};
+use wharfie_core::jobs::{self, Job, Journal, Ledger, Ledgers, Outcome, Scheduler, TaskId};
 
-use crate::context::cache::stack_of;
 use crate::context::{Context, now, with_replica};
+use crate::kinds::{LEDGER, stack_of};
 use crate::stacks::StackManager;
 
 pub(crate) use figures::JobFigures;
@@ -94,7 +93,7 @@ impl JobManager {
     /// Reads this node's votes and journals.
     pub(crate) fn open(stacks: Arc<StackManager>) -> Result<Arc<Self>, Failure> {
         let context = Arc::clone(&stacks.context);
-        context.notify.ledgers(context.replica.keys());
+        context.announce_all_ledgers();
         let journals: BTreeMap<String, Journal> = journal::read_all(&context, journal::JOURNAL)?;
         Ok(Arc::new(Self {
             state: Mutex::new(State {
@@ -149,7 +148,7 @@ impl JobManager {
             let keys = changed.clone();
             let read = with_replica(&self.context.replica, move |r| {
                 keys.iter()
-                    .map(|key| r.get(LEDGER, key))
+                    .map(|key| r.get(LEDGER.name, key))
                     .collect::<Result<Vec<_>, _>>()
             });
             let records = read.await?;
@@ -180,7 +179,7 @@ impl JobManager {
             .filter(|key| self.state().ledgers.remove(key).is_some());
         let own = stored
             .filter(|key| self.context.coordinator(stack_of(key)) == Some(self.context.nodes.id()));
-        let deletions = own.map(|key| (Key::new(LEDGER, key), None)).collect();
+        let deletions = own.map(|key| LEDGER.delete(key)).collect();
         self.context
             .nodes
             .send_records(self.context.put_all(deletions, "job").await?);

@@ -7,25 +7,24 @@ use ipnet::IpNet;
 use tracing::debug;
 use wharfie_api::failure::Failure;
 use wharfie_api::host_of;
-use wharfie_cluster::Key;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
 use wharfie_core::director::{
-    ADDRESS, Address, Changes, Claim, Director, Lan, Owner, address_claims, allocate_addresses,
-    container_claim, label_fault,
+    Changes, Claim, Director, Lan, Owner, address_claims, allocate_addresses, container_claim,
+    label_fault,
 };
 use wharfie_core::schedule::Readiness;
 
 use crate::context::{Puts, now};
+use crate::kinds::ADDRESS;
 use crate::lan::LanManager;
 use crate::network;
 
 fn puts(changes: &Changes) -> Puts {
-    let value = |address: &Address| serde_json::to_value(address).ok();
     let put = changes.put.iter();
-    let put = put.map(|(owner, a)| (Key::new(ADDRESS, owner.to_string()), value(a)));
+    let put = put.map(|(owner, a)| ADDRESS.put(owner.to_string(), a));
     let deleted = changes.delete.iter();
-    put.chain(deleted.map(|owner| (Key::new(ADDRESS, owner.to_string()), None)))
+    put.chain(deleted.map(|owner| ADDRESS.delete(owner.to_string())))
         .collect()
 }
 

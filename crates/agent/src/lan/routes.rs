@@ -9,16 +9,14 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use wharfie_api::director::{DirectorSettings, SetDirector};
 use wharfie_api::failure::Failure;
-use wharfie_cluster::Key;
-use wharfie_core::director::{
-    ADDRESS, DIRECTOR, Director, Owner, RECORD, Range, SETTINGS, unpublished_services,
-};
+use wharfie_core::director::{Director, Owner, Range, SETTINGS, unpublished_services};
 use wharfie_edge::zone::{Key as TsigKey, Name};
 use wharfie_hostnet::{self as net, Namespace};
 
 use crate::context::Puts;
 use crate::handler::error_response;
 use crate::json::Json;
+use crate::kinds::{ADDRESS, DIRECTOR, RECORD};
 use crate::lan::LanManager;
 use crate::zone::{describe_replaced_records, zone_params};
 
@@ -70,13 +68,8 @@ impl LanManager {
         if request.dry_run {
             return Ok(warnings);
         }
-        let failure = |e: serde_json::Error| Failure::failed(e.to_string());
-        let value = serde_json::to_value(&request.director).map_err(failure)?;
-        let mut puts: Puts = vec![(Key::new(DIRECTOR, SETTINGS), Some(value))];
-        for (name, set) in &records {
-            let value = serde_json::to_value(set).map_err(failure)?;
-            puts.push((Key::new(RECORD, name), Some(value)));
-        }
+        let mut puts = vec![DIRECTOR.put(SETTINGS, &request.director)];
+        puts.extend(records.iter().map(|(name, set)| RECORD.put(name, set)));
         let records = self.networks.put_networks(puts, "director init").await?;
         self.context.nodes.send_records(records);
         // The coordinators allocate addresses for the stacks that are already running.
@@ -170,18 +163,13 @@ impl LanManager {
     /// Deletes the settings, the addresses and the added DNS records. Returns the number of addresses.
     async fn release_director(&self) -> Result<usize, Failure> {
         let objects = self.context.cache.director();
-        let address = |owner: &Owner| (Key::new(ADDRESS, owner.to_string()), None);
+        let address = |owner: &Owner| ADDRESS.delete(owner.to_string());
         let mut puts: Puts = objects.addresses.keys().map(address).collect();
         let newer = objects.newer.iter();
-        puts.extend(newer.map(|name| (Key::new(ADDRESS, name), None)));
-        puts.extend(
-            objects
-                .records
-                .keys()
-                .map(|name| (Key::new(RECORD, name), None)),
-        );
+        puts.extend(newer.map(|name| ADDRESS.delete(name)));
+        puts.extend(objects.records.keys().map(|name| RECORD.delete(name)));
         if objects.settings.is_some() {
-            puts.push((Key::new(DIRECTOR, SETTINGS), None));
+            puts.push(DIRECTOR.delete(SETTINGS));
         }
         let records = self.networks.put_networks(puts, "director release").await?;
         self.context.nodes.send_records(records);

@@ -4,19 +4,19 @@ use std::collections::BTreeSet;
 
 use tracing::warn;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::Key;
 use wharfie_compose::model::Network;
 use wharfie_core::Stack;
 use wharfie_core::network::encrypt::Demand;
 use wharfie_core::network::publish;
 use wharfie_core::network::{
-    self, NETWORK, NetworkRequest, Networks, Route, SLICE, Settings, VIP, slice_name, vip_name,
+    self, NetworkRequest, Networks, Route, Settings, slice_name, vip_name,
 };
 use wharfie_core::report::Report;
 
 use super::inspect::stacks_using;
 use super::{AddressesByNetwork, active_networks};
 use crate::context::{NetworkObjects, Puts, now};
+use crate::kinds::{NETWORK, SLICE, VIP};
 use crate::network::NetworkManager;
 
 /// The routes of a node's host, as the node reports them.
@@ -59,11 +59,11 @@ impl NetworkManager {
     ) -> Puts {
         let used = self.container_addresses();
         let changes = network::vip::changes(stack, networks, &objects.vips, &used, now());
-        let value = |v: &network::Vip| serde_json::to_value(v).ok();
+
         let put = changes.put.iter();
-        let put = put.map(|(key, vip)| (Key::new(VIP, vip_name(key)), value(vip)));
+        let put = put.map(|(key, vip)| VIP.put(vip_name(key), vip));
         let deleted = changes.delete.iter();
-        put.chain(deleted.map(|key| (Key::new(VIP, vip_name(key)), None)))
+        put.chain(deleted.map(|key| VIP.delete(vip_name(key))))
             .collect()
     }
 
@@ -89,8 +89,7 @@ impl NetworkManager {
                     network = name,
                     "the network gets a new VNI or subnet, because another one uses the same"
                 );
-                let value = serde_json::to_value(&object).ok();
-                puts.push((Key::new(NETWORK, &name), value));
+                puts.push(NETWORK.put(&name, &object));
                 networks.insert(name, object);
             }
         }
@@ -154,8 +153,7 @@ impl NetworkManager {
                 network::allocate_network(request, &networks, &routes, &settings, now());
             let allocated = allocated.map_err(|refusal| Failure::failed(refusal.to_string()))?;
             if networks.get(&definition.name) != Some(&allocated) {
-                let value = serde_json::to_value(&allocated).ok();
-                puts.push((Key::new(NETWORK, &definition.name), value));
+                puts.push(NETWORK.put(&definition.name, &allocated));
                 networks.insert(definition.name.clone(), allocated);
             }
         }
@@ -197,15 +195,15 @@ impl NetworkManager {
         let unused = own.filter(|(name, _)| !is_used(name));
         let unused: BTreeSet<&String> = unused.map(|(name, _)| name).collect();
         for name in &unused {
-            puts.push((Key::new(NETWORK, *name), None));
+            puts.push(NETWORK.delete(*name));
             let slices = objects.slices.get(*name).into_iter().flatten();
-            puts.extend(slices.map(|(i, _)| (Key::new(SLICE, slice_name(name, *i)), None)));
+            puts.extend(slices.map(|(i, _)| SLICE.delete(slice_name(name, *i))));
         }
         let vips = objects.vips.keys().filter(|k| {
             let network = objects.networks.get(&k.network);
             k.stack == stack || network.is_none() || unused.contains(&k.network)
         });
-        puts.extend(vips.map(|key| (Key::new(VIP, vip_name(key)), None)));
+        puts.extend(vips.map(|key| VIP.delete(vip_name(key))));
         puts
     }
 

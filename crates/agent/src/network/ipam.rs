@@ -7,16 +7,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Key, Record};
+use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::LocalTasks;
-use wharfie_core::network::{self, Addresses, Claims, SLICE, Slice, StaticAddresses, slice_name};
+use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
 use wharfie_host::translate::NetworkAssignment;
 
 use super::firewalled_start::firewalled_services;
 use super::resolver;
 use super::state::node_container;
 use crate::context::{NetworkObjects, Puts, addressed, now};
+use crate::kinds::SLICE;
 use crate::network::NetworkManager;
 
 /// How long an assigned address is not assigned again, whether or not its container has appeared.
@@ -173,8 +174,7 @@ impl NetworkManager {
             node: me,
             since: now(),
         };
-        let value = serde_json::to_value(slice).ok();
-        let put = (Key::new(SLICE, slice_name(name, index)), value);
+        let put = SLICE.put(slice_name(name, index), &slice);
         let records = self.put_networks(vec![put], "claim").await?;
         self.context.nodes.send_records(records);
         Ok(())

@@ -6,11 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use wharfie_cluster::Key;
-use wharfie_core::network::{self, Claims, SLICE, Slice, slice_name};
+use wharfie_core::network::{self, Claims, Slice, slice_name};
 
 use super::state::NetworkState;
 use crate::context::{ContainerEvent, Puts, holder_of, now};
+use crate::kinds::SLICE;
 use crate::network::NetworkManager;
 
 /// Younger slices are never deleted: their node may have joined so recently that this one does not know it
@@ -55,8 +55,7 @@ impl NetworkManager {
                     node: state.me.clone(),
                     since: now(),
                 };
-                let value = serde_json::to_value(slice).ok();
-                (Key::new(SLICE, slice_name(name, *index)), value)
+                SLICE.put(slice_name(name, *index), &slice)
             });
             match self.put_networks(claims.collect(), "claim again").await {
                 Ok(records) => self.context.nodes.send_records(records),
@@ -129,7 +128,7 @@ impl NetworkManager {
             };
             let stale = network::stale_slices(object, claims, &members);
             let stale = stale.into_iter().filter(is_old);
-            puts.extend(stale.map(|index| (Key::new(SLICE, slice_name(name, index)), None)));
+            puts.extend(stale.map(|index| SLICE.delete(slice_name(name, index))));
         }
         match self.put_networks(puts, "tidy").await {
             Ok(records) => self.context.nodes.send_records(records),

@@ -2,11 +2,11 @@
 
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{CreateNetwork, NetworkInfo, NetworkRemoved};
-use wharfie_cluster::Key;
-use wharfie_core::network::{self, NETWORK, NetworkRequest, SLICE, VIP, slice_name, vip_name};
+use wharfie_core::network::{self, NetworkRequest, slice_name, vip_name};
 
 use super::inspect::stacks_using;
 use crate::context::{Puts, now};
+use crate::kinds::{NETWORK, SLICE, VIP};
 use crate::network::NetworkManager;
 
 impl NetworkManager {
@@ -39,10 +39,7 @@ impl NetworkManager {
             now(),
         );
         let allocated = allocated.map_err(|refusal| Failure::failed(refusal.to_string()))?;
-        let put = (
-            Key::new(NETWORK, &name),
-            serde_json::to_value(&allocated).ok(),
-        );
+        let put = NETWORK.put(&name, &allocated);
         let records = self.put_networks(vec![put], "network create").await?;
         self.context.nodes.send_records(records);
         let created = self.network_infos().into_iter().find(|n| n.name == name);
@@ -97,11 +94,11 @@ impl NetworkManager {
     /// of services.
     pub(super) async fn delete_network_objects(&self, name: &str) -> Result<(), Failure> {
         let objects = self.context.cache.networks();
-        let mut puts: Puts = vec![(Key::new(NETWORK, name), None)];
+        let mut puts: Puts = vec![NETWORK.delete(name)];
         let slices = objects.slices.get(name).into_iter().flatten();
-        puts.extend(slices.map(|(i, _)| (Key::new(SLICE, slice_name(name, *i)), None)));
+        puts.extend(slices.map(|(i, _)| SLICE.delete(slice_name(name, *i))));
         let vips = objects.vips.keys().filter(|k| k.network == name);
-        puts.extend(vips.map(|key| (Key::new(VIP, vip_name(key)), None)));
+        puts.extend(vips.map(|key| VIP.delete(vip_name(key))));
         let records = self.put_networks(puts, "network rm").await?;
         self.context.nodes.send_records(records);
         self.context.notify.planes();

@@ -14,13 +14,12 @@ use wharfie_cluster::mesh::OpenError;
 use wharfie_cluster::transport::Stream;
 use wharfie_cluster::wire::{self, Opened};
 use wharfie_cluster::{Cluster, NodeId, Place, Record, Services, State};
-use wharfie_core::director::{DIRECTOR, RECORD};
 use wharfie_core::report::Report;
 use wharfie_core::report_text::{self, ParsedReport};
 use wharfie_host::BoxedStream;
 
 use super::{Nodes, Peers};
-use crate::kinds::{DECIDED, NODE, STACK, VOLUME};
+use crate::kinds;
 
 /// Accepts connections from other nodes to services of this one.
 #[derive(Default)]
@@ -54,17 +53,7 @@ impl Services for IncomingConnections {
     }
 
     fn is_own(&self, me: NodeId, record: &Record) -> bool {
-        let says = |field: &str| record.value.as_ref().and_then(|v| v[field].as_str());
-        let is_me = |id: Option<&str>| id.is_none_or(|id| id.is_empty() || id == me.to_string());
-        match record.kind.as_str() {
-            STACK => is_me(says("home")),
-            VOLUME => is_me(says("node")),
-            // Agents decide about other nodes again.
-            NODE => false,
-            // The cluster's settings and users apply.
-            DIRECTOR | RECORD | wharfie_access::directory::ACCESS => false,
-            kind => !DECIDED.contains(&kind),
-        }
+        kinds::belongs_to(me, record)
     }
 }
 

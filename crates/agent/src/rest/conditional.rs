@@ -50,7 +50,7 @@ impl Rest {
         // A stack has its own lock, on the node that coordinates it.
         let is_stack = route
             .versioned
-            .is_some_and(|versioned| versioned.kind == STACK);
+            .is_some_and(|versioned| versioned.kind == STACK.name);
         let _changing = match route.versioned.is_some() && !is_stack {
             true => Some(self.changing.lock().await),
             false => None,

@@ -12,19 +12,16 @@ use axum::http::response::Parts;
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
-use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 use wharfie_access::directory::digest;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::Key;
 use wharfie_core::heal::Millis;
 
 use super::Rest;
 use super::gate::Call;
-use crate::context::cache::read_all;
 use crate::context::{Puts, now, with_replica};
 use crate::handler::{ActiveRequest, error_response, reply};
-use crate::kinds::REQUEST_KEY;
+use crate::kinds::{REQUEST_KEY, RequestNote};
 
 /// The header.
 const HEADER: &str = "idempotency-key";
@@ -42,17 +39,6 @@ const MAX_ANSWER_BYTES: usize = 8 << 20;
 const HEAD_BYTES: usize = 512;
 /// Longest wait until a key is on the disks of all nodes that are up.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// The note of a key in the store. Its name is a digest of user and key.
-#[derive(Serialize, Deserialize)]
-struct Note {
-    /// Digest of the key and the request. Without the key it does not help to guess a secret in the request.
-    request: String,
-    user: String,
-    /// Name of the node that has acted.
-    node: String,
-    time: Millis,
-}
 
 /// Answers to requests with a key.
 #[derive(Default)]
@@ -80,7 +66,7 @@ impl Kept {
     }
 
     /// The answer to a repeated request.
-    fn repeat(&self, name: &str, note: &Note, request: &str) -> Response {
+    fn repeat(&self, name: &str, note: &RequestNote, request: &str) -> Response {
         if note.request != request {
             let failure = Failure::usage("this Idempotency-Key was used for another request");
             return error_response(
@@ -155,19 +141,17 @@ impl Rest {
     ) -> Result<Option<Response>, Failure> {
         let (context, time) = (&self.context, now());
         let mut kept = self.keys.0.lock().await;
-        let note = context.replica.get(REQUEST_KEY, name)?;
-        let note = note.and_then(|record| serde_json::from_value::<Note>(record.value?).ok());
+        let note = REQUEST_KEY.get(&context.replica, name)?;
         if let Some(note) = note.filter(|note| time - note.time < RETENTION_MS) {
             return Ok(Some(kept.repeat(name, &note, &request)));
         }
         let mut puts = Puts::new();
         if (time - kept.swept).abs() > SWEEP_INTERVAL_MS {
-            let notes =
-                with_replica(&context.replica, |r| read_all::<Note>(r, REQUEST_KEY)).await?;
+            let notes = with_replica(&context.replica, |r| REQUEST_KEY.all(r)).await?;
             let expired = notes
                 .iter()
                 .filter(|(of, note)| time - note.time >= RETENTION_MS && of != name);
-            puts.extend(expired.map(|(of, _)| (Key::new(REQUEST_KEY, of), None)));
+            puts.extend(expired.map(|(of, _)| REQUEST_KEY.delete(of)));
             kept.swept = time;
             kept.notes.clear();
             for (_, note) in notes
@@ -188,16 +172,13 @@ impl Rest {
             )));
         }
         let node = context.nodes.me().name;
-        puts.push((
-            Key::new(REQUEST_KEY, name),
-            serde_json::to_value(Note {
-                request,
-                user: user.to_owned(),
-                node,
-                time,
-            })
-            .ok(),
-        ));
+        let note = RequestNote {
+            request,
+            user: user.to_owned(),
+            node,
+            time,
+        };
+        puts.push(REQUEST_KEY.put(name, &note));
         let records = context.put_all(puts, "request").await?;
         *count += 1;
         drop(kept);

@@ -6,7 +6,7 @@ use axum::http::Method;
 use schemars::JsonSchema;
 use serde_json::Value;
 use wharfie_access::Principal;
-use wharfie_access::directory::{ACCESS, OWNER, SOCKET, Socket, USER};
+use wharfie_access::directory::{OWNER, SOCKET, Socket, USER};
 use wharfie_api::access::*;
 use wharfie_api::director::{DirectorTable, SetDirector};
 use wharfie_api::dns::*;
@@ -19,14 +19,14 @@ use wharfie_api::network::*;
 use wharfie_api::schema::{Definition, Object};
 use wharfie_api::secrets::*;
 use wharfie_api::*;
-use wharfie_core::director::{self, DIRECTOR};
+use wharfie_core::director::{self};
 use wharfie_core::ingress::ambassador::AMBASSADOR;
-use wharfie_core::ingress::{self, INGRESS};
+use wharfie_core::ingress::{self};
 
 use super::route::Need::{Change, Connect, Deploy, Login, NodeService, Operator, Secrets, See};
 use super::route::{Answer, Need, Payload, Route};
 use super::visible;
-use crate::kinds::{STACK, TEMPLATE};
+use crate::kinds::{ACCESS, DIRECTOR, INGRESS, STACK, TEMPLATE};
 
 /// The routes, in groups with a name.
 pub(super) static GROUPS: LazyLock<Vec<(&str, Vec<Route>)>> = LazyLock::new(|| {
@@ -155,9 +155,9 @@ fn of_stacks() -> Vec<Route> {
         get("/v1/stacks", "stack ls", "All stacks")
             .filtered(visible::by_name).lists::<StackInfo>(),
         get("/v1/stacks/{name}", "stack inspect", "One stack")
-            .needs(See).answers::<StackInfo>().versioned(STACK, ""),
+            .needs(See).answers::<StackInfo>().versioned(STACK.name, ""),
         post("/v1/stacks/{name}", "stack", "Changes a stack; the last line is `done` or `failed`")
-            .needs(Deploy(Payload::Request)).body::<Request>().lines::<Message>().versioned(STACK, ""),
+            .needs(Deploy(Payload::Request)).body::<Request>().lines::<Message>().versioned(STACK.name, ""),
         post("/v1/stacks/{name}/plan", "stack plan", "What a change would do on each node")
             .needs(Deploy(Payload::Request)).read_only().body::<Request>().answers::<Planned>(),
         post("/v1/stacks/{name}/placement", "stack placement", "Where tasks would run, and why")
@@ -193,11 +193,11 @@ fn of_stacks() -> Vec<Route> {
         get("/v1/templates", "template ls", "Templates of DockerMod requests")
             .needs(Login).lists::<TemplateInfo>(),
         get("/v1/templates/{name}", "template show", "One template")
-            .answers::<Object>().versioned(TEMPLATE, ""),
+            .answers::<Object>().versioned(TEMPLATE.name, ""),
         put("/v1/templates/{name}", "template put", "Stores a template")
-            .body::<Object>().answers::<TemplateInfo>().versioned(TEMPLATE, ""),
+            .body::<Object>().answers::<TemplateInfo>().versioned(TEMPLATE.name, ""),
         delete("/v1/templates/{name}", "template rm", "Removes a template")
-            .versioned(TEMPLATE, ""),
+            .versioned(TEMPLATE.name, ""),
     ]
 }
 
@@ -277,21 +277,21 @@ fn of_networks() -> Vec<Route> {
         post("/v1/dns/check", "dns check", "Checks the delegation of the zone")
             .read_only().body::<CheckZone>().answers::<Checked>(),
         get("/v1/director", "director show", "Settings of LAN addresses and the zone")
-            .answers::<Option<Object>>().versioned(DIRECTOR, director::SETTINGS),
+            .answers::<Option<Object>>().versioned(DIRECTOR.name, director::SETTINGS),
         put("/v1/director", "director init", "Changes the director's settings; returns warnings")
-            .body::<SetDirector>().answers::<Vec<String>>().versioned(DIRECTOR, director::SETTINGS),
+            .body::<SetDirector>().answers::<Vec<String>>().versioned(DIRECTOR.name, director::SETTINGS),
         delete("/v1/director", "director release", "Deletes the director's settings; counts released addresses")
-            .answers::<usize>().versioned(DIRECTOR, director::SETTINGS),
+            .answers::<usize>().versioned(DIRECTOR.name, director::SETTINGS),
         get("/v1/director/table", "director status", "LAN addresses and their services")
             .filtered(visible::director).answers::<DirectorTable>(),
         get("/v1/director/unpublished", "director unpublished", "Services that publish no port")
             .lists::<String>(),
         get("/v1/ingress", "ingress ls", "Settings and routes of the proxy")
-            .filtered(visible::ingress).answers::<IngressStatus>().versioned(INGRESS, ingress::SETTINGS),
+            .filtered(visible::ingress).answers::<IngressStatus>().versioned(INGRESS.name, ingress::SETTINGS),
         put("/v1/ingress", "ingress init", "Changes the proxy's settings")
-            .body::<SetIngress>().versioned(INGRESS, ingress::SETTINGS),
+            .body::<SetIngress>().versioned(INGRESS.name, ingress::SETTINGS),
         delete("/v1/ingress", "ingress release", "Deletes the proxy's settings")
-            .versioned(INGRESS, ingress::SETTINGS),
+            .versioned(INGRESS.name, ingress::SETTINGS),
         get("/v1/ingress/check", "ingress check", "Connects from every node to the tasks behind routes, and checks certificates")
             .filtered(visible::by_stack).query::<CheckRoutes>().answers::<Vec<RouteFinding>>(),
         get("/v1/ingress/explain", "ingress explain", "Which route serves a URL")
@@ -307,15 +307,15 @@ fn of_networks() -> Vec<Route> {
         post("/v1/ingress/certificates", "ingress import", "Stores certificates")
             .body::<Vec<ImportedCertificate>>(),
         put("/v1/ingress/routes/{name}", "ingress add", "Stores a route")
-            .body::<Object>().versioned(INGRESS, ingress::ADDED),
+            .body::<Object>().versioned(INGRESS.name, ingress::ADDED),
         delete("/v1/ingress/routes/{name}", "ingress rm", "Removes a route")
-            .versioned(INGRESS, ingress::ADDED),
+            .versioned(INGRESS.name, ingress::ADDED),
         get("/v1/ambassadors", "ambassador ls", "All ambassadors, by name")
             .answers::<Object>(),
         put("/v1/ambassadors/{name}", "ambassador set", "Stores an ambassador")
-            .body::<Object>().versioned(INGRESS, AMBASSADOR),
+            .body::<Object>().versioned(INGRESS.name, AMBASSADOR),
         delete("/v1/ambassadors/{name}", "ambassador rm", "Removes an ambassador")
-            .versioned(INGRESS, AMBASSADOR),
+            .versioned(INGRESS.name, AMBASSADOR),
     ]
 }
 
@@ -329,11 +329,11 @@ fn of_access() -> Vec<Route> {
         post("/v1/users", "user add", "Creates a user")
             .body::<NewUser>(),
         get("/v1/users/{name}", "user inspect", "One user")
-            .answers::<UserInfo>().versioned(ACCESS, USER),
+            .answers::<UserInfo>().versioned(ACCESS.name, USER),
         post("/v1/users/{name}", "user set", "Changes role and teams")
-            .body::<ChangeUser>().versioned(ACCESS, USER),
+            .body::<ChangeUser>().versioned(ACCESS.name, USER),
         delete("/v1/users/{name}", "user rm", "Removes a user with all credentials")
-            .query::<RevokeQuery>().answers::<Option<Revoked>>().versioned(ACCESS, USER),
+            .query::<RevokeQuery>().answers::<Option<Revoked>>().versioned(ACCESS.name, USER),
         put("/v1/users/{name}/password", "user password", "Sets or removes the password for the dashboard")
             .body::<SetPassword>(),
         post("/v1/sessions", "dashboard link", "Creates a one-time link to the dashboard")
@@ -349,15 +349,15 @@ fn of_access() -> Vec<Route> {
         get("/v1/sockets", "socket ls", "Restricted Docker sockets")
             .lists::<SocketInfo>(),
         put("/v1/sockets/{name}", "socket create", "Creates or changes a socket on every node")
-            .body::<Socket>().answers::<SocketInfo>().versioned(ACCESS, SOCKET),
+            .body::<Socket>().answers::<SocketInfo>().versioned(ACCESS.name, SOCKET),
         delete("/v1/sockets/{name}", "socket rm", "Removes a socket")
-            .versioned(ACCESS, SOCKET),
+            .versioned(ACCESS.name, SOCKET),
         get("/v1/owners", "owner ls", "Owners of stacks")
             .filtered(visible::by_stack).lists::<OwnerInfo>(),
         get("/v1/owners/{name}", "owner inspect", "The owner of a stack")
-            .needs(See).answers::<OwnerInfo>().versioned(ACCESS, OWNER),
+            .needs(See).answers::<OwnerInfo>().versioned(ACCESS.name, OWNER),
         post("/v1/owners/{name}", "owner set", "Changes the owner or the visibility of a stack")
-            .needs(Change).body::<ChangeOwner>().versioned(ACCESS, OWNER),
+            .needs(Change).body::<ChangeOwner>().versioned(ACCESS.name, OWNER),
         get("/v1/identity/keys", "identity keys", "Public keys for the tokens of tasks (RFC 7517)")
             .needs(Need::Public).answers::<Object>(),
         get("/.well-known/openid-configuration", "identity configuration", "OpenID Connect discovery document")

@@ -10,13 +10,12 @@ use tracing::{info, warn};
 use wharfie_api::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_core::Stack;
-use wharfie_core::assignment::ROLLOUT;
 use wharfie_core::desired::Definition;
 
 use super::SecretManager;
 use super::protect::has_plain;
 use crate::context::with_replica;
-use crate::kinds::STACK;
+use crate::kinds::{ROLLOUT, STACK};
 
 /// Local key that exists once this node's store has no unencrypted contents.
 const CLEAN: &str = "secrets/encrypted";
@@ -132,13 +131,13 @@ impl SecretManager {
         let manager = Arc::clone(self);
         let cleaned = with_replica(&self.context.replica, move |replica| {
             let store = replica.store();
-            for record in replica.list(ROLLOUT)? {
+            for record in replica.list(ROLLOUT.name)? {
                 if record.value.as_ref().is_some_and(is_plain_value) {
                     return Ok(false);
                 }
             }
             let mut changed = 0;
-            for kind in [STACK, ROLLOUT] {
+            for kind in [STACK.name, ROLLOUT.name] {
                 changed += store.rewrite_history(kind, |_, value| manager.encrypt_value(value))?;
             }
             for (name, bytes) in store.locals(UNFINISHED)? {

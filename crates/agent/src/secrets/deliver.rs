@@ -11,7 +11,7 @@ use wharfie_core::secrets::Kind;
 use wharfie_host::{Engine, ExecOptions, FollowedFile};
 
 use super::SecretManager;
-use super::objects::SecretObject;
+use crate::kinds::SecretObject;
 
 impl SecretManager {
     /// Updates the files of this node's containers. Returns whether some could not be updated, and it has to be tried

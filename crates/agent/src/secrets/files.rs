@@ -14,7 +14,7 @@ use wharfie_core::secrets::{self, FileAccess, Kind, MAX_CONTENT_BYTES, scope};
 use zeroize::Zeroizing;
 
 use super::SecretManager;
-use super::objects::SecretObject;
+use crate::kinds::SecretObject;
 
 /// Links that are followed on the way to a file, as in the kernel.
 const MAX_LINKS: usize = 40;

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
 use wharfie_api::failure::Failure;
 use wharfie_cluster::Identity;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
@@ -13,31 +12,13 @@ use wharfie_compose::model::SealedContent;
 use zeroize::Zeroizing;
 
 use super::SecretManager;
+use crate::kinds::{MoreKeys, RECOVERY_KEY, SECRET_KEY};
 
-/// Kind of the objects with keys for nodes that came to read a content later. They are named after the content's key.
-pub(crate) const KEY: &str = "secret-key";
-/// Kind and name of the object with the recovery key, which is public.
-pub(crate) const RECOVERY: (&str, &str) = ("recovery-key", "key");
+/// Name of the only object of the kind [`RECOVERY_KEY`].
+pub(super) const RECOVERY_KEY_NAME: &str = "key";
 
 /// Begins the name of the recovery key among the keys of a content.
 const RECOVERY_PREFIX: &str = "recovery ";
-
-/// The private key of a content for more nodes.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct MoreKeys {
-    /// The name that the content is encrypted for.
-    pub(super) scope: String,
-    /// By node id, as in [`SealedContent::keys`].
-    pub(super) keys: BTreeMap<String, String>,
-}
-
-/// The stored part of the recovery key.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct RecoveryPublic {
-    pub(super) public: String,
-}
 
 /// The name that the private key of a content is encrypted for.
 fn key_scope(scope: &str) -> String {
@@ -106,16 +87,13 @@ impl SecretManager {
 
     /// The recovery key, if there is one.
     pub(super) fn recovery_key(&self) -> Option<PublicKey> {
-        let record = self.context.replica.get(RECOVERY.0, RECOVERY.1).ok()??;
-        let stored: RecoveryPublic = serde_json::from_value(record.value?).ok()?;
-        stored.public.parse().ok()
+        let stored = RECOVERY_KEY.get(&self.context.replica, RECOVERY_KEY_NAME);
+        stored.ok()??.public.parse().ok()
     }
 
     /// Keys that nodes got after a content was encrypted.
     pub(super) fn more_keys(&self, key: &str) -> MoreKeys {
-        let record = self.context.replica.get(KEY, key).ok().flatten();
-        let value = record.and_then(|r| r.value);
-        let keys = value.and_then(|v| serde_json::from_value(v).ok());
+        let keys = SECRET_KEY.get(&self.context.replica, key).ok().flatten();
         keys.unwrap_or_default()
     }
 

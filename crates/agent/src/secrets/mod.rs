@@ -24,7 +24,6 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use wharfie_api::failure::Failure;
-use wharfie_core::secrets::Kind;
 
 use crate::context::Context;
 use crate::identity::IdentityManager;
@@ -32,8 +31,6 @@ pub(crate) use files::FileWatch;
 use share::Readable;
 
 pub(crate) use http::routes;
-pub(crate) use keys::KEY;
-pub(crate) use objects::HISTORY;
 
 /// Pause before containers are updated again that could not be updated.
 const UPDATE_RETRY: Duration = Duration::from_secs(2);
@@ -55,11 +52,6 @@ pub(crate) struct SecretManager {
     readable: Mutex<BTreeMap<String, Readable>>,
     /// Whether the store may have unencrypted contents.
     unclean: AtomicBool,
-}
-
-/// Whether an object has a secret or config, or a key for one.
-pub(crate) fn is_of_secrets(kind: &str) -> bool {
-    kind == KEY || Kind::named(kind).is_some()
 }
 
 impl SecretManager {

@@ -5,41 +5,21 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use serde::{Deserialize, Serialize};
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{
     PutReply, PutSecret, RemoveSecrets, RollBackSecret, SecretInfo, SecretVersion,
 };
-use wharfie_cluster::{Key, Options, Record};
+use wharfie_cluster::Record;
 use wharfie_compose::model::SealedContent;
 use wharfie_core::ingress::certificates::purpose;
-use wharfie_core::secrets::{self, FileAccess, Kind, MAX_CONTENT_BYTES, scope, scope_of};
+use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 
 use super::SecretManager;
 use crate::context::{now, with_replica};
+use crate::kinds::{SecretObject, of_secrets};
 
-/// Number of earlier versions that are kept of each object.
-pub(crate) const HISTORY: usize = 10;
 /// Longest wait until a change is on the disks of all nodes that are up.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// A secret or config in the store.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct SecretObject {
-    #[serde(flatten)]
-    pub(super) content: SealedContent,
-    /// Size of the content, in bytes.
-    #[serde(default)]
-    pub(super) size: u64,
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(super) labels: BTreeMap<String, String>,
-    /// The file that the content comes from: id of the node, and path.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) file: Option<(String, String)>,
-    /// Mode and owner of that file.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) access: Option<FileAccess>,
-}
 
 /// Reads an object from its record. `None` if it was removed.
 pub(super) fn read_object(record: Record) -> Option<SecretObject> {
@@ -55,8 +35,7 @@ fn missing(kind: Kind, name: &str) -> Failure {
 impl SecretManager {
     /// A secret or config. `None` if it does not exist.
     pub(super) fn object(&self, kind: Kind, name: &str) -> Option<SecretObject> {
-        let record = self.context.replica.get(kind.word(), name).ok()??;
-        read_object(record)
+        of_secrets(kind).get(&self.context.replica, name).ok()?
     }
 
     /// Writes a secret or config, and waits until the other nodes have it.
@@ -67,20 +46,15 @@ impl SecretManager {
         object: Option<&SecretObject>,
         word: String,
     ) -> Result<(), Failure> {
-        let value = object.map(serde_json::to_value).transpose();
-        let value = value.map_err(|e| Failure::failed(format!("{name} cannot be written: {e}")))?;
-        let key = Key::new(kind.word(), name);
-        let record = with_replica(&self.context.replica, move |r| {
-            let at = u64::try_from(now()).unwrap_or(0);
-            let options = Options { history: HISTORY };
-            let id = (key.kind.as_str(), key.name.as_str());
-            r.put(id, value, (&word, at), options, None)
+        let put = of_secrets(kind).put_or_delete(name, object);
+        let records = with_replica(&self.context.replica, move |r| {
+            r.put_all(vec![put], (&word, u64::try_from(now()).unwrap_or(0)))
         })
         .await?;
         self.notify_changed();
         let (up, _) = self.context.nodes.count_up();
         let nodes = &self.context.nodes;
-        nodes.replicate(vec![record], up, REPLICATION_TIMEOUT).await;
+        nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
         Ok(())
     }
 

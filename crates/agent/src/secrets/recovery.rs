@@ -9,21 +9,22 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{RecoveryKey, Restore, Restored, RotateKeys, Rotated, ShareSecret};
+use wharfie_cluster::Key;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
-use wharfie_cluster::{Key, Options, Record};
 use wharfie_compose::model::{Project, SealedContent, StoredContent};
 use wharfie_core::Stack;
-use wharfie_core::director::{DIRECTOR, RECORD};
-use wharfie_core::network::NETWORK;
 use wharfie_core::secrets::{Kind, own_name, scope};
 
 use super::SecretManager;
-use super::keys::{KEY, MoreKeys, RECOVERY, RecoveryPublic, recovery_name, unlock};
+use super::keys::RECOVERY_KEY_NAME;
+use super::keys::{recovery_name, unlock};
 use super::objects::read_object;
 use super::share::unreadable;
-use crate::context::cache::VolumePlace;
-use crate::context::{Puts, now, with_replica};
-use crate::kinds::{STACK, TEMPLATE, VOLUME};
+use crate::context::{Puts, with_replica};
+use crate::kinds::{
+    Backup, KINDS, MoreKeys, RECOVERY_KEY, RecoveryPublic, SECRET_KEY, STACK, VOLUME, VolumePlace,
+    rules_of,
+};
 
 /// First line of a backup. The next one has the public key that the rest is encrypted with.
 const HEADER: &str = "wharfie backup 1";
@@ -31,25 +32,10 @@ const HEADER: &str = "wharfie backup 1";
 const BACKUP_SCOPE: &str = "backup";
 /// Begins a recovery key, so that people recognise it.
 const KEY_PREFIX: &str = "wharfie-recovery-key-";
-/// Kinds of objects in a backup: what people have asked for. Nodes decide the others again.
-const KINDS: [&str; 12] = [
-    "secret",
-    "config",
-    KEY,
-    RECOVERY.0,
-    TEMPLATE,
-    wharfie_access::directory::ACCESS,
-    wharfie_core::ingress::INGRESS,
-    DIRECTOR,
-    RECORD,
-    NETWORK,
-    wharfie_core::jobs::LEDGER,
-    STACK,
-];
 
 /// The content of a backup.
 #[derive(Default, Serialize, Deserialize)]
-struct Backup {
+struct BackupContent {
     objects: Vec<BackupObject>,
 }
 
@@ -58,6 +44,11 @@ struct BackupObject {
     kind: String,
     name: String,
     value: Value,
+}
+
+/// Whether a restore names the objects of a kind, and asks before it replaces them.
+fn is_listed(kind: &str) -> bool {
+    !matches!(rules_of(kind).backup, Backup::Unlisted)
 }
 
 /// Reads a recovery key as people keep it: with spaces, and with the text around it.
@@ -109,7 +100,10 @@ impl SecretManager {
         let stored = RecoveryPublic {
             public: public.to_string(),
         };
-        let former = self.context.replica.get(RECOVERY.0, RECOVERY.1)?;
+        let former = self
+            .context
+            .replica
+            .get(RECOVERY_KEY.name, RECOVERY_KEY_NAME)?;
         self.write_recovery_key(serde_json::to_value(stored).ok())
             .await?;
         let name = recovery_name(&public);
@@ -138,7 +132,7 @@ impl SecretManager {
 
     /// Stores the public part of the recovery key, or that there is none.
     async fn write_recovery_key(&self, public: Option<Value>) -> Result<(), Failure> {
-        let put = (Key::new(RECOVERY.0, RECOVERY.1), public);
+        let put = (RECOVERY_KEY.key(RECOVERY_KEY_NAME), public);
         let records = self.context.put_all(vec![put], "recovery key").await?;
         self.context.nodes.send_records(records);
         Ok(())
@@ -178,11 +172,11 @@ impl SecretManager {
             };
             opened += 1;
             more.keys.extend(self.lock_for(scope, &key, &me));
-            let value = serde_json::to_value(MoreKeys {
+            let keys = MoreKeys {
                 scope: scope.clone(),
                 keys: more.keys,
-            });
-            puts.push((Key::new(KEY, &content.key), value.ok()));
+            };
+            puts.push(SECRET_KEY.put(&content.key, &keys));
         }
         match all > 0 && opened == 0 {
             true => Err(Failure::failed(
@@ -293,16 +287,19 @@ impl SecretManager {
         })?;
         let records = with_replica(&self.context.replica, |r| {
             let mut all = Vec::new();
-            for kind in KINDS {
-                all.extend(r.list(kind)?);
+            for rules in KINDS {
+                match rules.backup {
+                    Backup::All | Backup::Unlisted => all.extend(r.list(rules.name)?),
+                    Backup::Only(passes) => {
+                        let records = r.list(rules.name)?.into_iter();
+                        all.extend(records.filter(|r| r.value.as_ref().is_some_and(passes)));
+                    }
+                    Backup::Nothing => {}
+                }
             }
             Ok(all)
         });
-        let is_asked_for = |r: &Record| {
-            let stack = r.value.as_ref().and_then(|v| v.get("stack")?.as_str());
-            r.kind != NETWORK || stack.is_none_or(str::is_empty)
-        };
-        let records = records.await?.into_iter().filter(is_asked_for);
+        let records = records.await?.into_iter();
         let objects = records.filter_map(|r| {
             Some(BackupObject {
                 kind: r.kind,
@@ -310,7 +307,7 @@ impl SecretManager {
                 value: r.value?,
             })
         });
-        let backup = Backup {
+        let backup = BackupContent {
             objects: objects.collect(),
         };
         let failed = || Failure::failed("the backup cannot be encrypted");
@@ -328,9 +325,8 @@ impl SecretManager {
         let backup = read_backup(&request.backup, &key)?;
         let mut taken = Vec::new();
         for object in &backup.objects {
-            let is_visible = ![KEY, RECOVERY.0].contains(&object.kind.as_str());
             let current = self.context.replica.get(&object.kind, &object.name)?;
-            if is_visible && current.is_some_and(|r| r.value.is_some()) {
+            if is_listed(&object.kind) && current.is_some_and(|r| r.value.is_some()) {
                 taken.push(format!("{} {}", object.kind, object.name));
             }
         }
@@ -350,7 +346,7 @@ impl SecretManager {
             mut value,
         } in backup.objects
         {
-            if kind == STACK {
+            if kind == STACK.name {
                 value["home"] = self.home_of(&name, value["home"].as_str()).into();
                 if let Ok(stack) = serde_json::from_value::<Stack>(value.clone()) {
                     contents.extend(sealed_in(&stack.project));
@@ -361,24 +357,22 @@ impl SecretManager {
             {
                 contents.push((scope(kind, &name), content));
             }
-            if ![KEY, RECOVERY.0].contains(&kind.as_str()) {
+            if is_listed(&kind) {
                 let names: &mut BTreeMap<_, Vec<String>> = &mut restored.objects;
                 names.entry(kind.clone()).or_default().push(name.clone());
             }
             puts.push((Key::new(kind, name), Some(value)));
         }
         // The keys of the contents come first: without them, nobody could read these.
-        let (keys, others): (Puts, Puts) = puts.into_iter().partition(|(key, _)| key.kind == KEY);
-        let history = self.context.settings.borrow().history;
+        let (keys, others): (Puts, Puts) = puts
+            .into_iter()
+            .partition(|(key, _)| key.kind == SECRET_KEY.name);
+
         let mut records = self.context.put_all(keys, "restore").await?;
         records.extend(self.context.put_all(ties, "restore").await?);
         let access = self.unlock_with(&key, contents.iter())?;
         records.extend(self.context.put_all(access, "restore").await?);
-        let written = with_replica(&self.context.replica, move |r| {
-            let at = u64::try_from(now()).unwrap_or(0);
-            r.put_all(others, ("restore", at), Options { history })
-        });
-        records.extend(written.await?);
+        records.extend(self.context.put_all(others, "restore").await?);
         self.context.reread()?;
         self.context.nodes.send_records(records);
         self.notify_changed();
@@ -422,10 +416,7 @@ impl SecretManager {
             .filter(|(name, node)| is_own(name) && snapshot.stored.volumes.get(name) != Some(node));
         let put = |(name, node)| {
             let stack = stack.project.name.clone();
-            (
-                Key::new(VOLUME, name),
-                serde_json::to_value(VolumePlace { node, stack }).ok(),
-            )
+            VOLUME.put(name, &VolumePlace { node, stack })
         };
         Ok(new.map(put).collect())
     }
@@ -445,7 +436,7 @@ fn sealed_in(project: &Project) -> Vec<(String, SealedContent)> {
     contents
 }
 
-fn read_backup(text: &str, key: &PrivateKey) -> Result<Backup, Failure> {
+fn read_backup(text: &str, key: &PrivateKey) -> Result<BackupContent, Failure> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let header = lines.next().unwrap_or_default();
     let header = header.trim_start_matches('\u{feff}');

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
-use wharfie_cluster::{Key, Record, Stamp};
+use wharfie_cluster::{Record, Stamp};
 use wharfie_compose::model::{SealedContent, StoredContent};
 use wharfie_core::assignment::Assignments;
 use wharfie_core::ingress::CERTIFICATE;
@@ -18,8 +18,9 @@ use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
 use wharfie_core::{ClusterSnapshot, Stack};
 
 use super::SecretManager;
-use super::keys::{KEY, MoreKeys, recovery_name};
+use super::keys::recovery_name;
 use crate::context::{Puts, now, with_replica};
+use crate::kinds::{MoreKeys, SECRET_KEY, of_secrets};
 
 /// How long a node waits for the stack that entitles another node to a content.
 const ENTITLEMENT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -93,7 +94,7 @@ impl SecretManager {
                     (sealed.key.clone(), scope(kind, &own_name(name, &key)))
                 }
                 Some(StoredContent::Object(object)) => {
-                    let newest = Key::new(kind.word(), &object.name);
+                    let newest = of_secrets(kind).key(&object.name);
                     let newest = self.context.replica.newest(&newest);
                     (format!("{newest:?}"), scope(kind, &object.name))
                 }
@@ -128,7 +129,7 @@ impl SecretManager {
         let readable = self.readable.lock();
         let readable = readable.unwrap_or_else(PoisonError::into_inner);
         readable.get(id).is_some_and(|known| {
-            let newest = self.context.replica.newest(&Key::new(KEY, &known.key));
+            let newest = self.context.replica.newest(&SECRET_KEY.key(&known.key));
             nodes.is_subset(&known.nodes) && newest == known.more_keys
         })
     }
@@ -137,7 +138,7 @@ impl SecretManager {
         let known = Readable {
             nodes,
             key: key.to_owned(),
-            more_keys: self.context.replica.newest(&Key::new(KEY, key)),
+            more_keys: self.context.replica.newest(&SECRET_KEY.key(key)),
         };
         let readable = self.readable.lock();
         let mut readable = readable.unwrap_or_else(PoisonError::into_inner);
@@ -180,11 +181,11 @@ impl SecretManager {
             let mut more = self.more_keys(&wanted.content.key);
             more.keys
                 .extend(self.lock_for(&wanted.scope, &key, &wanted.nodes));
-            let value = serde_json::to_value(MoreKeys {
+            let keys = MoreKeys {
                 scope: wanted.scope,
                 keys: more.keys,
-            });
-            puts.push((Key::new(KEY, &wanted.content.key), value.ok()));
+            };
+            puts.push(SECRET_KEY.put(&wanted.content.key, &keys));
         }
         (puts, others)
     }

@@ -10,12 +10,13 @@ use wharfie_api::{Fault, Message, Request, What};
 use wharfie_compose::model::Project;
 use wharfie_core::Intent;
 use wharfie_core::desired::Definition;
-use wharfie_core::jobs::{self, LEDGER, Ledger, RunState, before_rollout};
+use wharfie_core::jobs::{self, Ledger, RunState, before_rollout};
 use wharfie_core::report::JOBS_LEVEL;
 
 use super::StackManager;
 use super::history::BEFORE_ROLLOUT;
 use super::request::one;
+use crate::kinds::LEDGER;
 
 /// Interval of the checks whether a run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -23,10 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 impl StackManager {
     /// The ledger of a job, as the store has it.
     pub(super) fn stored_ledger(&self, job: &str) -> Ledger {
-        let record = self.context.replica.get(LEDGER, job).ok().flatten();
-        record
-            .and_then(|r| serde_json::from_value(r.value?).ok())
-            .unwrap_or_default()
+        let ledger = LEDGER.get(&self.context.replica, job).ok().flatten();
+        ledger.unwrap_or_default()
     }
 
     /// Refuses jobs while an older agent could coordinate them: it would run them as services.

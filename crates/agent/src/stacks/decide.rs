@@ -4,12 +4,11 @@ use std::sync::Arc;
 
 use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Request};
-use wharfie_cluster::Key;
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
 use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
-use wharfie_core::ingress::{self, INGRESS, ambassador};
+use wharfie_core::ingress::{self, ambassador};
 use wharfie_core::intent::Change;
 use wharfie_core::volumes::held_services;
 use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds};
@@ -19,6 +18,7 @@ use super::apply::{extent, observe};
 use super::request::one;
 use super::worker::StackState;
 use crate::context::{Puts, now};
+use crate::kinds::INGRESS;
 use crate::volume_ties::used_volumes;
 
 /// Result of [`StackManager::decide`].
@@ -164,7 +164,7 @@ impl StackManager {
             .map_err(Failure::failed)?;
         let put = |(host, claim)| {
             (
-                Key::new(INGRESS, format!("{HOST}{host}")),
+                INGRESS.key(format!("{HOST}{host}")),
                 serde_json::to_value(claim).ok(),
             )
         };
@@ -189,9 +189,7 @@ impl StackManager {
         let surroundings = self.context.route_surroundings();
         let old = Some(surroundings.old_proxy_with(&[before]))
             .filter(|old| *old != surroundings.old_proxy);
-        Vec::from_iter(
-            old.map(|old| (Key::new(INGRESS, OLD_PROXY), serde_json::to_value(old).ok())),
-        )
+        Vec::from_iter(old.map(|old| (INGRESS.key(OLD_PROXY), serde_json::to_value(old).ok())))
     }
 
     /// Allocates the networks and LAN addresses that a stack needs before it starts, and returns the objects to write.

@@ -12,10 +12,10 @@ use wharfie_core::desired::changes;
 use wharfie_core::{Intent, Stack};
 
 use super::StackManager;
-use crate::context::cache::STACK;
 use crate::context::with_replica;
 use crate::handler::error_response;
 use crate::json::Json;
+use crate::kinds::STACK;
 
 /// Note in the history for a version that was restored because a rollout had failed.
 pub(super) const ROLLBACK: &str = "rollback";
@@ -98,7 +98,8 @@ impl StackManager {
         name: &str,
     ) -> Result<Vec<(wharfie_cluster::Version, Option<Stack>)>, Failure> {
         let of = name.to_owned();
-        let history = with_replica(&self.context.replica, move |r| r.history(STACK, &of)).await?;
+        let history =
+            with_replica(&self.context.replica, move |r| r.history(STACK.name, &of)).await?;
         let read = |value: serde_json::Value| {
             serde_json::from_value(value).map_err(|e| {
                 Failure::failed(format!("an earlier version of {name} cannot be read: {e}"))
@@ -147,12 +148,12 @@ impl StackManager {
     /// The current record of a stack.
     pub(super) async fn current(&self, name: &str) -> Result<Option<Record>, Failure> {
         let of = name.to_owned();
-        with_replica(&self.context.replica, move |r| r.get(STACK, &of)).await
+        with_replica(&self.context.replica, move |r| r.get(STACK.name, &of)).await
     }
 
     /// The desired state of every stack.
     pub(crate) async fn stored(&self) -> Result<Vec<(String, Stack)>, Failure> {
-        let records = with_replica(&self.context.replica, |r| r.list(STACK)).await?;
+        let records = with_replica(&self.context.replica, |r| r.list(STACK.name)).await?;
         let read = records.into_iter().filter_map(|record| {
             let stack = serde_json::from_value(record.value?).ok()?;
             Some((record.name, stack))

@@ -12,8 +12,9 @@ use wharfie_core::Stack;
 
 use super::StackManager;
 use super::worker::StackState;
-use crate::context::cache::{self, DECIDED, VOLUME};
-use crate::context::{is_of_director, with_replica};
+use crate::context::cache::{self};
+use crate::context::with_replica;
+use crate::kinds::{Owner, VOLUME, rules_of};
 use crate::nodes::Nodes;
 
 /// Local key that exists while this node stops the tasks of its former cluster.
@@ -81,9 +82,8 @@ impl StackManager {
         try_join_all(each).await?;
         let (me, ties) = (self.context.nodes.id(), self.context.cache.volumes());
         let is_of_cluster = |key: &Key| {
-            DECIDED.contains(&key.kind.as_str())
-                || is_of_director(&key.kind)
-                || (key.kind == VOLUME
+            rules_of(&key.kind).owner == Owner::Cluster
+                || (key.kind == VOLUME.name
                     && ties
                         .get(&key.name)
                         .is_some_and(|tie| was_away || tie.node != me))

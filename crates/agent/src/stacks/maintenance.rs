@@ -9,19 +9,17 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::failure::Failure;
 use wharfie_api::{Drain, DrainedTask, Explained, Moved, Rebalance};
-use wharfie_cluster::Options;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
 use wharfie_core::schedule::{self, Decision, Move, Verdict};
 use wharfie_core::snapshot::{Placement, tasks};
 
+use super::StackManager;
 use super::placement::phrase_wait;
 use super::worker::StackState;
-use super::{StackManager, stamp};
-use crate::context::cache::{DesiredNode, NODE};
-use crate::context::with_replica;
 use crate::handler::error_response;
 use crate::json::Json;
+use crate::kinds::{DesiredNode, NODE};
 
 /// Age up to which `rebalance` uses one snapshot for further stacks. It may wait long for the lock of a stack, and must not
 /// move tasks to a node that went down meanwhile.
@@ -45,24 +43,15 @@ impl StackManager {
 
     /// Drains a node, or lets tasks return to it.
     async fn drain(&self, id: String, drained: bool) -> Result<(), Failure> {
-        let value = serde_json::to_value(DesiredNode { drained }).ok();
-        let record = with_replica(&self.context.replica, move |r| {
-            let word = if drained {
-                "node drain"
-            } else {
-                "node undrain"
-            };
-            r.put(
-                (NODE, &id),
-                value,
-                (word, stamp()),
-                Options::default(),
-                None,
-            )
-        })
-        .await?;
+        let note = if drained {
+            "node drain"
+        } else {
+            "node undrain"
+        };
+        let put = NODE.put(id, &DesiredNode { drained });
+        let records = self.context.put_all(vec![put], note).await?;
         self.context.reread()?;
-        self.context.nodes.send_records(vec![record]);
+        self.context.nodes.send_records(records);
         self.context.notify.place_stacks();
         Ok(())
     }

@@ -39,10 +39,11 @@ use wharfie_api::failure::Failure;
 use wharfie_core::heal::TaskHistory;
 use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 
-use crate::context::cache::{self, STACK};
+use crate::context::cache::{self};
 use crate::context::{Context, now};
 
 use crate::images::ImageManager;
+use crate::kinds::STACK;
 use crate::lan::LanManager;
 use crate::network::NetworkManager;
 use crate::secrets::SecretManager;
@@ -109,7 +110,7 @@ impl StackManager {
             }
         }
         taken::add_missed(replica, &mut unfinished)?;
-        for mut record in replica.list(STACK)? {
+        for mut record in replica.list(STACK.name)? {
             manager.adopt(&mut record, "")?;
             let name = record.name;
             let stack: Stack = match serde_json::from_value(record.value.unwrap_or_default()) {

@@ -8,18 +8,18 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{info, warn};
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Cluster, Event, Key, Lost, Options, Record};
+use wharfie_cluster::{Cluster, Event, Key, Lost, Record};
 use wharfie_core::Stack;
-use wharfie_core::assignment::{ASSIGNMENT, ROLLOUT, is_same_placement};
+use wharfie_core::assignment::is_same_placement;
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::secrets::Kind;
 
 use super::StackManager;
 use super::leave::Contact;
 use super::worker::StackState;
-use crate::context::cache::{self, DECIDED, STACK, VOLUME, is_cached, stack_of};
+use crate::context::cache::{self};
 use crate::context::with_replica;
-use crate::secrets::{HISTORY, is_of_secrets};
+use crate::kinds::{ASSIGNMENT, CONFIG, Cache, Conflict, SECRET, STACK, VOLUME, rules_of};
 
 /// Follows the events of the cluster as long as the agent runs.
 pub(crate) async fn follow(
@@ -40,13 +40,10 @@ pub(crate) async fn follow(
             contact.update(nodes);
         }
         match event {
-            Ok(Event::Changed(keys)) => stacks.take_over(keys),
+            Ok(Event::Changed(keys)) => stacks.read_changed(keys),
             Ok(Event::Lost(lost)) => lost
                 .into_iter()
-                // Agents decide objects such as assignments again by themselves, so users need no warning.
-                .filter(|lost| !DECIDED.contains(&lost.key.kind.as_str()))
-                // Agents merge ledgers.
-                .filter(|lost| lost.key.kind != wharfie_core::jobs::LEDGER)
+                .filter(|lost| rules_of(&lost.key.kind).conflict == Conflict::Warn)
                 .for_each(|lost| stacks.edit_overwritten(&cluster, &lost)),
             Ok(Event::Expelled) => {
                 if let Err(e) = stacks.leave_cluster(contact.was_away()).await {
@@ -66,7 +63,7 @@ pub(crate) async fn follow(
                     stacks.report_changed(old.as_deref(), &new);
                 }
             }
-            Ok(Event::Missed) | Err(RecvError::Lagged(_)) => stacks.take_over_all().await,
+            Ok(Event::Missed) | Err(RecvError::Lagged(_)) => stacks.read_all_again().await,
             Err(RecvError::Closed) => return,
         }
     }
@@ -97,7 +94,7 @@ impl StackManager {
     }
 
     /// Reads all objects again, because events were missed.
-    async fn take_over_all(self: &Arc<Self>) {
+    async fn read_all_again(self: &Arc<Self>) {
         let known = self.workers().into_iter().map(|worker| worker.name.clone());
         let mut names: BTreeSet<String> = known.collect();
         match self.stored().await {
@@ -107,21 +104,18 @@ impl StackManager {
         if let Err(e) = self.context.reread() {
             warn!("{}", e.text());
         }
-        self.context.notify.ledgers(self.context.replica.keys());
-        let keys = names.into_iter().map(|name| Key::new(STACK, name));
-        self.take_over(keys.collect());
+        self.context.announce_all_ledgers();
+        let keys = names.into_iter().map(|name| STACK.key(name));
+        self.read_changed(keys.collect());
         self.context.notify.repair_stacks();
     }
 
-    /// Reads objects that other nodes changed. Each stack is read in a separate Tokio task, since a request may lock it
-    /// for long.
-    fn take_over(self: &Arc<Self>, keys: Vec<Key>) {
-        self.context.notify.ledgers(keys.iter().cloned());
-        let cached: Vec<Key> = keys
-            .iter()
-            .filter(|k| is_cached(&k.kind))
-            .cloned()
-            .collect();
+    /// Reads objects that other nodes changed, and wakes whom they concern.
+    fn read_changed(self: &Arc<Self>, keys: Vec<Key>) {
+        // Any object may change where a job runs.
+        self.context.notify.jobs.notify_one();
+        let is_cached = |key: &Key| rules_of(&key.kind).cache != Cache::Uncached;
+        let (cached, uncached): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(is_cached);
         if !cached.is_empty() {
             let manager = Arc::clone(self);
             tokio::task::spawn_blocking(move || {
@@ -131,29 +125,11 @@ impl StackManager {
                 manager.objects_changed(&cached);
             });
         }
-        if keys.iter().any(|k| is_of_secrets(&k.kind)) {
-            self.secrets.notify_changed();
-            // Services may restart.
-            self.context.notify.place_stacks();
-        }
-        let stacks = keys.iter().filter_map(|key| match key.kind.as_str() {
-            STACK => Some(key.name.as_str()),
-            ASSIGNMENT | ROLLOUT => Some(stack_of(&key.name)),
-            _ => None,
-        });
-        let stacks: BTreeSet<&str> = stacks.collect();
-        for name in stacks {
-            let (manager, name) = (Arc::clone(self), name.to_owned());
-            tokio::spawn(async move {
-                if let Err(e) = manager.take_over_stack(&name).await {
-                    warn!(stack = name, "{}", e.text());
-                }
-            });
-        }
+        self.objects_changed(&uncached);
     }
 
     /// Reads a stack that another node changed.
-    pub(crate) async fn take_over_stack(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn read_changed_stack(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
         let worker = self.worker(name);
         let mut request = worker.request();
         let mut state = worker.lock().await;
@@ -187,7 +163,7 @@ impl StackManager {
     pub(super) async fn reload(&self, state: &mut StackState) -> Result<bool, Failure> {
         let name = state.controller.name.clone();
         let (record, assignments) = with_replica(&self.context.replica, move |r| {
-            Ok((r.get(STACK, &name)?, cache::assignments(r, &name)?))
+            Ok((r.get(STACK.name, &name)?, cache::assignments(r, &name)?))
         })
         .await?;
         let Some(record) = record else {
@@ -239,12 +215,9 @@ impl StackManager {
         if !adopted && !renamed {
             return Ok(());
         }
-        let options = Options {
-            history: self.context.settings.borrow().history,
-        };
         let of = (record.note.as_str(), record.stamp.millis);
-        let (key, value) = ((STACK, record.name.as_str()), record.value.clone());
-        *record = self.context.replica.put(key, value, of, options, None)?;
+        let (key, value) = ((STACK.name, record.name.as_str()), record.value.clone());
+        *record = self.context.replica.put(key, value, of, None)?;
         Ok(())
     }
 
@@ -253,7 +226,7 @@ impl StackManager {
         let manager = Arc::clone(self);
         let former = former.to_owned();
         let changed = tokio::task::spawn_blocking(move || -> Result<Vec<Record>, Failure> {
-            let mut records = manager.context.replica.list(STACK)?;
+            let mut records = manager.context.replica.list(STACK.name)?;
             records
                 .iter_mut()
                 .try_for_each(|r| manager.adopt(r, &former))?;
@@ -263,7 +236,7 @@ impl StackManager {
         match changed.await {
             Ok(Ok(records)) => {
                 for record in &records {
-                    if let Err(e) = self.take_over_stack(&record.name).await {
+                    if let Err(e) = self.read_changed_stack(&record.name).await {
                         warn!(stack = record.name, "{}", e.text());
                     }
                 }
@@ -283,8 +256,7 @@ impl StackManager {
             return Ok(records);
         }
         let replica = &self.context.replica;
-        let [secret, config] = Kind::ALL.map(|kind| (kind.word(), HISTORY));
-        for (kind, history) in [(ASSIGNMENT, 1), (VOLUME, 1), secret, config] {
+        for kind in [ASSIGNMENT.name, VOLUME.name, SECRET.name, CONFIG.name] {
             for record in replica.list(kind)? {
                 let Some(mut value) = record.value else {
                     continue;
@@ -301,9 +273,8 @@ impl StackManager {
                     continue;
                 }
                 let of = (record.note.as_str(), record.stamp.millis);
-                let options = Options { history };
                 let id = (kind, record.name.as_str());
-                records.push(replica.put(id, Some(value), of, options, None)?);
+                records.push(replica.put(id, Some(value), of, None)?);
             }
         }
         Ok(records)

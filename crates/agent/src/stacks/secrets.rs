@@ -117,9 +117,9 @@ impl StackManager {
     /// Restores a backup, and brings its stacks up.
     pub(crate) async fn restore(self: &Arc<Self>, request: Restore) -> Result<Restored, Failure> {
         let restored = self.secrets.restore(&request).await?;
-        self.context.notify.ledgers(self.context.replica.keys());
-        for name in restored.objects.get(STACK).into_iter().flatten() {
-            self.take_over_stack(name).await?;
+        self.context.announce_all_ledgers();
+        for name in restored.objects.get(STACK.name).into_iter().flatten() {
+            self.read_changed_stack(name).await?;
         }
         self.context.notify.place_stacks();
         self.context.notify.repair_stacks();

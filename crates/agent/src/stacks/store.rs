@@ -7,7 +7,7 @@ use std::time::Duration;
 use tracing::info;
 use wharfie_api::Durable;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Key, Options, Record};
+use wharfie_cluster::{Key, Record};
 use wharfie_compose::model::Project;
 use wharfie_core::assignment::{self, Assignment, Assignments};
 use wharfie_core::desired::Definition;
@@ -17,8 +17,8 @@ use wharfie_core::{Intent, Stack};
 
 use super::worker::StackState;
 use super::{StackManager, UNFINISHED, stamp};
-use crate::context::cache::{STACK, VOLUME, VolumePlace};
 use crate::context::{Puts, with_replica};
+use crate::kinds::{STACK, VOLUME, VolumePlace};
 
 /// Longest wait until a change is on the disks of all nodes that are up.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
@@ -161,14 +161,11 @@ impl StackManager {
         let value = value.map_err(unwritable)?;
         let note = unfinished.map(serde_json::to_vec).transpose();
         let note = note.map_err(unwritable)?;
-        let options = Options {
-            history: self.context.settings.borrow().history,
-        };
         let name = name.to_owned();
         let written = with_replica(&self.context.replica, move |r| {
             let key = format!("{UNFINISHED}{name}");
             let local = Some((key.as_str(), note.as_deref()));
-            r.put((STACK, &name), value, (word, stamp()), options, local)
+            r.put((STACK.name, &name), value, (word, stamp()), local)
         });
         written.await
     }
@@ -206,7 +203,7 @@ fn puts(stack: &str, old: &Assignments, placement: &Placement, alone: bool) -> P
             node: node.clone(),
             stack: stack.to_owned(),
         };
-        puts.push((Key::new(VOLUME, volume), serde_json::to_value(place).ok()));
+        puts.push(VOLUME.put(volume, &place));
     }
     puts
 }

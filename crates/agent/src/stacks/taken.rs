@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use tracing::warn;
 use wharfie_api::failure::Failure;
-use wharfie_cluster::{Error, Key, Record, Replica, Stamp};
+use wharfie_cluster::{Error, Record, Replica, Stamp};
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::{Intent, Stack};
 
@@ -54,7 +54,7 @@ pub(super) fn add_missed(
     let read = |record: Record| serde_json::from_value::<Stack>(record.value?).ok();
     let store = replica.store();
     for (name, bytes) in store.locals(TAKEN)? {
-        let key = Key::new(STACK, &name);
+        let key = STACK.key(&name);
         let taken = serde_json::from_slice::<Stamp>(&bytes).ok();
         let (Some(taken), Some(newest)) = (taken, replica.newest(&key)) else {
             continue;
@@ -63,7 +63,7 @@ pub(super) fn add_missed(
             continue;
         }
         let old = replica.version(&key, taken)?.and_then(read);
-        let newest_value = replica.get(STACK, &name)?.and_then(|r| r.value);
+        let newest_value = replica.get(STACK.name, &name)?.and_then(|r| r.value);
         let new: Option<Stack> = match newest_value.map(serde_json::from_value).transpose() {
             Ok(new) => new,
             // A newer version wrote it. What runs stays as it is.
@@ -83,7 +83,7 @@ pub(super) fn add_missed(
 mod tests {
     use std::sync::Arc;
 
-    use wharfie_cluster::{NodeId, Options, Store};
+    use wharfie_cluster::{NodeId, Store};
 
     use super::*;
 
@@ -101,8 +101,7 @@ mod tests {
                 ..Stack::default()
             });
             let value = stack.map(|s| serde_json::to_value(s).unwrap());
-            let options = Options::default();
-            let record = there.put((STACK, "shop"), value, ("up", 1), options, None);
+            let record = there.put((STACK.name, "shop"), value, ("up", 1), None);
             let record = record.unwrap();
             here.merge(vec![record.clone()], 1).unwrap();
             record.stamp
@@ -126,9 +125,9 @@ mod tests {
         assert_eq!(missed(), Some(vec!["db".to_owned(), "old".to_owned()]));
         assert_eq!(missed(), None);
         // A later version of the program may write what this one cannot read.
-        let (key, options) = ((STACK, "shop"), Options::default());
+        let key = (STACK.name, "shop");
         let value = Some(serde_json::json!("unreadable"));
-        let record = there.put(key, value, ("up", 1), options, None).unwrap();
+        let record = there.put(key, value, ("up", 1), None).unwrap();
         here.merge(vec![record], 1).unwrap();
         assert_eq!(missed(), None);
         // Nothing is left of the stack, so all of it is removed.

@@ -1,18 +1,17 @@
 //! Wakes the reconcile loops of the stacks that a change concerns, and no others.
 
 use std::collections::BTreeSet;
-use std::sync::{MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard, PoisonError};
 
-use wharfie_access::directory::ACCESS;
+use tracing::warn;
 use wharfie_cluster::Key;
 use wharfie_core::concerned::{self, Concerned};
-use wharfie_core::ingress::sleep::SLEEP;
-use wharfie_core::network::{self, NETWORK, SLICE, VIP, slice_of_name, vip_of_name};
+use wharfie_core::network::{self};
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
 
 use super::StackManager;
-use crate::context::cache::{VOLUME, stack_of};
+use crate::kinds::{NETWORK, Wakes, rules_of};
 
 impl StackManager {
     fn waiting_stacks(&self) -> MutexGuard<'_, BTreeSet<String>> {
@@ -75,32 +74,42 @@ impl StackManager {
     }
 
     /// Handles objects that other nodes have changed, after the cache has read them.
-    pub(super) fn objects_changed(&self, keys: &[Key]) {
-        let (mut networks, mut addressed, mut volumes) =
-            (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
-        for Key { kind, name } in keys {
-            match kind.as_str() {
-                NETWORK => drop(networks.insert(name.as_str())),
-                SLICE => networks.extend(slice_of_name(name).map(|(network, _)| network)),
-                VIP => addressed.extend(vip_of_name(name).map(|vip| vip.network)),
-                VOLUME => drop(volumes.insert(name.as_str())),
-                SLEEP => self.check([stack_of(name)]),
-                ACCESS => {}
-                _ => self.context.notify.place_stacks(),
-            }
-        }
+    pub(super) fn objects_changed(self: &Arc<Self>, keys: &[Key]) {
+        let woken = keys
+            .iter()
+            .map(|key| (rules_of(&key.kind).wakes)(&key.name));
+        let mut woken: BTreeSet<Wakes> = woken.collect();
         // Of two networks that were given the same subnet, the one that has not changed may have to give way.
         let known = self.context.cache.networks();
-        let mut changed = keys.iter().filter(|key| key.kind == NETWORK);
+        let mut changed = keys.iter().filter(|key| key.kind == NETWORK.name);
         if changed.any(|key| network::may_conflict(&key.name, &known.networks)) {
-            self.context.notify.place_stacks();
+            woken.insert(Wakes::AllPlacements);
         }
-        // Containers on a changed network may have to be recreated.
-        networks
-            .into_iter()
-            .for_each(|name| self.resource_changed(name));
-        for name in addressed.iter().map(String::as_str).chain(volumes) {
-            self.check(self.context.cache.users_of(name).iter().map(String::as_str));
+        woken.into_iter().for_each(|whom| self.wake(whom));
+    }
+
+    fn wake(self: &Arc<Self>, whom: Wakes) {
+        let (cache, notify) = (&self.context.cache, &self.context.notify);
+        match whom {
+            Wakes::Nobody => {}
+            Wakes::Stack(name) => {
+                // In a task of its own, since a request may lock the stack for long.
+                let manager = Arc::clone(self);
+                tokio::spawn(async move {
+                    if let Err(e) = manager.read_changed_stack(&name).await {
+                        warn!(stack = name, "{}", e.text());
+                    }
+                });
+            }
+            Wakes::Placement(stack) => self.check([stack.as_str()]),
+            Wakes::Network(name) => self.resource_changed(&name),
+            Wakes::UsersOf(name) => self.check(cache.users_of(&name).iter().map(String::as_str)),
+            Wakes::AllPlacements => notify.place_stacks(),
+            Wakes::Secrets => {
+                self.secrets.notify_changed();
+                notify.place_stacks();
+            }
+            Wakes::Job(name) => notify.ledgers([name]),
         }
     }
 }

@@ -4,14 +4,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use wharfie_api::Client;
 use wharfie_api::{Info, Message, Node, NodeState, Request, StackInfo, What};
-use wharfie_cluster::Options;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignment;
 use wharfie_core::report::Report;
 
 use super::{Cluster, wait_until};
-use crate::context::cache::STACK;
+use crate::kinds::STACK;
 
 /// Sends a raw request. Returns the connection and the head of the answer.
 async fn send_raw(socket: &Path, request: &str) -> (UnixStream, String) {
@@ -163,13 +162,12 @@ fn put(cluster: &Cluster, name: &str, node: &str) {
     };
     let replica = &cluster.members[0].agent.context.replica;
     let put = |kind: &str, name: &str, value| {
-        let options = Options::default();
         replica
-            .put((kind, name), Some(value), ("up", 1), options, None)
+            .put((kind, name), Some(value), ("up", 1), None)
             .unwrap();
     };
     let of_web = format!("{name}/web");
-    put(STACK, name, serde_json::to_value(&stack).unwrap());
+    put(STACK.name, name, serde_json::to_value(&stack).unwrap());
     put(
         "assignment",
         &of_web,
@@ -181,7 +179,7 @@ fn put(cluster: &Cluster, name: &str, node: &str) {
 async fn put_everywhere(cluster: &Cluster, name: &str, node: &str) {
     put(cluster, name, node);
     for member in &cluster.members {
-        member.agent.stacks.take_over_stack(name).await.unwrap();
+        member.agent.stacks.read_changed_stack(name).await.unwrap();
     }
 }
 
@@ -232,7 +230,7 @@ async fn changes_run_on_the_nodes_of_the_tasks() {
         );
         assert!(cluster.members[0].engine.changes().is_empty());
         for member in &cluster.members {
-            member.agent.stacks.take_over_stack(stack).await.unwrap();
+            member.agent.stacks.read_changed_stack(stack).await.unwrap();
         }
         let info: StackInfo = client.get(&format!("/v1/stacks/{stack}")).await.unwrap();
         assert_eq!(info.halted, ["web/1"]);
@@ -294,17 +292,19 @@ async fn a_node_keeps_its_stacks_when_its_id_changes() {
     let agent = &cluster.members[0].agent;
     let replica = &agent.context.replica;
     let write = |id: (&str, &str), value| {
-        let options = wharfie_cluster::Options { history: 1 };
-        replica
-            .put(id, Some(value), ("", 0), options, None)
-            .unwrap();
+        replica.put(id, Some(value), ("", 0), None).unwrap();
     };
     let page =
         |node: &str| serde_json::json!({"stored": {"object": {"name": "old/page", "node": node}}});
     let pages = serde_json::json!({"here": page("former"), "there": page("beta-id")});
-    let mut old = replica.get(STACK, "old").unwrap().unwrap().value.unwrap();
+    let mut old = replica
+        .get(STACK.name, "old")
+        .unwrap()
+        .unwrap()
+        .value
+        .unwrap();
     old["project"]["configs"] = pages;
-    write((STACK, "old"), old);
+    write((STACK.name, "old"), old);
     write(
         ("config", "old/page"),
         serde_json::json!({"file": ["former", "/srv/page"]}),
@@ -314,10 +314,10 @@ async fn a_node_keeps_its_stacks_when_its_id_changes() {
         let record = agent.context.replica.get(kind, name).unwrap().unwrap();
         record.value.unwrap()
     };
-    assert_eq!(value(STACK, "old")["home"], "alpha-id");
-    assert_eq!(value(STACK, "other")["home"], "beta-id");
+    assert_eq!(value(STACK.name, "old")["home"], "alpha-id");
+    assert_eq!(value(STACK.name, "other")["home"], "beta-id");
     // Files that the cluster follows are still followed.
-    let configs = &value(STACK, "old")["project"]["configs"];
+    let configs = &value(STACK.name, "old")["project"]["configs"];
     assert_eq!(configs["here"]["stored"]["object"]["node"], "alpha-id");
     assert_eq!(configs["there"]["stored"]["object"]["node"], "beta-id");
     assert_eq!(value("config", "old/page")["file"][0], "alpha-id");

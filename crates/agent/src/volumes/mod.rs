@@ -25,11 +25,11 @@ use wharfie_api::failure::Failure;
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
 use wharfie_core::volumes::GIVEN_UP;
 
-use crate::context::cache::VolumePlace;
 use crate::context::with_replica;
 use crate::forward::{TargetNode, read_or_forward};
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::json::Json;
+use crate::kinds::VolumePlace;
 use crate::nodes::{ConnectionHandler, Nodes};
 use crate::stacks::StackManager;
 use crate::volume_ties::{tie, tied_to, untie};

@@ -16,8 +16,9 @@ use wharfie_core::schedule::{self, Verdict};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
 use wharfie_host::{Engine, LocalVolume, Scope};
 
-use crate::context::cache::{self, STACK};
+use crate::context::cache::{self};
 use crate::context::{Context, with_replica};
+use crate::kinds::STACK;
 use crate::stacks::{Execution, Silent, StackManager, StackState, phrase_wait};
 use crate::volume_ties::tied_to;
 
@@ -130,7 +131,7 @@ pub(super) async fn refresh_assignments(
 ) -> Result<(), Failure> {
     let name = state.controller.name.clone();
     let (record, assignments) = with_replica(&manager.context.replica, move |r| {
-        Ok((r.get(STACK, &name)?, cache::assignments(r, &name)?))
+        Ok((r.get(STACK.name, &name)?, cache::assignments(r, &name)?))
     })
     .await?;
     let controller = &mut state.controller;

@@ -18,7 +18,7 @@ use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
 use super::plan::{self, Task};
 use super::protocol::{MoveMessage, receive_message, send_message};
 use super::{OUTGOING_PREFIX, Stopped, VOLUME_SERVICE, VolumeManager};
-use crate::context::cache::VolumePlace;
+use crate::kinds::VolumePlace;
 use crate::stacks::{Locked, StackManager, StackWorker};
 use crate::volume_ties::{tie, tied_to};
 

@@ -13,8 +13,6 @@ use wharfie_api::dns::{
     AddRecord, CheckZone, Checked, Edited, ImportRecords, RecordInfo, RemoveRecord, ZoneInfo,
 };
 use wharfie_api::failure::Failure;
-use wharfie_cluster::Key;
-use wharfie_core::director::{RECORD, RecordSet};
 use wharfie_edge::zone::{Entries, Name, Record, export, kind_name, show};
 
 use super::current::CurrentZones;
@@ -23,6 +21,7 @@ use super::records::{RecordSets, add_records, import_records, record_lines, remo
 use crate::context::Puts;
 use crate::handler::error_response;
 use crate::json::Json;
+use crate::kinds::RECORD;
 use crate::zone::ZoneManager;
 
 /// TTL of records for authorities, in seconds.
@@ -284,13 +283,12 @@ impl ZoneManager {
 
 /// The objects to write for a change of the added records.
 fn puts(before: &RecordSets, after: &RecordSets) -> Puts {
-    let value = |set: &RecordSet| serde_json::to_value(set).ok();
     let changed = after
         .iter()
         .filter(|(name, set)| before.get(*name) != Some(set));
     let removed = before.keys().filter(|name| !after.contains_key(*name));
-    let changed = changed.map(|(name, set)| (Key::new(RECORD, name), value(set)));
+    let changed = changed.map(|(name, set)| RECORD.put(name, set));
     changed
-        .chain(removed.map(|name| (Key::new(RECORD, name), None)))
+        .chain(removed.map(|name| RECORD.delete(name)))
         .collect()
 }

@@ -79,7 +79,6 @@ impl Cluster {
             (MEMBER, &self.me().to_string()),
             serde_json::to_value(member).ok(),
             ("found", now_millis()),
-            crate::Options::default(),
             None,
         )
     }
@@ -221,9 +220,8 @@ impl Cluster {
         // because they do not concern the new cluster.
         for key in leaves {
             let note = ("left behind", now_millis());
-            let options = crate::Options::default();
             let id = (key.kind.as_str(), key.name.as_str());
-            self.replica.put(id, None, note, options, None)?;
+            self.replica.put(id, None, note, None)?;
         }
         self.replica.forget(&[MEMBER, REMOVED])?;
         join::delete_tokens(&self.replica)?;

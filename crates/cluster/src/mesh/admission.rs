@@ -198,7 +198,6 @@ async fn admit(
                 (MEMBER, &peer.to_string()),
                 Some(value),
                 (&format!("join by {}", me.short()), now),
-                crate::Options::default(),
                 Some((&key, Some(&used))),
             );
             written = Some(record.map_err(failed)?);
@@ -289,7 +288,6 @@ fn withdraw(replica: &Replica, peer: NodeId, token_key: &str) -> Result<Record, 
         (MEMBER, &peer.to_string()),
         None,
         ("failed join", now_millis()),
-        crate::Options::default(),
         Some((token_key, issued.as_deref())),
     )
 }

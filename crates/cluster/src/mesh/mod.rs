@@ -653,13 +653,7 @@ pub(crate) async fn write(
     note: String,
 ) -> Result<Record, crate::store::Error> {
     let written = tokio::task::spawn_blocking(move || {
-        replica.put(
-            (&key.kind, &key.name),
-            value,
-            (&note, now_millis()),
-            crate::Options::default(),
-            None,
-        )
+        replica.put((&key.kind, &key.name), value, (&note, now_millis()), None)
     });
     written.await.unwrap_or_else(|_| Err(ended()))
 }

@@ -33,7 +33,7 @@ use crate::clock::{Clock, MAX_AHEAD_MS, Stamp};
 use crate::id::NodeId;
 use crate::record::refusal;
 use crate::record::wire::{self, WireRecord};
-use crate::store::{Error, Options, Store, Stored, Write};
+use crate::store::{Error, Store, Stored, Write};
 use summary::{Entry, Index, is_expired};
 
 /// How long a deletion is remembered, in milliseconds: 7 days.
@@ -49,6 +49,8 @@ const SYNCED_SAVE_INTERVAL_MS: u64 = 10 * 60 * 1000;
 const SYNCED_KEY: &str = "cluster/synced";
 /// Store key that is set while the replica [`Replica::is_incomplete`]. It is local to this node.
 const INCOMPLETE_KEY: &str = "cluster/incomplete";
+/// How many overwritten versions of each object are kept, until a limit is set.
+const DEFAULT_HISTORY: usize = 50;
 /// How many refused versions are remembered, so that each is reported only once.
 const MAX_REMEMBERED_REFUSALS: usize = 1000;
 
@@ -85,9 +87,7 @@ impl HistoryLimits {
 
     fn set(&self, kind: &str, limit: usize) {
         let mut kinds = self.by_kind.lock().unwrap_or_else(PoisonError::into_inner);
-        if kinds.get(kind) != Some(&limit) {
-            kinds.insert(kind.to_owned(), limit);
-        }
+        kinds.insert(kind.to_owned(), limit);
     }
 }
 
@@ -130,7 +130,7 @@ impl Replica {
             }),
             writer: Mutex::default(),
             limits: HistoryLimits {
-                default_limit: AtomicUsize::new(Options::default().history),
+                default_limit: AtomicUsize::new(DEFAULT_HISTORY),
                 by_kind: Mutex::default(),
             },
             last_synced: AtomicU64::new(saved_synced.unwrap_or(0)),
@@ -187,10 +187,8 @@ impl Replica {
 
     /// Sets how many overwritten versions of each object are kept, for kinds without a limit of
     /// their own ([`Self::set_history`]).
-    pub fn set_options(&self, options: Options) {
-        self.limits
-            .default_limit
-            .store(options.history, Ordering::Relaxed);
+    pub fn set_default_history(&self, limit: usize) {
+        self.limits.default_limit.store(limit, Ordering::Relaxed);
     }
 
     /// Sets how many overwritten versions of each object of a kind are kept.
@@ -220,8 +218,7 @@ impl Replica {
 
     /// Writes a version of an object. Without a value it deletes the object. `local` is written in
     /// the same transaction, as by [`Store::set_local`]. The previous version goes into the
-    /// history, which keeps as many versions as `options` says. That limit then holds for all
-    /// objects of the kind.
+    /// history, up to the limit of its kind.
     ///
     /// # Errors
     /// The record is invalid, or the store cannot be written. Nothing has changed then.
@@ -230,11 +227,11 @@ impl Replica {
         (kind, name): (&str, &str),
         value: Option<Value>,
         (note, now): (&str, u64),
-        options: Options,
+
         local: Option<(&str, Option<&[u8]>)>,
     ) -> Result<Record, Error> {
         let put = vec![(Key::new(kind, name), value)];
-        let mut records = self.put_each(put, (note, now), options, local)?;
+        let mut records = self.put_each(put, (note, now), local)?;
         // `put_each` returns one record for each put.
         Ok(records.swap_remove(0))
     }
@@ -247,21 +244,17 @@ impl Replica {
         &self,
         puts: Vec<(Key, Option<Value>)>,
         (note, now): (&str, u64),
-        options: Options,
     ) -> Result<Vec<Record>, Error> {
-        self.put_each(puts, (note, now), options, None)
+        self.put_each(puts, (note, now), None)
     }
 
     fn put_each(
         &self,
         puts: Vec<(Key, Option<Value>)>,
         (note, now): (&str, u64),
-        options: Options,
+
         local: Option<(&str, Option<&[u8]>)>,
     ) -> Result<Vec<Record>, Error> {
-        for (key, _) in &puts {
-            self.set_history(&key.kind, options.history);
-        }
         let _writer = self.lock_writer();
         let mut clock = self.lock().clock.clone();
         let mut all = Vec::with_capacity(puts.len());
@@ -290,7 +283,7 @@ impl Replica {
                 merge::replace_current(write, record)?;
                 let wire = WireRecord::new(record, text.as_deref());
                 write.set_current(&Stored { lost: false, wire })?;
-                write.trim((&record.kind, &record.name), options.history)?;
+                write.trim((&record.kind, &record.name), self.limits.of(&record.kind))?;
             }
             write.set_clock(clock.last())?;
             match local {
@@ -634,8 +627,8 @@ mod tests {
         let store = Arc::new(Store::in_memory().unwrap());
         let replica = Replica::open(Arc::clone(&store), NodeId([1; 32]), 1).unwrap();
         let put = |name| {
-            let (value, options) = (Some(Value::Null), Options::default());
-            replica.put(("stack", name), value, ("up", 1), options, None)
+            let value = Some(Value::Null);
+            replica.put(("stack", name), value, ("up", 1), None)
         };
         put("old").unwrap();
         let (read, received) = mpsc::channel();

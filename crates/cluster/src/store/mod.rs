@@ -41,19 +41,6 @@ const META: TableDefinition<&str, u64> = TableDefinition::new("meta");
 /// Size of the page cache, in bytes. Objects are few and small.
 const CACHE_BYTES: usize = 2 << 20;
 
-/// Limits of the history.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Options {
-    /// Overwritten versions kept of each object.
-    pub history: usize,
-}
-
-impl Default for Options {
-    fn default() -> Self {
-        Self { history: 50 }
-    }
-}
-
 /// A store. Only one process can have it open.
 #[derive(Debug)]
 pub struct Store {

@@ -155,7 +155,6 @@ mod tests {
     use super::*;
     use crate::id::NodeId;
     use crate::replica::Replica;
-    use crate::store::Options;
     use std::sync::Arc;
 
     #[test]
@@ -165,8 +164,7 @@ mod tests {
         let replica = Replica::open(Arc::clone(&store), NodeId([1; 32]), 1).unwrap();
         let put = |text: &str| {
             let value = serde_json::json!({"password": text});
-            let options = Options { history: 10 };
-            let written = replica.put(("stack", "shop"), Some(value), ("up", 5), options, None);
+            let written = replica.put(("stack", "shop"), Some(value), ("up", 5), None);
             written.unwrap()
         };
         let old = put("hunter2");

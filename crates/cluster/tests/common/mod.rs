@@ -4,9 +4,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use wharfie_cluster::{
-    MAX_BATCH_BYTES, Merged, NodeId, Options, Record, Replica, Store, decode, encode,
-};
+use wharfie_cluster::{MAX_BATCH_BYTES, Merged, NodeId, Record, Replica, Store, decode, encode};
 
 /// A time, in milliseconds since 1970.
 pub(crate) const NOW: u64 = 1_800_000_000_000;
@@ -22,9 +20,8 @@ pub(crate) fn replica(n: usize) -> Replica {
 }
 
 pub(crate) fn put(replica: &Replica, name: &str, value: Option<Value>, now: u64) -> Record {
-    let options = Options::default();
     replica
-        .put(("stack", name), value, ("up", now), options, None)
+        .put(("stack", name), value, ("up", now), None)
         .unwrap()
 }
 

@@ -302,7 +302,7 @@ async fn templates_and_raw_bodies_reach_the_engine() {
     let template = json!({"Image": "a", "Cmd": ["x"], "PortSpecs": ["80"], "VolumesFrom": ""});
     let template = template.as_object().unwrap().clone();
     let templates = &cluster.store.1;
-    templates.put("test", template.clone(), 5).await.unwrap();
+    templates.put("test", template.clone()).await.unwrap();
     let modernize = json!({"Image": "a", "Cmd": ["x"], "ExposedPorts": {"80/tcp": {}}});
     for request in [
         json!({"action": "create-container", "template": "test"}),
@@ -318,8 +318,8 @@ async fn templates_and_raw_bodies_reach_the_engine() {
     let body = cluster.nodes.engine(1).bodies.last().cloned();
     assert_eq!(body, Some(json!({"Image": "b"})));
 
-    assert!(templates.remove("test", 5).await.unwrap());
-    assert!(!templates.remove("test", 5).await.unwrap());
+    assert!(templates.remove("test").await.unwrap());
+    assert!(!templates.remove("test").await.unwrap());
     let create = json!({"action": "create-container", "template": "test"});
     let message = "there is no template test: `wharfie template ls` lists them";
     let error = json!({"status": "error", "message": message});

@@ -1,0 +1,150 @@
+//! What the declaration of a kind says, and typed access to its objects.
+
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use wharfie_cluster::{Error, Key, Record, Replica};
+
+/// An object to write. One without a value is deleted.
+pub(crate) type Put = (Key, Option<Value>);
+
+/// How the agent treats the objects of a kind. Nothing has a default, so a new kind has to answer every question.
+#[derive(Debug)]
+pub(crate) struct KindRules {
+    /// The name in the store, on the wire and in backups. It never changes.
+    pub(crate) name: &'static str,
+    pub(crate) history: History,
+    pub(crate) backup: Backup,
+    pub(crate) owner: Owner,
+    pub(crate) conflict: Conflict,
+    pub(crate) cache: Cache,
+    /// Whom a change on another node concerns, by the name of the object.
+    pub(crate) wakes: fn(&str) -> Wakes,
+}
+
+/// How many overwritten versions of an object are kept.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum History {
+    Versions(usize),
+    /// As many as the setting `history` says.
+    Configured,
+}
+
+/// Which objects `wharfie backup` contains.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Backup {
+    All,
+    /// Those whose value passes a test.
+    Only(fn(&Value) -> bool),
+    /// All, as a part of other objects: a restore replaces them without asking, and does not list them.
+    Unlisted,
+    /// None: agents decide them again, or they name nodes that may be gone.
+    Nothing,
+}
+
+/// Who keeps an object when a node is removed from its cluster.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Owner {
+    /// The node, which brings it into the next cluster.
+    Node,
+    /// The node whose id is in this field of the value. Every node, if the field is empty.
+    NodeIn(&'static str),
+    /// The cluster: the node deletes it at once.
+    Cluster,
+    /// The cluster, but it stays in force on the node until that joins another one.
+    ClusterUntilJoin,
+}
+
+/// What happens when a concurrent edit overwrites another one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Conflict {
+    /// Somebody's edit is lost, so the agent says so.
+    Warn,
+    /// Agents merge the versions, or decide again.
+    Ignore,
+}
+
+/// Which part of the parsed state is read again after a change.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Cache {
+    /// None: readers use the store, or keep their own copy.
+    Uncached,
+    /// The changed objects of networks. Most changes are of these kinds.
+    Networks,
+    /// All of it.
+    Whole,
+}
+
+/// Who has to look at a changed object.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Wakes {
+    Nobody,
+    /// This stack, which reads its desired state again.
+    Stack(String),
+    /// This stack, which checks its placement and its tasks.
+    Placement(String),
+    /// The stacks on this network, whose containers may have to be recreated.
+    Network(String),
+    /// The stacks that use this network or volume, which check their placement and their tasks.
+    UsersOf(String),
+    AllPlacements,
+    /// The secrets, and the services that restart when one changes.
+    Secrets,
+    Job(String),
+}
+
+/// A kind of replicated objects, whose values are `T`.
+pub(crate) struct ObjectKind<T> {
+    pub(crate) name: &'static str,
+    value: PhantomData<fn() -> T>,
+}
+
+impl<T> ObjectKind<T> {
+    pub(super) const fn new(name: &'static str) -> Self {
+        Self {
+            name,
+            value: PhantomData,
+        }
+    }
+
+    pub(crate) fn key(&self, name: impl Into<String>) -> Key {
+        Key::new(self.name, name)
+    }
+
+    pub(crate) fn delete(&self, name: impl Into<String>) -> Put {
+        (self.key(name), None)
+    }
+}
+
+impl<T: Serialize> ObjectKind<T> {
+    pub(crate) fn put(&self, name: impl Into<String>, value: &T) -> Put {
+        self.put_or_delete(name, Some(value))
+    }
+
+    pub(crate) fn put_or_delete(&self, name: impl Into<String>, value: Option<&T>) -> Put {
+        (self.key(name), value.map(|value| json!(value)))
+    }
+}
+
+impl<T: DeserializeOwned> ObjectKind<T> {
+    /// An object. `None` if there is none, or if it cannot be parsed: a newer version wrote it, or it is damaged.
+    pub(crate) fn get(&self, replica: &Replica, name: &str) -> Result<Option<T>, Error> {
+        Ok(replica.get(self.name, name)?.and_then(parse))
+    }
+
+    /// All objects with their names, without those that cannot be parsed.
+    pub(crate) fn all(&self, replica: &Replica) -> Result<Vec<(String, T)>, Error> {
+        let records = replica.list(self.name)?.into_iter();
+        let parsed = records.filter_map(|mut record| {
+            let name = std::mem::take(&mut record.name);
+            Some((name, parse(record)?))
+        });
+        Ok(parsed.collect())
+    }
+}
+
+fn parse<T: DeserializeOwned>(record: Record) -> Option<T> {
+    serde_json::from_value(record.value?).ok()
+}

@@ -16,6 +16,7 @@ use tracing::warn;
 use wharfie_access::{Caller, Denied, Owners, Principal};
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::ENGINE;
+use wharfie_api::routes;
 use wharfie_api::settings::Settings;
 use wharfie_api::{FetchImage, Fetching};
 use wharfie_core::schedule;
@@ -67,7 +68,8 @@ impl Backend {
             from: vec![from.id.clone()],
         };
         let body = serde_json::to_vec(&fetch).map_err(|e| e.to_string())?;
-        let request = Request::post("/v1/images/fetch").header(CONTENT_TYPE, "application/json");
+        let request =
+            Request::post(routes::IMAGE_FETCH.target()).header(CONTENT_TYPE, "application/json");
         let request = request.body(Body::from(body)).map_err(|e| e.to_string())?;
         let answer = forward_request(&self.0.nodes, &self.member(to)?, request).await;
         let mut chunks = answer.map_err(|f| f.text())?.into_body().into_data_stream();

@@ -5,26 +5,20 @@ use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::response::Response;
 use futures_util::StreamExt;
-use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::OnNode;
 
 use crate::context::Context;
 use crate::handler::{ActiveRequest, error_response, read_json};
 use crate::nodes::proxy::{FORWARDED_BY, forward_request};
 
-/// The node that a request is for.
-#[derive(Debug, Deserialize)]
-pub(crate) struct TargetNode {
-    pub(crate) on: Option<String>,
-}
-
 /// Reads the body of a request. If the request is for another node, forwards it and returns that node's
 /// answer as the error.
 pub(crate) async fn read_or_forward<T: DeserializeOwned>(
     context: &Context,
-    target: TargetNode,
+    target: OnNode,
     request: Request,
 ) -> Result<T, Response> {
     if let Some(on) = target.on

@@ -7,9 +7,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use axum::Router;
 use axum::body::{Body, Bytes};
+use axum::handler::Handler;
 use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
+use axum::routing::{MethodFilter, on};
 use futures_util::{FutureExt, StreamExt};
 use http_body_util::LengthLimitError;
 use hyper::body::Incoming;
@@ -22,6 +24,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use wharfie_api::Fault;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::{Method, Route};
 
 use crate::json::Json;
 
@@ -42,6 +45,31 @@ pub(crate) enum Origin {
 /// The revision that the `If-Match` of a request has matched.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IfRevision(pub(crate) Option<u64>);
+
+/// Adds handlers of declared routes to a router.
+pub(crate) trait Serve<S>: Sized {
+    fn serve<R, B, Q, const PARAMS: usize, T: 'static>(
+        self,
+        route: Route<R, B, Q, PARAMS>,
+        handler: impl Handler<T, S>,
+    ) -> Self;
+}
+
+impl<S: Clone + Send + Sync + 'static> Serve<S> for Router<S> {
+    fn serve<R, B, Q, const PARAMS: usize, T: 'static>(
+        self,
+        route: Route<R, B, Q, PARAMS>,
+        handler: impl Handler<T, S>,
+    ) -> Self {
+        let method = match route.method() {
+            Method::Get => MethodFilter::GET,
+            Method::Post => MethodFilter::POST,
+            Method::Put => MethodFilter::PUT,
+            Method::Delete => MethodFilter::DELETE,
+        };
+        self.route(route.target(), on(method, handler))
+    }
+}
 
 /// Serves routes with two extensions on each request. A panic fails only its request.
 pub(crate) fn with_extensions(

@@ -9,7 +9,6 @@ use axum::body::{Body, BodyDataStream, Bytes};
 use axum::extract::{Path as UrlPath, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use axum::{Extension, Router};
 use futures_util::{Stream, StreamExt};
 use hyper::body::Body as _;
@@ -17,9 +16,11 @@ use tokio::net::{UnixListener, UnixStream};
 use wharfie_access::Caller;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE};
+use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, RotateKeys};
 use wharfie_api::{Info, Node};
 
+use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, reply};
 use crate::json::Json;
 use crate::nodes::proxy;
@@ -90,14 +91,14 @@ fn group_id(group: &str) -> Result<u32, Failure> {
 /// The routes.
 pub(crate) fn router(agent: Arc<Agent>) -> Router {
     let routes = Router::new()
-        .route("/v1/info", get(info))
-        .route("/v1/reload", post(reload))
-        .route("/v1/stop", post(stop))
-        .route("/v1/nodes", get(all_nodes))
-        .route("/v1/nodes/{node}/{service}", get(connect_service))
-        .route("/v1/lost", get(overwritten))
-        .route("/v1/restore", post(restore))
-        .route("/v1/secrets/rotate", post(rotate_keys))
+        .serve(routes::AGENT_INFO, info)
+        .serve(routes::AGENT_RELOAD, reload)
+        .serve(routes::AGENT_STOP, stop)
+        .serve(routes::NODE_LS, all_nodes)
+        .serve(routes::NODE_CONNECT, connect_service)
+        .serve(routes::LOST_LS, overwritten)
+        .serve(routes::RESTORE, restore)
+        .serve(routes::SECRET_ROTATE_KEYS, rotate_keys)
         .merge(members::routes())
         .with_state(Arc::clone(&agent))
         .merge(images::routes(&agent.images))

@@ -66,6 +66,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, Notify};
 use tracing::{error, info, warn};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store};
@@ -514,7 +515,7 @@ async fn take_over(socket: &std::path::Path) {
             "taking over from the agent in the background"
         );
         // There is no answer. The agent has stopped once its store is unlocked.
-        let _ = other.post::<()>("/v1/stop").await;
+        let _ = other.call(routes::AGENT_STOP).await;
     }
 }
 

@@ -7,13 +7,14 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 use wharfie_api::{JoinRequest, Joined, Labels, TokenReply, TokenRequest};
 use wharfie_cluster::transport::BindError;
 use wharfie_cluster::{Cluster, ClusterError, NodeId, Token};
 
 use crate::Agent;
+use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
 
@@ -23,9 +24,10 @@ const MAX_TOKEN_SECONDS: u64 = 7 * 24 * 3600;
 /// The routes.
 pub(crate) fn routes() -> Router<Arc<Agent>> {
     Router::new()
-        .route("/v1/cluster/token", post(token))
-        .route("/v1/cluster/join", post(join))
-        .route("/v1/nodes/{node}", post(label).delete(remove))
+        .serve(routes::JOIN_TOKEN, token)
+        .serve(routes::JOIN, join)
+        .serve(routes::NODE_LABEL, label)
+        .serve(routes::NODE_RM, remove)
 }
 
 /// Status code and reason of an error response.

@@ -6,21 +6,23 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::template;
 
 use crate::context::Context;
 use crate::dockermod::templates::Templates;
+use crate::handler::Serve;
 use crate::handler::{error_response, reply};
 use crate::json::Json;
 
 /// The routes.
 pub(crate) fn routes(context: &Arc<Context>) -> Router {
-    let one = get(show).put(put).delete(remove);
     Router::new()
-        .route("/v1/templates", get(list))
-        .route("/v1/templates/{name}", one)
+        .serve(routes::TEMPLATE_LS, list)
+        .serve(routes::TEMPLATE_SHOW, show)
+        .serve(routes::TEMPLATE_PUT, put)
+        .serve(routes::TEMPLATE_RM, remove)
         .with_state(Arc::clone(context))
 }
 

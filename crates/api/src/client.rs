@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper::{Method, Response, StatusCode};
+use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -17,6 +17,7 @@ use wharfie_host::{BoxedStream, Dialer, Engine};
 
 use crate::failure::{Failure, Message as Words};
 use crate::nodes::{ENGINE, PROTOCOL};
+use crate::routes::{self, Lines, Method, NoBody, Route, Upgrade};
 use crate::secrets::ProtectedProject;
 use crate::settings::listen::Token;
 use crate::{Fault, FaultKind, Info, Message, Node, Planned, Request};
@@ -95,10 +96,9 @@ impl Client {
     /// Whether the client may do everything. It may, unless it has logged in as a user with another role.
     pub async fn is_admin(&self) -> Result<bool, Failure> {
         let ask = async || match &self.remote {
-            Some(remote) if remote.url.starts_with("https") => Ok(self
-                .get::<wharfie_access::Principal>("/v1/whoami")
-                .await?
-                .is_admin()),
+            Some(remote) if remote.url.starts_with("https") => {
+                Ok(self.call(routes::WHOAMI).await?.is_admin())
+            }
             _ => Ok(true),
         };
         self.is_admin.get_or_try_init(ask).await.copied()
@@ -111,14 +111,11 @@ impl Client {
         } else {
             &node.id
         };
-        let (client, path) = (
-            self.clone(),
-            format!("/v1/nodes/{}/{ENGINE}", percent_encode(wanted)),
-        );
+        let (client, route) = (self.clone(), routes::NODE_CONNECT.at([wanted, ENGINE]));
         let dialer = Dialer::new(move || {
-            let (client, path) = (client.clone(), path.clone());
+            let (client, route) = (client.clone(), route.clone());
             Box::pin(async move {
-                let stream = client.open_stream(path).await;
+                let stream = client.open_stream(route).await;
                 stream.map_err(|failure| std::io::Error::other(Fault::from(failure).what))
             })
         });
@@ -126,9 +123,12 @@ impl Client {
     }
 
     /// Opens a stream through the agent, by an upgrade of the HTTP connection.
-    pub fn open_stream(&self, path: String) -> BoxFuture<'_, Result<BoxedStream, Failure>> {
+    pub fn open_stream(
+        &self,
+        route: Route<Upgrade>,
+    ) -> BoxFuture<'_, Result<BoxedStream, Failure>> {
         Box::pin(async move {
-            let request = hyper::Request::get(path)
+            let request = hyper::Request::get(route.target())
                 .header("connection", "upgrade")
                 .header("upgrade", PROTOCOL);
             let answer = self.send_request(request, Vec::new()).await;
@@ -150,55 +150,41 @@ impl Client {
 
     /// Returns information about the agent, or `None` if no agent runs.
     pub async fn info(&self) -> Result<Option<Info>, Failure> {
-        match self.get("/v1/info").await {
+        match self.call(routes::AGENT_INFO).await {
             Ok(info) => Ok(Some(info)),
             Err(Failure::NoAgent) => Ok(None),
             Err(failure) => Err(failure),
         }
     }
 
-    /// Sends a `GET` request.
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.call(Method::GET, path, None::<&()>).await
-    }
-
-    /// Sends a `POST` request without a body.
-    pub async fn post<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.call(Method::POST, path, None::<&()>).await
-    }
-
-    /// Sends a `PUT` request with a JSON body.
-    pub async fn put<T: DeserializeOwned>(
+    /// Calls a route that takes no body.
+    pub async fn call<Reply: DeserializeOwned, Query>(
         &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        self.call(Method::PUT, path, Some(body)).await
+        route: Route<Reply, NoBody, Query>,
+    ) -> Result<Reply, Failure> {
+        let answer = self.collect(route.method(), route.target(), Vec::new());
+        from_json(&answer.await?)
     }
 
-    /// Sends a `DELETE` request.
-    pub async fn delete<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.call(Method::DELETE, path, None::<&()>).await
-    }
-
-    /// Sends a `POST` request with a JSON body.
-    pub async fn post_json<T: DeserializeOwned>(
+    /// Calls a route with a body.
+    pub async fn send<Reply: DeserializeOwned, Body: Serialize, Query>(
         &self,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        self.call(Method::POST, path, Some(body)).await
+        route: Route<Reply, Body, Query>,
+        body: &Body,
+    ) -> Result<Reply, Failure> {
+        let answer = self.collect(route.method(), route.target(), to_json(body)?);
+        from_json(&answer.await?)
     }
 
-    /// Sends a `POST` request whose answer is a stream of JSON lines. Reads lines until `last`
-    /// returns a value. Dropping the future makes the agent abort the request.
-    pub async fn lines<M: DeserializeOwned, T>(
+    /// Calls a route that answers with lines of JSON, and reads them until `last` returns a value.
+    /// Dropping the future makes the agent abort the request.
+    pub async fn lines<Line: DeserializeOwned, Body: Serialize, Query, T>(
         &self,
-        path: &str,
-        body: &impl Serialize,
-        mut last: impl FnMut(M) -> Option<T>,
+        route: Route<Lines<Line>, Body, Query>,
+        body: &Body,
+        mut last: impl FnMut(Line) -> Option<T>,
     ) -> Result<T, Failure> {
-        let answer = self.send(Method::POST, path.to_owned(), to_json(Some(body))?);
+        let answer = self.begin(route.method(), route.target(), to_json(body)?);
         let mut body = answer.await?.into_body();
         let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
@@ -207,8 +193,7 @@ impl Client {
             buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
-                let message = serde_json::from_slice(&line).map_err(|e| invalid_answer(&e))?;
-                if let Some(last) = last(message) {
+                if let Some(last) = last(from_json(&line)?) {
                     return Ok(last);
                 }
             }
@@ -217,23 +202,13 @@ impl Client {
         Err(self.failure(error))
     }
 
-    async fn call<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: Option<&impl Serialize>,
-    ) -> Result<T, Failure> {
-        let answer = self.send_and_collect(method, path.to_owned(), to_json(body)?);
-        serde_json::from_slice(&answer.await?).map_err(|e| invalid_answer(&e))
-    }
-
     /// Asks what a request would do. None if no agent runs, or if it is of the first release, which does not know.
     pub async fn plan_stack(
         &self,
         stack: &str,
         request: &Request,
     ) -> Result<Option<Planned>, Failure> {
-        self.ask_if_known(&format!("/v1/stacks/{stack}/plan"), request)
+        self.ask_if_known(routes::STACK_PLAN.at([stack]), request)
             .await
     }
 
@@ -243,29 +218,27 @@ impl Client {
         stack: &str,
         project: &Definition,
     ) -> Result<Option<ProtectedProject>, Failure> {
-        self.ask_if_known(&format!("/v1/stacks/{stack}/secrets"), project)
+        self.ask_if_known(routes::STACK_ENCRYPT.at([stack]), project)
             .await
     }
 
-    /// Sends a `POST` request that older agents do not know. They do not answer it with a fault.
-    async fn ask_if_known<T: DeserializeOwned>(
+    /// Calls a route that older agents do not know. They do not answer it with a fault.
+    async fn ask_if_known<Reply: DeserializeOwned, Body: Serialize>(
         &self,
-        path: &str,
-        request: &impl Serialize,
-    ) -> Result<Option<T>, Failure> {
+        route: Route<Reply, Body>,
+        body: &Body,
+    ) -> Result<Option<Reply>, Failure> {
         if self.info().await?.is_none() {
             return Ok(None);
         }
-        let answer = self.exchange(Method::POST, path, to_json(Some(request))?);
+        let answer = self.exchange(route.method(), route.target(), to_json(body)?);
         let answer = answer.await.map_err(|e| self.failure(e))?;
         let status = answer.status();
         let bytes = answer.into_body().collect().await;
         let bytes = bytes.map(http_body_util::Collected::to_bytes);
         let bytes = bytes.unwrap_or_default();
         if status.is_success() {
-            return Ok(Some(
-                serde_json::from_slice(&bytes).map_err(|e| invalid_answer(&e))?,
-            ));
+            return from_json(&bytes).map(Some);
         }
         match serde_json::from_slice::<Fault>(&bytes) {
             Ok(fault) => Err(fault.into()),
@@ -282,74 +255,52 @@ impl Client {
         request: &Request,
         mut on_message: impl FnMut(Message),
     ) -> Result<Option<u64>, Vec<Fault>> {
-        let failed = |failure: Failure| vec![Fault::from(failure)];
-        let path = format!("/v1/stacks/{stack}");
-        let request = to_json(Some(request)).map_err(failed)?;
-        let answer = self.send(Method::POST, path, request).await;
-        let mut body = answer.map_err(failed)?.into_body();
-        let mut buffer = Vec::new();
-        while let Some(frame) = body.frame().await {
-            let frame = frame
-                .map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))
-                .map_err(failed)?;
-            let Ok(data) = frame.into_data() else {
-                continue;
-            };
-            buffer.extend_from_slice(&data);
-            while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
-                let line: Vec<u8> = buffer.drain(..=end).collect();
-                match serde_json::from_slice(&line).map_err(|e| failed(invalid_answer(&e)))? {
-                    done @ Message::Done { revision, .. } => {
-                        on_message(done);
-                        return Ok(revision);
-                    }
-                    Message::Failed { failures } => return Err(failures),
-                    message => on_message(message),
-                }
+        let route = routes::STACK_CHANGE.at([stack]);
+        let last = self.lines(route, request, |message| match message {
+            done @ Message::Done { revision, .. } => {
+                on_message(done);
+                Some(Ok(revision))
             }
-        }
-        let error = RequestError::Disconnected("the answer is incomplete".to_owned());
-        Err(failed(self.failure(error)))
+            Message::Failed { failures } => Some(Err(failures)),
+            message => {
+                on_message(message);
+                None
+            }
+        });
+        last.await.map_err(|failure| vec![Fault::from(failure)])?
     }
 
     /// Sends a request and returns the whole body of the answer.
-    fn send_and_collect(
-        &self,
+    fn collect<'a>(
+        &'a self,
         method: Method,
-        path: String,
+        target: &'a str,
         body: Vec<u8>,
-    ) -> BoxFuture<'_, Result<Bytes, Failure>> {
+    ) -> BoxFuture<'a, Result<Bytes, Failure>> {
         Box::pin(async move {
-            let answer = self.send(method, path, body).await?;
+            let answer = self.begin(method, target, body).await?;
             let body = answer.into_body().collect().await;
             let body = body.map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))?;
             Ok(body.to_bytes())
         })
     }
 
-    /// Sends a request and returns the answer with its unread body. Like [`Self::send_and_collect`]
-    /// it returns a boxed future, so that it is compiled once and not for each message type.
-    fn send(
-        &self,
+    /// Sends a request and returns the answer with its unread body. Like [`Self::collect`] it
+    /// returns a boxed future, so that it is compiled once and not for each message type.
+    fn begin<'a>(
+        &'a self,
         method: Method,
-        path: String,
+        target: &'a str,
         body: Vec<u8>,
-    ) -> BoxFuture<'_, Result<Response<Incoming>, Failure>> {
-        Box::pin(self.send_unboxed(method, path, body))
-    }
-
-    async fn send_unboxed(
-        &self,
-        method: Method,
-        path: String,
-        body: Vec<u8>,
-    ) -> Result<Response<Incoming>, Failure> {
-        let answer = self.exchange(method, &path, body).await;
-        let answer = answer.map_err(|e| self.failure(e))?;
-        match answer.status().is_success() {
-            true => Ok(answer),
-            false => Err(refusal(answer).await),
-        }
+    ) -> BoxFuture<'a, Result<Response<Incoming>, Failure>> {
+        Box::pin(async move {
+            let answer = self.exchange(method, target, body).await;
+            let answer = answer.map_err(|e| self.failure(e))?;
+            if !answer.status().is_success() {
+                return Err(refusal(answer).await);
+            }
+            Ok(answer)
+        })
     }
 
     async fn exchange(
@@ -359,7 +310,7 @@ impl Client {
         body: Vec<u8>,
     ) -> Result<Response<Incoming>, RequestError> {
         let request = hyper::Request::builder()
-            .method(method)
+            .method(method.as_str())
             .uri(path)
             .header("content-type", "application/json");
         self.send_request(request, body).await
@@ -444,10 +395,12 @@ async fn refusal(answer: Response<Incoming>) -> Failure {
     )
 }
 
-fn to_json(body: Option<&impl Serialize>) -> Result<Vec<u8>, Failure> {
-    let body = body.map(serde_json::to_vec).transpose();
-    let body = body.map_err(|e| Failure::failed(format!("cannot encode the request: {e}")))?;
-    Ok(body.unwrap_or_default())
+fn to_json(body: &impl Serialize) -> Result<Vec<u8>, Failure> {
+    serde_json::to_vec(body).map_err(|e| Failure::failed(format!("cannot encode the request: {e}")))
+}
+
+fn from_json<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(answer).map_err(|e| invalid_answer(&e))
 }
 
 fn invalid_answer(error: &serde_json::Error) -> Failure {

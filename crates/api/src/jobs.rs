@@ -45,6 +45,13 @@ pub struct RunInfo {
     pub why: String,
 }
 
+/// Query of `GET /v1/jobs/{stack}/{name}/logs`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+pub struct WhichRun {
+    /// The planned instant of a run; by default the last one.
+    pub run: Option<String>,
+}
+
 /// `POST /v1/jobs/{stack}/{name}`. The answer lists the runs that were added or cancelled.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "do", rename_all = "kebab-case")]

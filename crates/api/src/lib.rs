@@ -14,6 +14,7 @@ mod messages;
 pub mod network;
 pub mod nodes;
 pub mod outcomes;
+pub mod routes;
 pub mod schema;
 pub mod secrets;
 pub mod settings;

@@ -7,8 +7,9 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::outcome::ContainerOutcome;
 
+use crate::Client;
 use crate::failure::Failure;
-use crate::{Client, percent_encode};
+use crate::routes;
 
 /// `GET /v1/stacks/{name}/previous` and `GET /v1/stacks/{name}/failures`.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
@@ -41,9 +42,10 @@ impl Client {
         stack: &str,
         service: Option<&str>,
     ) -> Result<Outcomes, Failure> {
-        let query = service.map(|name| format!("?service={}", percent_encode(name)));
-        let (stack, query) = (percent_encode(stack), query.unwrap_or_default());
-        self.get(&format!("/v1/stacks/{stack}/previous{query}"))
+        let query = OfService {
+            service: service.map(str::to_owned),
+        };
+        self.call(routes::STACK_PREVIOUS.at([stack]).query(&query))
             .await
     }
 
@@ -53,11 +55,11 @@ impl Client {
         stack: &str,
         within: Option<Duration>,
     ) -> Vec<ContainerOutcome> {
-        let millis = within.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
-        let query = millis.map(|millis| format!("?within_ms={millis}"));
-        let (stack, query) = (percent_encode(stack), query.unwrap_or_default());
-        let path = format!("/v1/stacks/{stack}/failures{query}");
-        let outcomes: Outcomes = self.get(&path).await.unwrap_or_default();
+        let within_ms = within.map(|time| u32::try_from(time.as_millis()).unwrap_or(u32::MAX));
+        let route = routes::STACK_FAILURES
+            .at([stack])
+            .query(&Within { within_ms });
+        let outcomes = self.call(route).await.unwrap_or_default();
         outcomes.containers
     }
 

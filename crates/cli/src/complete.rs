@@ -8,6 +8,7 @@ use clap::{Arg, Command, CommandFactory, FromArgMatches};
 use clap_complete::env::Shells;
 use clap_complete::{ArgValueCandidates, CompleteEnv, CompletionCandidate, Shell};
 use serde_json::Value;
+use wharfie_api::routes::{self, Route};
 
 use crate::cli::{Cli, Global};
 use crate::context::Context;
@@ -99,18 +100,18 @@ fn candidates(names: Names) -> Option<BTreeSet<String>> {
             .chain(project.disabled_services.keys());
         return Some(services.cloned().collect());
     }
-    let path = match names {
-        Names::Services | Names::Stacks => "/v1/stacks",
-        Names::Nodes => "/v1/nodes",
-        Names::Jobs => "/v1/jobs",
-        Names::Secrets => "/v1/secrets/secret",
+    let route: Route<Vec<Value>> = match names {
+        Names::Services | Names::Stacks => routes::STACK_LS.reply_as(),
+        Names::Nodes => routes::NODE_LS.reply_as(),
+        Names::Jobs => routes::JOB_LS.reply_as(),
+        Names::Secrets => routes::SECRET_LS.at(["secret"]).reply_as(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .ok()?;
     let agent = context.agent();
-    let listed = runtime.block_on(async { tokio::time::timeout(TIMEOUT, agent.get(path)).await });
+    let listed = runtime.block_on(async { tokio::time::timeout(TIMEOUT, agent.call(route)).await });
     let listed: Vec<Value> = listed.ok()?.ok()?;
     let stack = project.map(|p| p.name).or(context.global.project_name);
     Some(select(names, &listed, stack.as_deref().unwrap_or_default()))

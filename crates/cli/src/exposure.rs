@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use wharfie_api::director::DirectorSettings;
 use wharfie_api::failure::Failure;
-use wharfie_api::ingress::IngressStatus;
+use wharfie_api::routes;
 use wharfie_api::settings::Settings;
 use wharfie_api::settings::listen::is_local;
 use wharfie_api::{Client, Node, host_of};
@@ -29,10 +29,10 @@ struct Cluster {
 impl Cluster {
     async fn ask(agent: &Client) -> Result<Self, Failure> {
         Ok(Self {
-            nodes: agent.get("/v1/nodes").await?,
-            ingress: agent.get::<IngressStatus>("/v1/ingress").await?.settings,
-            ambassadors: agent.get("/v1/ambassadors").await?,
-            director: agent.get("/v1/director").await?,
+            nodes: agent.call(routes::NODE_LS).await?,
+            ingress: agent.call(routes::INGRESS_LS).await?.settings,
+            ambassadors: agent.call(routes::AMBASSADOR_LS).await?,
+            director: agent.call(routes::DIRECTOR_SHOW).await?,
         })
     }
 }

@@ -49,6 +49,11 @@ impl Params {
     }
 }
 
+/// The value of a field, unless it is empty.
+pub(crate) fn given(value: &str) -> Option<String> {
+    (!value.is_empty()).then(|| value.to_owned())
+}
+
 /// A query with the fields that have a value.
 pub(crate) fn encode<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     let fields: Vec<_> = fields

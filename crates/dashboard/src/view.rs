@@ -6,7 +6,6 @@ use tokio::time::Instant;
 use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::unreachable;
-use wharfie_api::percent_encode;
 use wharfie_api::status::Status;
 use wharfie_api::{Client, Node, StackInfo};
 use wharfie_core::report::ReportedContainer;
@@ -55,14 +54,6 @@ impl View {
     /// Whether the user may change anything at all.
     pub(crate) fn may_deploy(&self) -> bool {
         self.who.role >= Role::Operator
-    }
-
-    /// The path in the API of the request's stack, followed by `rest`.
-    pub(crate) fn stack_path(&self, rest: &str) -> String {
-        format!(
-            "/v1/stacks/{}{rest}",
-            percent_encode(self.params.get("stack"))
-        )
     }
 
     /// The stack that the request names.

@@ -1,22 +1,13 @@
 //! Removes leftovers of cluster networks from this host: only unused ones while the agent runs,
 //! everything once the agent is gone.
 
-use serde::{Deserialize, Serialize};
 use wharfie_core::labels;
 use wharfie_core::report::ReportedContainer;
 
 use crate::compiled_here;
 use crate::{Engine, Error, LocalNetwork};
+use wharfie_core::network::CleanupReport;
 use wharfie_hostnet::{self as net, Namespace, Purged};
-
-/// What a cleanup removed from a node, and what it kept.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct CleanupReport {
-    /// What was removed, one line each.
-    pub removed: Vec<String>,
-    /// What was kept and why, one line each.
-    pub kept: Vec<String>,
-}
 
 /// Scope of a cleanup on this host.
 pub struct CleanupScope<'a> {

@@ -7,14 +7,12 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use wharfie_api::access::{AuditEntry, AuditQuery, AuditTrail, MAX_AUDIT_ENTRIES};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::{AccessManager, Manager};
 use crate::context::keep_latest;
 use crate::handler::reply;
 use crate::json::Json;
-
-/// Where a node answers with its own entries.
-pub(super) const LOCAL_PATH: &str = "/v1/audit/local";
 
 pub(super) async fn of_node(State(manager): Manager, Json(query): Json<AuditQuery>) -> Response {
     reply(manager.own_entries(query).await)
@@ -37,7 +35,13 @@ pub(super) async fn of_cluster(
     let answers = nodes.iter().map(|node| async {
         match node.me {
             true => manager.own_entries(query.clone()).await,
-            false => manager.context.nodes.ask(node, LOCAL_PATH, &query).await,
+            false => {
+                manager
+                    .context
+                    .nodes
+                    .ask(node, routes::AUDIT_LOCAL, &query)
+                    .await
+            }
         }
     });
     let mut trail = AuditTrail::default();

@@ -14,10 +14,11 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::Router;
-use axum::routing::{delete, get, post, put};
 use tokio::sync::Notify;
+use wharfie_api::routes;
 
 use crate::context::Context;
+use crate::handler::Serve;
 use crate::ingress::CertificateManager;
 
 pub(crate) use listeners::{Apis, listen};
@@ -59,34 +60,26 @@ impl AccessManager {
 /// The routes.
 pub(crate) fn routes(manager: &Arc<AccessManager>) -> Router {
     Router::new()
-        .route("/v1/whoami", get(users::whoami))
-        .route("/v1/users", get(users::list).post(users::add))
-        .route(
-            "/v1/users/{name}",
-            get(users::show).post(users::change).delete(users::remove),
-        )
-        .route("/v1/users/{name}/password", put(logins::set_password))
-        .route(
-            "/v1/sessions",
-            post(logins::create_link).delete(logins::end_all),
-        )
-        .route("/v1/owners", get(users::list_owners))
-        .route(
-            "/v1/owners/{name}",
-            get(users::show_owner).post(users::change_owner),
-        )
-        .route(
-            "/v1/tokens",
-            get(credentials::list).post(credentials::issue),
-        )
-        .route("/v1/tokens/{id}", delete(credentials::revoke))
-        .route("/v1/sockets", get(credentials::list_sockets))
-        .route(
-            "/v1/sockets/{name}",
-            put(credentials::put_socket).delete(credentials::remove_socket),
-        )
-        .route("/v1/audit", get(audit::of_cluster))
-        .route(audit::LOCAL_PATH, post(audit::of_node))
+        .serve(routes::WHOAMI, users::whoami)
+        .serve(routes::USER_LS, users::list)
+        .serve(routes::USER_ADD, users::add)
+        .serve(routes::USER_INSPECT, users::show)
+        .serve(routes::USER_SET, users::change)
+        .serve(routes::USER_RM, users::remove)
+        .serve(routes::USER_PASSWORD, logins::set_password)
+        .serve(routes::DASHBOARD_LINK, logins::create_link)
+        .serve(routes::DASHBOARD_LOG_OUT_ALL, logins::end_all)
+        .serve(routes::OWNER_LS, users::list_owners)
+        .serve(routes::OWNER_INSPECT, users::show_owner)
+        .serve(routes::OWNER_SET, users::change_owner)
+        .serve(routes::TOKEN_LS, credentials::list)
+        .serve(routes::TOKEN_CREATE, credentials::issue)
+        .serve(routes::TOKEN_REVOKE, credentials::revoke)
+        .serve(routes::SOCKET_LS, credentials::list_sockets)
+        .serve(routes::SOCKET_CREATE, credentials::put_socket)
+        .serve(routes::SOCKET_RM, credentials::remove_socket)
+        .serve(routes::AUDIT, audit::of_cluster)
+        .serve(routes::AUDIT_LOCAL, audit::of_node)
         .with_state(Arc::clone(manager))
 }
 

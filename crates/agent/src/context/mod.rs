@@ -48,7 +48,6 @@ pub(crate) use networks::{NetworkObjects, addressed, holder_of};
 pub(crate) use notify::{
     Busy, BusyStacks, ContainerEvent, Notifications, ROLLOUT_DEBOUNCE, ReportChanges,
 };
-pub(crate) use ports::PORT_OWNER_PATH;
 pub(crate) use reached::{Reached, ReachedServices, ServiceName};
 pub(crate) use sleep::{Sleeper, Sleepers};
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::Stack;
 use wharfie_core::ingress::ambassador::{self, Ambassador};
 use wharfie_core::ingress::{self, Settings};
@@ -11,8 +12,6 @@ use wharfie_edge::forward::Port;
 
 use super::Context;
 
-/// The path at which a node tells which program has a port.
-pub(crate) const PORT_OWNER_PATH: &str = "/v1/ingress/ports";
 /// Time for a node's answer. Without one the request goes on, and that node reports a port in use as a fault.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -65,9 +64,9 @@ impl Context {
         let mut nodes = self.nodes.remaining();
         nodes.retain(|node| node.me || node.may_answer());
         let questions = nodes.iter().map(|node| {
-            let answer = self
-                .nodes
-                .ask::<Option<(u16, String)>>(node, PORT_OWNER_PATH, &ports);
+            let answer =
+                self.nodes
+                    .ask::<Option<(u16, String)>>(node, routes::INGRESS_PORTS, &ports);
             tokio::time::timeout(ANSWER_TIMEOUT, answer)
         });
         for (node, answer) in nodes.iter().zip(join_all(questions).await) {

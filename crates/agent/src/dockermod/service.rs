@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use tracing::{info, warn};
 use wharfie_access::Caller;
 use wharfie_api::Fetching;
+use wharfie_api::routes;
 
 use super::engine::{self, EngineRequest, EngineResponse};
 use super::find::{self, ListedContainer, Match};
@@ -266,7 +267,7 @@ impl Service {
         let image = create.body.as_ref().and_then(|b| b["Image"].as_str());
         let request = EngineRequest {
             method: Method::POST,
-            target: "/v1/images/fetch".to_owned(),
+            target: routes::IMAGE_FETCH.target().to_owned(),
             body: image.map(|image| json!({ "image": image, "from": [] })),
             timeout: self.timeouts.change,
         };

@@ -7,20 +7,19 @@ use axum::extract::State;
 use axum::http::header::HOST;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, Uri};
-use axum::routing::get;
 use serde_json::{Value, json};
+use wharfie_api::routes;
 
 use super::IdentityManager;
 use super::key::Jwk;
+use crate::handler::Serve;
 use crate::json::Json;
-
-const KEYS_PATH: &str = "/v1/identity/keys";
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<IdentityManager>) -> Router {
     Router::new()
-        .route(KEYS_PATH, get(keys))
-        .route("/.well-known/openid-configuration", get(configuration))
+        .serve(routes::IDENTITY_KEYS, keys)
+        .serve(routes::IDENTITY_CONFIGURATION, configuration)
         .with_state(Arc::clone(manager))
 }
 
@@ -52,7 +51,7 @@ async fn configuration(
     });
     Json(json!({
         "issuer": manager.issuer().name,
-        "jwks_uri": format!("{base}{KEYS_PATH}"),
+        "jwks_uri": format!("{base}{}", routes::IDENTITY_KEYS.target()),
         "response_types_supported": ["id_token"],
         "subject_types_supported": ["public"],
         "id_token_signing_alg_values_supported": ["ES256"],

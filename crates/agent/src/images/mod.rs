@@ -13,10 +13,10 @@ use axum::Router;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::post;
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::UnboundedSender;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
 use wharfie_core::report::Report;
 use wharfie_host::layers::{Fetcher, Server, Source, Status};
@@ -25,7 +25,8 @@ use wharfie_host::{BoxedStream, Engine, RemovedImages};
 use crate::json::Json;
 
 use crate::context::Context;
-use crate::forward::{TargetNode, read_or_forward};
+use crate::forward::read_or_forward;
+use crate::handler::Serve;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::nodes::{ConnectionHandler, Nodes};
 
@@ -155,10 +156,10 @@ fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Sourc
 /// The routes.
 pub(crate) fn routes(manager: &Arc<ImageManager>) -> Router {
     Router::new()
-        .route("/v1/images/fetch", post(fetch))
-        .route("/v1/images/look", post(refresh))
-        .route("/v1/images/remove", post(remove))
-        .route("/v1/images/prune", post(prune))
+        .serve(routes::IMAGE_FETCH, fetch)
+        .serve(routes::IMAGE_REFRESH, refresh)
+        .serve(routes::IMAGE_RM, remove)
+        .serve(routes::IMAGE_PRUNE, prune)
         .with_state(Arc::clone(manager))
 }
 
@@ -166,7 +167,7 @@ pub(crate) fn routes(manager: &Arc<ImageManager>) -> Router {
 /// the transfer ends. The next one continues with the received data.
 async fn fetch(
     State(manager): State<Arc<ImageManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let body: FetchImage = match read_or_forward(&manager.context, target, request).await {
@@ -225,7 +226,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// report is published.
 async fn refresh(
     State(manager): State<Arc<ImageManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let () = match read_or_forward(&manager.context, target, request).await {
@@ -251,7 +252,7 @@ async fn refresh(
 /// Removes an image.
 async fn remove(
     State(manager): State<Arc<ImageManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let body: RemoveImage = match read_or_forward(&manager.context, target, request).await {
@@ -268,7 +269,7 @@ async fn remove(
 /// Removes images that no container uses and no version of a stack needs.
 async fn prune(
     State(manager): State<Arc<ImageManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let body: PruneImages = match read_or_forward(&manager.context, target, request).await {

@@ -13,15 +13,13 @@ use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
 use wharfie_api::ingress::{CheckRoutes, RouteFinding};
+use wharfie_api::routes;
 use wharfie_api::{Node, NodeState};
 use wharfie_core::ingress::Target;
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
 
 use super::IngressManager;
 use crate::json::Json;
-
-/// Route at which a node hands out its own results.
-pub(super) const PATH: &str = "/v1/ingress/probe";
 
 /// Time for a connection. It allows for one lost packet.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -169,7 +167,12 @@ impl IngressManager {
         let ask = async {
             match node.me {
                 true => Ok(self.probe(max_age(query)).await),
-                false => self.context.nodes.ask(node, PATH, query).await,
+                false => {
+                    self.context
+                        .nodes
+                        .ask(node, routes::INGRESS_PROBE, query)
+                        .await
+                }
             }
         };
         match timeout(NODE_TIMEOUT, ask).await {

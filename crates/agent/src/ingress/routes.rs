@@ -7,12 +7,12 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use axum::routing::{get, post, put};
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{
     AllowHost, CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine,
     IngressStatus, LabelNote, SetIngress,
 };
+use wharfie_api::routes;
 use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
 use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::OLD_PROXY;
@@ -23,7 +23,8 @@ use wharfie_core::{Stack, desired::Definition};
 
 use super::certificates::Wanted;
 use super::{IngressManager, check, connect, ports, sleep};
-use crate::context::{PORT_OWNER_PATH, Puts};
+use crate::context::Puts;
+use crate::handler::Serve;
 use crate::handler::reply;
 use crate::json::Json;
 use crate::kinds::INGRESS;
@@ -34,27 +35,26 @@ const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// Routes of the proxy.
 pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
     Router::new()
-        .route("/v1/ingress", get(show).put(set).delete(release))
-        .route("/v1/ingress/check", get(check::check))
-        .route(check::PATH, post(check::probe))
-        .route("/v1/ingress/explain", get(explain_url))
-        .route("/v1/ingress/hosts", post(allow))
-        .route("/v1/stacks/{name}/routes", post(check_labels))
-        .route("/v1/ingress/root", get(root))
-        .route("/v1/ingress/renew", post(renew))
-        .route(
-            "/v1/ingress/certificates",
-            get(list_certificates).post(import),
-        )
-        .route("/v1/ingress/routes/{name}", put(add).delete(remove))
-        .route(sleep::USAGE_PATH, post(sleep::usage))
-        .route(PORT_OWNER_PATH, post(ports::owner))
-        .route("/v1/connect", get(connect::connect))
-        .route("/v1/ambassadors", get(list_ambassadors))
-        .route(
-            "/v1/ambassadors/{name}",
-            put(set_ambassador).delete(remove_ambassador),
-        )
+        .serve(routes::INGRESS_LS, show)
+        .serve(routes::INGRESS_INIT, set)
+        .serve(routes::INGRESS_RELEASE, release)
+        .serve(routes::INGRESS_CHECK, check::check)
+        .serve(routes::INGRESS_PROBE, check::probe)
+        .serve(routes::INGRESS_EXPLAIN, explain_url)
+        .serve(routes::INGRESS_ALLOW, allow)
+        .serve(routes::STACK_ROUTES, check_labels)
+        .serve(routes::INGRESS_CA, root)
+        .serve(routes::INGRESS_RENEW, renew)
+        .serve(routes::INGRESS_CERTIFICATES, list_certificates)
+        .serve(routes::INGRESS_IMPORT, import)
+        .serve(routes::INGRESS_ADD, add)
+        .serve(routes::INGRESS_RM, remove)
+        .serve(routes::INGRESS_USAGE, sleep::usage)
+        .serve(routes::INGRESS_PORTS, ports::owner)
+        .serve(routes::FORWARD, connect::connect)
+        .serve(routes::AMBASSADOR_LS, list_ambassadors)
+        .serve(routes::AMBASSADOR_SET, set_ambassador)
+        .serve(routes::AMBASSADOR_RM, remove_ambassador)
         .with_state(Arc::clone(manager))
 }
 

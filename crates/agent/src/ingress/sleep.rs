@@ -8,14 +8,13 @@ use axum::extract::State;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 use wharfie_api::Node;
+use wharfie_api::routes;
 use wharfie_core::ingress::sleep::{Phase, SLEEP_LEVEL, Situation, Sleep, Usage, next};
 
 use super::IngressManager;
 use crate::context::{ServiceName, Sleeper, now};
 use crate::json::Json;
 
-/// The path at which a node tells the use of its tasks.
-pub(super) const USAGE_PATH: &str = "/v1/ingress/usage";
 /// Time between the checks of a service while clients may be waiting for it.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
 const LONGEST_INTERVAL: Duration = Duration::from_secs(10);
@@ -174,7 +173,10 @@ impl IngressManager {
         if question.is_empty() {
             return None;
         }
-        let answer = self.context.nodes.ask(node, USAGE_PATH, question);
+        let answer = self
+            .context
+            .nodes
+            .ask(node, routes::INGRESS_USAGE, question);
         tokio::time::timeout(ANSWER_TIMEOUT, answer)
             .await
             .ok()?

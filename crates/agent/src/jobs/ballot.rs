@@ -6,14 +6,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::jobs::vote::{Answer, Ballot, Tally};
 
 use super::JobManager;
 use super::journal::{GRANTS, local_value};
 use crate::context::now;
 
-/// Route of ballots.
-pub(super) const PATH: &str = "/v1/job-ballots";
 /// Time in which the nodes have to answer. The ballot is repeated if too few do.
 const BALLOT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -33,7 +32,10 @@ impl JobManager {
             answers.push(async move {
                 (
                     node,
-                    self.context.nodes.ask::<Answer>(node, PATH, ballot).await,
+                    self.context
+                        .nodes
+                        .ask::<Answer>(node, routes::JOB_BALLOT, ballot)
+                        .await,
                 )
             });
         }

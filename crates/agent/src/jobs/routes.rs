@@ -5,28 +5,27 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Query, Request, State};
 use axum::response::Response;
-use axum::routing::{get, post};
 use futures_util::future::join_all;
 use serde::Deserialize;
 use wharfie_api::failure::Failure;
 use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
+use wharfie_api::routes;
 use wharfie_compose::job::format_instant;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
 use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
 use wharfie_core::presence::Partition;
 
+use super::JobManager;
 use super::attempt::{container_name, read_log};
 use super::journal::output_key;
-use super::{JobManager, ballot};
 use crate::context::{now, with_replica};
 use crate::forward::forward_counted;
+use crate::handler::Serve;
 use crate::handler::{read_json, reply};
 use crate::json::Json;
 use crate::stacks::Coordinator;
 
-/// Route at which a node hands out the output of its own tasks.
-const OUTPUT_PATH: &str = "/v1/job-output";
 /// Most bytes of the arguments of a run. All nodes store them.
 const MAX_ARGUMENT_BYTES: usize = 16 << 10;
 
@@ -36,12 +35,13 @@ type JobPath = Path<(String, String)>;
 /// The routes.
 pub(crate) fn routes(manager: &Arc<JobManager>) -> Router {
     Router::new()
-        .route("/v1/jobs", get(list))
-        .route("/v1/jobs/{stack}/{name}", get(history).post(change))
-        .route("/v1/jobs/{stack}/{name}/logs", get(logs))
-        .route("/v1/job-alarms", get(alarms))
-        .route(ballot::PATH, post(vote))
-        .route(OUTPUT_PATH, post(output))
+        .serve(routes::JOB_LS, list)
+        .serve(routes::JOB_HISTORY, history)
+        .serve(routes::JOB_CHANGE, change)
+        .serve(routes::JOB_LOGS, logs)
+        .serve(routes::JOB_ALARMS, alarms)
+        .serve(routes::JOB_BALLOT, vote)
+        .serve(routes::JOB_OUTPUT, output)
         .with_state(Arc::clone(manager))
 }
 
@@ -211,7 +211,7 @@ impl JobManager {
             Some(node) => {
                 self.context
                     .nodes
-                    .ask(&node, OUTPUT_PATH, &(key, task))
+                    .ask(&node, routes::JOB_OUTPUT, &(key, task))
                     .await
             }
             None => self.own_output(key, task).await,

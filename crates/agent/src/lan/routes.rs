@@ -6,14 +6,15 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::get;
 use wharfie_api::director::{DirectorSettings, SetDirector};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::director::{Director, Owner, Range, SETTINGS, unpublished_services};
 use wharfie_edge::zone::{Key as TsigKey, Name};
 use wharfie_hostnet::{self as net, Namespace};
 
 use crate::context::Puts;
+use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::{ADDRESS, DIRECTOR, RECORD};
@@ -23,9 +24,11 @@ use crate::zone::{describe_replaced_records, zone_params};
 /// Routes of the director.
 pub(crate) fn routes(manager: &Arc<LanManager>) -> Router {
     Router::new()
-        .route("/v1/director", get(show_settings).put(set).delete(release))
-        .route("/v1/director/table", get(show_table))
-        .route("/v1/director/unpublished", get(list_unpublished))
+        .serve(routes::DIRECTOR_SHOW, show_settings)
+        .serve(routes::DIRECTOR_INIT, set)
+        .serve(routes::DIRECTOR_RELEASE, release)
+        .serve(routes::DIRECTOR_STATUS, show_table)
+        .serve(routes::DIRECTOR_UNPUBLISHED, list_unpublished)
         .with_state(Arc::clone(manager))
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::usage::{
     Counters, HISTORY_SAMPLES, HistoryQuery, MAX_HISTORY_MINUTES, NodeHistory, NodeUsage, Rates,
 };
@@ -23,7 +24,6 @@ use crate::handler::error_response;
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
 
-pub(super) const PATH: &str = "/v1/usage/history";
 /// Time between two readings.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 /// The same within [`WATCH_TIMEOUT`] after a request.
@@ -222,12 +222,9 @@ impl MetricsManager {
         let samples = match node.me {
             true => Ok(self.history.samples(query, view)),
             false => {
-                let path = format!(
-                    "{PATH}?{}",
-                    serde_urlencoded::to_string(query).unwrap_or_default()
-                );
+                let route = routes::USAGE_HISTORY.query(query);
                 let answer = self
-                    .ask_for_own::<NodeHistory>(node, &path, view, ANSWER_TIMEOUT)
+                    .ask_for_own::<NodeHistory>(node, route.target(), view, ANSWER_TIMEOUT)
                     .await;
                 answer.map(|answer| answer.samples)
             }

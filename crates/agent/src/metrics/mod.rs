@@ -13,14 +13,15 @@ mod view;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::get;
 
 use crate::context::Context;
+use crate::handler::Serve;
 use crate::ingress::IngressManager;
 use crate::jobs::JobManager;
 use crate::stacks::StackManager;
 use crate::zone::ZoneManager;
 use containers::ContainerReader;
+use wharfie_api::routes;
 
 pub(crate) use export::{export_traces, flush_traces, trace_request};
 pub(crate) use history::record_history;
@@ -61,9 +62,9 @@ impl MetricsManager {
 /// The routes.
 pub(crate) fn routes(manager: &Arc<MetricsManager>) -> Router {
     Router::new()
-        .route("/metrics", get(scrape::metrics))
-        .route("/sd", get(discovery::targets))
-        .route(usage::PATH, get(usage::usage))
-        .route(history::PATH, get(history::history))
+        .serve(routes::METRICS, scrape::metrics)
+        .serve(routes::DISCOVER, discovery::targets)
+        .serve(routes::USAGE, usage::usage)
+        .serve(routes::USAGE_HISTORY, history::history)
         .with_state(Arc::clone(manager))
 }

@@ -13,6 +13,7 @@ use wharfie_access::OWNER_LABEL;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
+use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
 use wharfie_core::labels;
 use wharfie_metrics::Sample;
@@ -23,8 +24,6 @@ use super::view::View;
 use crate::handler::{MAX_BODY_BYTES, error_response};
 use crate::json::Json;
 use crate::nodes::proxy::{FORWARDED_BY, forward_request};
-
-pub(super) const PATH: &str = "/v1/usage";
 
 pub(super) async fn usage(
     State(manager): State<Arc<MetricsManager>>,
@@ -89,7 +88,7 @@ impl MetricsManager {
         let usage = match node.me {
             true => Ok(self.own_usage().await),
             false => {
-                self.ask_for_own(node, PATH, view, NODE_RESPONSE_TIMEOUT)
+                self.ask_for_own(node, routes::USAGE.target(), view, NODE_RESPONSE_TIMEOUT)
                     .await
             }
         };

@@ -7,7 +7,6 @@ use axum::Router;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wharfie_api::failure::Failure;
@@ -16,11 +15,13 @@ use wharfie_api::network::{
     PruneNetworks, RemoveNetwork, StartFirewalled, TraceNetwork,
 };
 use wharfie_api::nodes::AGENT;
+use wharfie_api::routes::{self, OnNode, Opaque, Route};
 use wharfie_api::{Fault, Node};
+use wharfie_core::network::CleanupReport;
 use wharfie_core::network::trace::PacketPath;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
-use wharfie_host::sweep::{CleanupReport, CleanupScope, sweep};
+use wharfie_host::sweep::{CleanupScope, sweep};
 
 use crate::json::Json;
 
@@ -29,7 +30,8 @@ use super::firewall_log::is_selected;
 use super::probes::{ProbeOutcome, ProbeRequest};
 use super::reconciler::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
-use crate::forward::{TargetNode, read_or_forward};
+use crate::forward::read_or_forward;
+use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response, stream_lines};
 use crate::network::NetworkManager;
 use crate::nodes::proxy::forward_request;
@@ -37,16 +39,17 @@ use crate::nodes::proxy::forward_request;
 /// The routes of the API.
 pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
     Router::new()
-        .route("/v1/networks", get(list).post(create))
-        .route("/v1/networks/remove", post(remove))
-        .route("/v1/networks/drop", post(drop_here))
-        .route("/v1/networks/trace", post(trace))
-        .route("/v1/networks/listeners", post(listeners))
-        .route("/v1/networks/probe", post(probe))
-        .route("/v1/networks/prune", post(prune))
-        .route("/v1/networks/start", post(start))
-        .route("/v1/networks/drops", post(drops))
-        .route("/v1/networks/drops/follow", post(follow))
+        .serve(routes::NETWORK_LS, list)
+        .serve(routes::NETWORK_CREATE, create)
+        .serve(routes::NETWORK_RM, remove)
+        .serve(routes::NETWORK_RM_LOCAL, drop_here)
+        .serve(routes::NETWORK_TRACE, trace)
+        .serve(routes::NETWORK_LISTENERS, listeners)
+        .serve(routes::NETWORK_PROBE, probe)
+        .serve(routes::NETWORK_PRUNE, prune)
+        .serve(routes::FIREWALL_START, start)
+        .serve(routes::FIREWALL_COUNTERS, drops)
+        .serve(routes::FIREWALL_FOLLOW, follow)
         .with_state(Arc::clone(manager))
 }
 
@@ -72,11 +75,11 @@ async fn create(
 async fn call_node<T: DeserializeOwned>(
     manager: &NetworkManager,
     node: &Node,
-    path: &str,
+    route: Route<Opaque>,
     body: &impl Serialize,
 ) -> Result<T, Failure> {
     let body = serde_json::to_vec(body).map_err(|e| Failure::failed(e.to_string()))?;
-    let request = axum::http::Request::post(path)
+    let request = axum::http::Request::post(route.target())
         .header("content-type", "application/json")
         .body(axum::body::Body::from(body))
         .map_err(|e| Failure::failed(e.to_string()))?;
@@ -106,7 +109,9 @@ async fn remove(
         async move {
             match node.me {
                 true => manager.remove_engine_network(&request.name).await,
-                false => call_node(manager, &node, "/v1/networks/drop", request).await,
+                false => {
+                    call_node(manager, &node, routes::NETWORK_RM_LOCAL.opaque(), request).await
+                }
             }
         }
     };
@@ -116,7 +121,7 @@ async fn remove(
 /// Removes a network from the Engine of this node only.
 async fn drop_here(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let request: RemoveNetwork = match read_or_forward(&manager.context, target, request).await {
@@ -131,7 +136,7 @@ async fn drop_here(
 
 async fn start(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     match read_or_forward::<StartFirewalled>(&manager.context, target, request).await {
@@ -163,7 +168,7 @@ async fn trace(
         None => None,
         Some((node, query)) => match manager.context.nodes.by_id(&node) {
             Some(node) if node.me => Some(manager.find_listener(&query).await),
-            Some(node) => Some(call_node(&manager, &node, "/v1/networks/listeners", &query).await),
+            Some(node) => Some(call_node(&manager, &node, routes::NETWORK_LISTENERS, &query).await),
             None => None,
         },
     };
@@ -190,7 +195,7 @@ async fn probe_crossing(manager: &NetworkManager, path: &mut PacketPath) {
         };
         let outcome = match manager.context.nodes.by_id(node) {
             Some(node) if node.me => Some(manager.probe_now(&request).await),
-            Some(node) => call_node(manager, &node, "/v1/networks/probe", &request)
+            Some(node) => call_node(manager, &node, routes::NETWORK_PROBE, &request)
                 .await
                 .ok(),
             None => None,
@@ -214,7 +219,7 @@ async fn probe(
 
 async fn listeners(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let query: ListenerQuery = match read_or_forward(&manager.context, target, request).await {
@@ -226,7 +231,7 @@ async fn listeners(
 
 async fn prune(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let request: PruneNetworks = match read_or_forward(&manager.context, target, request).await {
@@ -281,7 +286,7 @@ impl NetworkManager {
 
 async fn drops(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let request: FirewallLogRequest = match read_or_forward(&manager.context, target, request).await
@@ -295,7 +300,7 @@ async fn drops(
 /// Streams the packets that firewalls drop on this node, until the client disconnects.
 async fn follow(
     State(manager): State<Arc<NetworkManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let request: FirewallLogRequest = match read_or_forward(&manager.context, target, request).await

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
+use wharfie_api::routes::{Opaque, Route};
 use wharfie_api::{Fault, Node};
 use wharfie_host::{BoxedStream, Dialer, Engine};
 
@@ -237,12 +238,12 @@ impl Nodes {
     pub(crate) async fn ask<T: DeserializeOwned>(
         self: &Arc<Self>,
         node: &Node,
-        path: &str,
+        route: Route<Opaque>,
         request: &impl Serialize,
     ) -> Result<T, Failure> {
         let invalid = |e: String| Failure::failed(format!("node {}: {e}", node.name));
         let body = serde_json::to_vec(request).map_err(|e| invalid(e.to_string()))?;
-        let request = Request::post(path)
+        let request = Request::post(route.target())
             .header(CONTENT_TYPE, "application/json")
             .body(Body::from(body))
             .map_err(|e| invalid(e.to_string()))?;

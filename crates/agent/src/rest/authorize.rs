@@ -11,6 +11,7 @@ use wharfie_access::{Action, Denied, Object, Principal, Role, confine};
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::ingress::ConnectTo;
 use wharfie_api::nodes::ENGINE;
+use wharfie_api::routes::{Need, Payload};
 use wharfie_api::secrets::FilesForContainer;
 use wharfie_api::{Change, FetchImage, Request, RolloutChange, What};
 use wharfie_compose::model::Project;
@@ -23,7 +24,7 @@ use wharfie_docker::replaces_image as replaces;
 
 use super::Rest;
 use super::gate::Call;
-use super::route::{Need, Payload};
+
 use crate::handler::error_response;
 
 /// Why a call is refused.

@@ -4,13 +4,17 @@ use axum::http::header::{ETAG, IF_MATCH};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
+use wharfie_access::directory::{OWNER, SOCKET, USER};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::{RouteSpec, Versioned};
+use wharfie_core::ingress::ambassador::AMBASSADOR;
+use wharfie_core::{director, ingress};
 
+use super::Params;
 use super::Rest;
 use super::gate::Call;
-use super::route::{Params, Route};
 use crate::handler::{IfRevision, error_response};
-use crate::kinds::STACK;
+use crate::kinds::{ACCESS, DIRECTOR, INGRESS, STACK, TEMPLATE};
 
 /// Whether `If-Match` accepts an object with this revision. Weak tags match nothing.
 fn matches(headers: &HeaderMap, revision: Option<u64>) -> bool {
@@ -31,16 +35,28 @@ pub(super) fn with_tag(mut response: Response, revision: Option<u64>) -> Respons
     response
 }
 
+/// The kind of an object, and its name before the parameter `name`.
+fn place_of(object: Versioned) -> (&'static str, &'static str) {
+    match object {
+        Versioned::Stack => (STACK.name, ""),
+        Versioned::Template => (TEMPLATE.name, ""),
+        Versioned::DirectorSettings => (DIRECTOR.name, director::SETTINGS),
+        Versioned::IngressSettings => (INGRESS.name, ingress::SETTINGS),
+        Versioned::AddedRoute => (INGRESS.name, ingress::ADDED),
+        Versioned::Ambassador => (INGRESS.name, AMBASSADOR),
+        Versioned::User => (ACCESS.name, USER),
+        Versioned::Socket => (ACCESS.name, SOCKET),
+        Versioned::Owner => (ACCESS.name, OWNER),
+    }
+}
+
 impl Rest {
     /// The revision of a route's object. `None` if it does not exist.
-    pub(super) fn entity_tag(&self, route: &Route, params: &Params) -> Option<u64> {
-        let versioned = route.versioned?;
-        let name = format!(
-            "{}{}",
-            versioned.prefix,
-            params.get("name").map_or("", String::as_str)
-        );
-        let record = self.context.replica.get(versioned.kind, &name).ok()??;
+    pub(super) fn entity_tag(&self, route: &RouteSpec, params: &Params) -> Option<u64> {
+        let (kind, prefix) = place_of(route.versioned?);
+        let name = params.get("name").map_or("", String::as_str);
+        let record = self.context.replica.get(kind, &format!("{prefix}{name}"));
+        let record = record.ok()??;
         record.value.is_some().then_some(record.revision)
     }
 
@@ -48,9 +64,7 @@ impl Rest {
     pub(super) async fn change_if_current(&self, mut call: Call, next: Next) -> Response {
         let (route, params) = (call.route, call.params.clone());
         // A stack has its own lock, on the node that coordinates it.
-        let is_stack = route
-            .versioned
-            .is_some_and(|versioned| versioned.kind == STACK.name);
+        let is_stack = route.versioned == Some(Versioned::Stack);
         let _changing = match route.versioned.is_some() && !is_stack {
             true => Some(self.changing.lock().await),
             false => None,

@@ -14,12 +14,12 @@ use serde_json::Value;
 use wharfie_access::{CLIENT_LEFT, Caller};
 use wharfie_api::failure::Failure;
 use wharfie_api::jobs::JobRequest;
+use wharfie_api::routes::{self, Answer, Need, Payload, RouteSpec};
 use wharfie_api::{RolloutChange, What};
 
 use super::authorize::not_permitted;
 use super::pages::Page;
-use super::route::{Answer, Need, Params, Payload, Route};
-use super::{Rest, problem, table, visible};
+use super::{Params, Rest, problem, visible};
 use crate::handler::{Origin, error_response, read_body};
 use crate::nodes::proxy::FORWARDED_BY;
 
@@ -29,7 +29,7 @@ const SKIP_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// A request whose route and caller are known.
 pub(super) struct Call {
-    pub(super) route: &'static Route,
+    pub(super) route: &'static RouteSpec,
     pub(super) caller: Caller,
     pub(super) params: Params,
     pub(super) head: Parts,
@@ -190,7 +190,7 @@ async fn refuse_unread(mut refusal: Response, body: Body) -> Response {
 }
 
 /// The route of a request, or the answer for one that has none.
-fn find(request: &Request) -> Result<&'static Route, Box<Response>> {
+fn find(request: &Request) -> Result<&'static RouteSpec, Box<Response>> {
     let path = request
         .extensions()
         .get::<MatchedPath>()
@@ -199,9 +199,9 @@ fn find(request: &Request) -> Result<&'static Route, Box<Response>> {
         &Method::HEAD => &Method::GET,
         other => other,
     };
-    let of_path = || table::routes().filter(|route| Some(route.path) == path);
+    let of_path = || routes::all().filter(|route| Some(route.path) == path);
     of_path()
-        .find(|route| route.method == method)
+        .find(|route| route.method.as_str() == method.as_str())
         .ok_or_else(|| {
             let methods: Vec<&str> = of_path().map(|route| route.method.as_str()).collect();
             Box::new(match methods.is_empty() {
@@ -263,7 +263,8 @@ impl Rest {
             );
         };
         if let Some(filter) = filter {
-            filter(
+            visible::apply(
+                filter,
                 &mut value,
                 &visible::Viewer::new(&self.context.access.owners(), &who),
             );

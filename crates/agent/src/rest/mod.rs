@@ -1,5 +1,5 @@
-//! What all routes of the REST API share. [`table`] lists the routes, and [`gate`] stands in front of them: a route that is
-//! not listed cannot be called.
+//! What all routes of the REST API share. [`routes`] declares them, and [`gate`] stands in front of them: a route that is
+//! not declared cannot be called.
 
 mod authorize;
 mod conditional;
@@ -9,20 +9,22 @@ mod idempotency;
 mod openapi;
 mod pages;
 mod problem;
-#[cfg(test)]
-mod round_trips;
-mod route;
-mod table;
+
 mod visible;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::routing::get;
 use tokio::sync::Mutex;
+use wharfie_api::routes;
 
 use crate::context::Context;
+use crate::handler::Serve;
 use crate::stacks::StackManager;
+
+/// The parameters in the path of a request, decoded.
+type Params = BTreeMap<String, String>;
 
 /// State that lasts from one request to the next.
 pub(crate) struct Rest {
@@ -46,12 +48,12 @@ impl Rest {
     }
 
     /// Adds the routes of this module, and puts the gate in front of all.
-    pub(crate) fn guard(self: &Arc<Self>, routes: Router) -> Router {
+    pub(crate) fn guard(self: &Arc<Self>, others: Router) -> Router {
         Router::new()
-            .route("/v1/openapi.json", get(openapi::serve))
-            .route("/v1/events", get(events::follow))
+            .serve(routes::API_DESCRIBE, openapi::serve)
+            .serve(routes::EVENTS, events::follow)
             .with_state(Arc::clone(self))
-            .merge(routes)
+            .merge(others)
             .layer(axum::middleware::from_fn_with_state(
                 Arc::clone(self),
                 gate::gate,

@@ -2,9 +2,7 @@
 
 use serde_json::{Value, json};
 use wharfie_access::{Object, Owners, Principal};
-
-/// Removes from an answer what a user does not see.
-pub(super) type Filter = fn(&mut Value, &Viewer<'_>);
+use wharfie_api::routes::Filter;
 
 /// Fields of a node's report that say nothing about stacks. The filter drops all others that it does not know.
 const HOST_FIELDS: [&str; 14] = [
@@ -55,24 +53,41 @@ impl<'a> Viewer<'a> {
     }
 }
 
+/// Removes from an answer what a user does not see.
+pub(super) fn apply(filter: Filter, answer: &mut Value, viewer: &Viewer<'_>) {
+    let reduce = match filter {
+        Filter::Nothing => nothing,
+        Filter::ByName => by_name,
+        Filter::ByStack => by_stack,
+        Filter::Secrets => secrets,
+        Filter::Info => info,
+        Filter::JobAlarms => job_alarms,
+        Filter::Nodes => nodes,
+        Filter::Networks => networks,
+        Filter::Director => director,
+        Filter::Ingress => ingress,
+    };
+    reduce(answer, viewer);
+}
+
 fn items(list: Option<&mut Value>) -> impl Iterator<Item = &mut Value> {
     list.and_then(Value::as_array_mut).into_iter().flatten()
 }
 
-pub(super) fn nothing(answer: &mut Value, _: &Viewer<'_>) {
+fn nothing(answer: &mut Value, _: &Viewer<'_>) {
     *answer = json!([]);
 }
 
-pub(super) fn by_name(answer: &mut Value, viewer: &Viewer<'_>) {
+fn by_name(answer: &mut Value, viewer: &Viewer<'_>) {
     viewer.retain(Some(answer), "/name");
 }
 
-pub(super) fn by_stack(answer: &mut Value, viewer: &Viewer<'_>) {
+fn by_stack(answer: &mut Value, viewer: &Viewer<'_>) {
     viewer.retain(Some(answer), "/stack");
 }
 
 /// Names without a stack are those of secrets that all stacks share.
-pub(super) fn secrets(answer: &mut Value, viewer: &Viewer<'_>) {
+fn secrets(answer: &mut Value, viewer: &Viewer<'_>) {
     if let Value::Array(list) = answer {
         list.retain(|secret| {
             secret["name"]
@@ -82,12 +97,12 @@ pub(super) fn secrets(answer: &mut Value, viewer: &Viewer<'_>) {
     }
 }
 
-pub(super) fn info(answer: &mut Value, _: &Viewer<'_>) {
+fn info(answer: &mut Value, _: &Viewer<'_>) {
     answer["notes"] = json!([]);
 }
 
 /// Each alarm begins with `job STACK/NAME`.
-pub(super) fn job_alarms(answer: &mut Value, viewer: &Viewer<'_>) {
+fn job_alarms(answer: &mut Value, viewer: &Viewer<'_>) {
     if let Value::Array(list) = answer {
         list.retain(|text| {
             text.as_str()
@@ -97,14 +112,14 @@ pub(super) fn job_alarms(answer: &mut Value, viewer: &Viewer<'_>) {
     }
 }
 
-pub(super) fn nodes(answer: &mut Value, viewer: &Viewer<'_>) {
+fn nodes(answer: &mut Value, viewer: &Viewer<'_>) {
     for report in items(Some(answer)).filter_map(|node| node.get_mut("report")?.as_object_mut()) {
         report.retain(|field, _| HOST_FIELDS.contains(&field.as_str()));
         viewer.retain(report.get_mut("containers"), "/project");
     }
 }
 
-pub(super) fn networks(answer: &mut Value, viewer: &Viewer<'_>) {
+fn networks(answer: &mut Value, viewer: &Viewer<'_>) {
     viewer.retain(Some(answer), "/object/stack");
     for network in items(Some(answer)) {
         viewer.retain(network.get_mut("stacks"), "");
@@ -116,14 +131,14 @@ pub(super) fn networks(answer: &mut Value, viewer: &Viewer<'_>) {
 }
 
 /// The settings have keys for transfers of the zone.
-pub(super) fn director(answer: &mut Value, viewer: &Viewer<'_>) {
+fn director(answer: &mut Value, viewer: &Viewer<'_>) {
     answer["settings"] = Value::Null;
     answer["faults"] = json!([]);
     viewer.retain(answer.get_mut("lines"), "/stack");
 }
 
 /// Filters have hashes of passwords and values of headers.
-pub(super) fn ingress(answer: &mut Value, viewer: &Viewer<'_>) {
+fn ingress(answer: &mut Value, viewer: &Viewer<'_>) {
     answer["notes"] = json!([]);
     viewer.retain(answer.get_mut("findings"), "/stack");
     if let Some(Value::Array(routes)) = answer.get_mut("routes") {

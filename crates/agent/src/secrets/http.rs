@@ -5,10 +5,10 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, State};
 use axum::response::Response;
-use axum::routing::{get, post};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{
     CompareSecret, CreateRecoveryKey, ProtectedProject, PutSecret, RemoveSecrets, RollBackSecret,
     ShareSecrets,
@@ -18,23 +18,25 @@ use wharfie_core::desired::Definition;
 use wharfie_core::secrets::Kind;
 
 use super::{SecretManager, one_off};
+use crate::handler::Serve;
 use crate::handler::reply;
 use crate::json::Json;
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<SecretManager>) -> Router {
     Router::new()
-        .route("/v1/secrets/{kind}", get(list).post(put))
-        .route("/v1/secrets/{kind}/remove", post(remove))
-        .route("/v1/secrets/{kind}/history", post(history))
-        .route("/v1/secrets/{kind}/rollback", post(roll_back))
-        .route("/v1/secrets/share", post(share))
-        .route("/v1/secrets/compare", post(compare))
-        .route("/v1/secrets/run", post(one_off::prepare))
-        .route("/v1/secrets/recovery-key", post(create_recovery_key))
-        .route("/v1/secrets/recover", post(recover))
-        .route("/v1/backup", get(back_up))
-        .route("/v1/stacks/{name}/secrets", post(protect))
+        .serve(routes::SECRET_LS, list)
+        .serve(routes::SECRET_PUT, put)
+        .serve(routes::SECRET_RM, remove)
+        .serve(routes::SECRET_HISTORY, history)
+        .serve(routes::SECRET_ROLLBACK, roll_back)
+        .serve(routes::SECRET_SHARE, share)
+        .serve(routes::SECRET_COMPARE, compare)
+        .serve(routes::SECRET_PREPARE, one_off::prepare)
+        .serve(routes::SECRET_RECOVERY_KEY, create_recovery_key)
+        .serve(routes::SECRET_RECOVER, recover)
+        .serve(routes::BACKUP, back_up)
+        .serve(routes::STACK_ENCRYPT, protect)
         .with_state(Arc::clone(manager))
 }
 

@@ -8,12 +8,13 @@ use axum::extract::{Query, Request, State};
 use axum::response::Response;
 use wharfie_access::{Caller, confine};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::OnNode;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::model::Project;
 use wharfie_core::{Operation, Plan};
 
 use super::SecretManager;
-use crate::forward::{TargetNode, read_or_forward};
+use crate::forward::read_or_forward;
 use crate::handler::{read_json, reply};
 
 /// How long the files wait for their container.
@@ -22,7 +23,7 @@ const CREATION_TIMEOUT: Duration = Duration::from_secs(60);
 /// `POST /v1/secrets/run?on=NODE`.
 pub(super) async fn prepare(
     State(manager): State<Arc<SecretManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let context = &manager.context;

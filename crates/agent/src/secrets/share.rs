@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
 use wharfie_cluster::{Record, Stamp};
 use wharfie_compose::model::{SealedContent, StoredContent};
@@ -229,7 +230,7 @@ impl SecretManager {
             let asked = self
                 .context
                 .nodes
-                .ask::<String>(&node, "/v1/secrets/share", &request);
+                .ask::<String>(&node, routes::SECRET_SHARE, &request);
             match asked.await {
                 Ok(records) => match self.merge(&records).await {
                     Ok(records) => shared.records.extend(records),
@@ -313,7 +314,7 @@ impl SecretManager {
         let same = self
             .context
             .nodes
-            .ask::<bool>(node, "/v1/secrets/compare", &request);
+            .ask::<bool>(node, routes::SECRET_COMPARE, &request);
         same.await.unwrap_or(false)
     }
 }

@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Fault, LocalTasksRequest, Message, Node};
 use wharfie_cluster::Record;
 use wharfie_core::Intent;
@@ -76,12 +77,12 @@ impl StackManager {
             return Vec::new();
         }
         let body = Bytes::from(serde_json::to_vec(request).unwrap_or_default());
-        let path = format!("/v1/stacks/{name}/share");
+        let route = routes::STACK_SHARE.at([name]);
         let asked = nodes.into_iter().map(|node| {
             let body = self
                 .without_volumes(name, &node, request)
                 .unwrap_or_else(|| body.clone());
-            let built = HttpRequest::post(&path)
+            let built = HttpRequest::post(route.target())
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body));
             async move {

@@ -33,15 +33,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
-use axum::routing::{get, post};
 use tracing::error;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::heal::TaskHistory;
 use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 
 use crate::context::cache::{self};
 use crate::context::{Context, now};
 
+use crate::handler::Serve;
 use crate::images::ImageManager;
 use crate::kinds::STACK;
 use crate::lan::LanManager;
@@ -270,25 +271,22 @@ impl StackManager {
 /// The routes of stacks and of placement.
 pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
     Router::new()
-        .route("/v1/stacks", get(status::stacks))
-        .route("/v1/stacks/{name}", get(status::stack).post(request::act))
-        .route("/v1/stacks/{name}/plan", post(plan::plan))
-        .route("/v1/stacks/{name}/history", get(history::history))
-        .route("/v1/stacks/{name}/definition", get(history::definition))
-        .route("/v1/stacks/{name}/previous", get(outcomes::previous))
-        .route("/v1/stacks/{name}/failures", get(outcomes::failures))
-        .route(outcomes::PATH, post(outcomes::own))
-        .route("/v1/stacks/{name}/share", post(fan_out::share))
-        .route("/v1/stacks/{name}/placement", post(maintenance::explain))
-        .route(
-            "/v1/stacks/{name}/rollout",
-            get(rollouts::status).post(rollouts::change),
-        )
-        .route(
-            "/v1/nodes/{node}/drain",
-            get(maintenance::plan_drain).post(maintenance::drain),
-        )
-        .route("/v1/rebalance", post(maintenance::rebalance))
+        .serve(routes::STACK_LS, status::stacks)
+        .serve(routes::STACK_INSPECT, status::stack)
+        .serve(routes::STACK_CHANGE, request::act)
+        .serve(routes::STACK_PLAN, plan::plan)
+        .serve(routes::STACK_HISTORY, history::history)
+        .serve(routes::STACK_DEFINITION, history::definition)
+        .serve(routes::STACK_PREVIOUS, outcomes::previous)
+        .serve(routes::STACK_FAILURES, outcomes::failures)
+        .serve(routes::OUTCOMES, outcomes::own)
+        .serve(routes::STACK_SHARE, fan_out::share)
+        .serve(routes::STACK_PLACEMENT, maintenance::explain)
+        .serve(routes::ROLLOUT_STATUS, rollouts::status)
+        .serve(routes::ROLLOUT_CHANGE, rollouts::change)
+        .serve(routes::NODE_DRAIN_PLAN, maintenance::plan_drain)
+        .serve(routes::NODE_DRAIN, maintenance::drain)
+        .serve(routes::REBALANCE, maintenance::rebalance)
         .with_state(Arc::clone(manager))
 }
 

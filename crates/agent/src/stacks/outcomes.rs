@@ -16,6 +16,7 @@ use wharfie_access::Caller;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::outcomes::{OfService, Outcomes, Within};
+use wharfie_api::routes;
 use wharfie_core::crashes::{CrashLoop, Crashes};
 use wharfie_core::desired::task;
 use wharfie_core::heal::Millis;
@@ -28,9 +29,6 @@ use super::StackManager;
 use super::kept_logs::{self, KeptLog};
 use crate::context::now;
 use crate::json::Json;
-
-/// Route at which a node hands out the outcomes of its own containers.
-pub(super) const PATH: &str = "/v1/outcomes";
 
 /// Lines that are kept of a removed container, and lines that explain a failure.
 const KEPT_LINES: usize = 200;
@@ -220,7 +218,12 @@ impl StackManager {
         };
         let ask = async |node: &Node| match node.me {
             true => Ok(self.own_outcomes(question.clone()).await),
-            false if node.may_answer() => self.context.nodes.ask(node, PATH, &question).await,
+            false if node.may_answer() => {
+                self.context
+                    .nodes
+                    .ask(node, routes::OUTCOMES, &question)
+                    .await
+            }
             false => Err(Failure::failed(node.unreachable_reason())),
         };
         let nodes = self.nodes_for(&question);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use tracing::{info, warn};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, Restored, RotateKeys, Rotated};
 use wharfie_core::controller::RolloutWrite;
 use wharfie_core::{ClusterSnapshot, Stack, rollout};
@@ -86,10 +87,11 @@ impl StackManager {
             let request = RotateKeys { keys: keys.clone() };
             let members = self.context.nodes.remaining().into_iter();
             for node in members.filter(|n| !n.me && n.may_answer()) {
-                let asked =
-                    self.context
-                        .nodes
-                        .ask::<Rotated>(&node, "/v1/secrets/rotate", &request);
+                let asked = self.context.nodes.ask::<Rotated>(
+                    &node,
+                    routes::SECRET_ROTATE_KEYS.opaque(),
+                    &request,
+                );
                 match asked.await {
                     Ok(rotated) => count += rotated.count,
                     Err(e) => warn!("{}", e.text()),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, PruneImages, RemoveImage};
 use wharfie_lab::{Lab, prerequisites};
 
@@ -13,7 +14,7 @@ use super::{Cluster, wait_until};
 /// Fetches an image. Returns the sources with the bytes from each, and the progress messages.
 async fn fetch(
     agent: &Client,
-    path: &str,
+    node: &str,
     image: &str,
     from: &[&str],
 ) -> Result<(BTreeMap<String, u64>, Vec<String>), Failure> {
@@ -22,7 +23,7 @@ async fn fetch(
         from: from.iter().map(|n| (*n).to_owned()).collect(),
     };
     let mut messages = Vec::new();
-    let last = agent.lines(path, &request, |line| match line {
+    let last = agent.lines(routes::IMAGE_FETCH.on(node), &request, |line| match line {
         Fetching::At { text, .. } | Fetching::Note { text } => {
             messages.push(text);
             None
@@ -64,9 +65,7 @@ async fn images_are_transferred_between_nodes() {
 
     // The request is sent to alpha and meant for gamma, which fetches the image from a node that has it.
     let agent = Client::new(cluster.members[0].socket.clone());
-    let (from, messages) = fetch(&agent, "/v1/images/fetch?on=gamma", "shop/web:1", &[])
-        .await
-        .unwrap();
+    let (from, messages) = fetch(&agent, "gamma", "shop/web:1", &[]).await.unwrap();
     assert_eq!(from.keys().collect::<Vec<_>>(), ["alpha"]);
     assert!(
         messages.iter().any(|line| line.contains("from alpha")),
@@ -78,18 +77,16 @@ async fn images_are_transferred_between_nodes() {
     // Alpha is down, so gamma provides the image.
     cluster.net.set("alpha", wharfie_api::NodeState::Down);
     let beta = Client::new(cluster.members[1].socket.clone());
-    let (from, _) = fetch(&beta, "/v1/images/fetch", "shop/web:1", &[])
-        .await
-        .unwrap();
+    let (from, _) = fetch(&beta, "", "shop/web:1", &[]).await.unwrap();
     assert_eq!(from.keys().collect::<Vec<_>>(), ["gamma"]);
-    let error = fetch(&beta, "/v1/images/fetch", "shop/web:2", &["alpha"]).await;
+    let error = fetch(&beta, "", "shop/web:2", &["alpha"]).await;
     let error = error.unwrap_err().text();
     assert!(
         error.contains("shop/web:2") && error.contains("alpha"),
         "{error}"
     );
     cluster.net.set("alpha", wharfie_api::NodeState::Up);
-    let error = fetch(&beta, "/v1/images/fetch?on=delta", "shop/web:1", &[]).await;
+    let error = fetch(&beta, "delta", "shop/web:1", &[]).await;
     assert!(error.unwrap_err().text().contains("no such node: delta"));
 
     // All nodes report the image.
@@ -106,17 +103,16 @@ async fn images_are_transferred_between_nodes() {
         force: false,
     };
     let removed: ImagesRemoved = agent
-        .post_json("/v1/images/remove?on=beta", &removal)
+        .send(routes::IMAGE_RM.on("beta"), &removal)
         .await
         .unwrap();
     assert_eq!(removed.untagged, ["shop/web:1"]);
     assert!(has(2).is_none() && has(1).is_some());
-    let again: Result<ImagesRemoved, _> =
-        agent.post_json("/v1/images/remove?on=beta", &removal).await;
+    let again: Result<ImagesRemoved, _> = agent.send(routes::IMAGE_RM.on("beta"), &removal).await;
     assert!(again.unwrap_err().text().contains("shop/web:1"));
     let pruning = PruneImages { named: true };
     let pruned: ImagesRemoved = agent
-        .post_json("/v1/images/prune?on=gamma", &pruning)
+        .send(routes::IMAGE_PRUNE.on("gamma"), &pruning)
         .await
         .unwrap();
     assert!(

@@ -3,7 +3,8 @@ use std::path::Path;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use wharfie_api::Client;
-use wharfie_api::{Info, Message, Node, NodeState, Request, StackInfo, What};
+use wharfie_api::routes;
+use wharfie_api::{Message, Node, NodeState, Request, StackInfo, What};
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignment;
@@ -33,7 +34,7 @@ fn upgrade_request(node: &str, service: &str) -> String {
 /// report, since the agent polls every 30 s.
 async fn wait_for_report(client: &Client, id: &str) -> Vec<Node> {
     for _ in 0..1000 {
-        let nodes: Vec<Node> = client.get("/v1/nodes").await.unwrap();
+        let nodes: Vec<Node> = client.call(routes::NODE_LS).await.unwrap();
         let report = nodes[1].report.clone().unwrap();
         if report.containers.iter().any(|c| c.id == id) {
             return nodes;
@@ -47,7 +48,7 @@ async fn wait_for_report(client: &Client, id: &str) -> Vec<Node> {
 async fn every_node_lists_all_nodes() {
     let cluster = Cluster::start(&["beta", "alpha"]).await;
     let client = Client::new(cluster.members[0].socket.clone());
-    assert_eq!(client.get::<Info>("/v1/info").await.unwrap().nodes, 2);
+    assert_eq!(client.call(routes::AGENT_INFO).await.unwrap().nodes, 2);
     cluster.members[1].engine.run_container("a1", "shop", "web");
     let nodes = wait_for_report(&client, "a1").await;
     // The local node comes first.
@@ -207,12 +208,15 @@ async fn changes_run_on_the_nodes_of_the_tasks() {
         put_everywhere(&cluster, stack, "beta-id").await;
         for member in &cluster.members {
             let client = Client::new(member.socket.clone());
-            let info: StackInfo = client.get(&format!("/v1/stacks/{stack}")).await.unwrap();
+            let info: StackInfo = client
+                .call(routes::STACK_INSPECT.at([stack]))
+                .await
+                .unwrap();
             assert_eq!(
                 (info.node.as_str(), info.home.as_str()),
                 ("beta", "beta-id")
             );
-            let all: Vec<StackInfo> = client.get("/v1/stacks").await.unwrap();
+            let all: Vec<StackInfo> = client.call(routes::STACK_LS).await.unwrap();
             assert_eq!(all.len(), 1);
         }
         let client = Client::new(cluster.members[0].socket.clone());
@@ -232,7 +236,10 @@ async fn changes_run_on_the_nodes_of_the_tasks() {
         for member in &cluster.members {
             member.agent.stacks.read_changed_stack(stack).await.unwrap();
         }
-        let info: StackInfo = client.get(&format!("/v1/stacks/{stack}")).await.unwrap();
+        let info: StackInfo = client
+            .call(routes::STACK_INSPECT.at([stack]))
+            .await
+            .unwrap();
         assert_eq!(info.halted, ["web/1"]);
         let refused = client
             .change_stack(stack, &stop(Some("nobody")), |_| {})

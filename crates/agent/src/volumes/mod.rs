@@ -18,15 +18,16 @@ use axum::Router;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
 use wharfie_core::volumes::GIVEN_UP;
 
 use crate::context::with_replica;
-use crate::forward::{TargetNode, read_or_forward};
+use crate::forward::read_or_forward;
+use crate::handler::Serve;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::json::Json;
 use crate::kinds::VolumePlace;
@@ -160,11 +161,11 @@ async fn recover(volumes: Arc<VolumeManager>) {
 /// The routes.
 pub(crate) fn routes(manager: &Arc<VolumeManager>) -> Router {
     Router::new()
-        .route("/v1/volumes", get(list))
-        .route("/v1/volumes/move", post(move_volumes))
-        .route("/v1/volumes/remove", post(remove))
-        .route("/v1/stacks/{name}/data", post(locate::locate))
-        .route("/v1/volumes/forget", post(forget))
+        .serve(routes::VOLUME_LS, list)
+        .serve(routes::VOLUME_MOVE, move_volumes)
+        .serve(routes::VOLUME_RM, remove)
+        .serve(routes::STACK_DATA, locate::locate)
+        .serve(routes::VOLUME_FORGET, forget)
         .with_state(Arc::clone(manager))
 }
 
@@ -184,7 +185,7 @@ async fn list(State(manager): State<Arc<VolumeManager>>) -> Json<Vec<TiedVolume>
 /// disconnects before the content has arrived, the move is cancelled.
 async fn move_volumes(
     State(manager): State<Arc<VolumeManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let body: MoveVolumes = match read_or_forward(&manager.stacks.context, target, request).await {
@@ -208,7 +209,7 @@ async fn move_volumes(
 /// Removes a volume that no container uses, and deletes its tie.
 async fn remove(
     State(manager): State<Arc<VolumeManager>>,
-    Query(target): Query<TargetNode>,
+    Query(target): Query<OnNode>,
     request: Request,
 ) -> Response {
     let volume: RemoveVolume = match read_or_forward(&manager.stacks.context, target, request).await

@@ -7,18 +7,19 @@ use axum::Router;
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use axum::routing::{get, post};
 use serde::Serialize;
 use wharfie_api::dns::{
     AddRecord, CheckZone, Checked, Edited, ImportRecords, RecordInfo, RemoveRecord, ZoneInfo,
 };
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_edge::zone::{Entries, Name, Record, export, kind_name, show};
 
 use super::current::CurrentZones;
 use super::entries::{parse_record_set, zone_params_and_fault};
 use super::records::{RecordSets, add_records, import_records, record_lines, remove_records};
 use crate::context::Puts;
+use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::RECORD;
@@ -35,12 +36,12 @@ pub(crate) fn challenge_name(name: &str) -> String {
 /// Routes of the zone.
 pub(crate) fn routes(manager: &Arc<ZoneManager>) -> Router {
     Router::new()
-        .route("/v1/dns", get(list))
-        .route("/v1/dns/export", get(export_zone))
-        .route("/v1/dns/add", post(add))
-        .route("/v1/dns/remove", post(remove))
-        .route("/v1/dns/import", post(import))
-        .route("/v1/dns/check", post(check))
+        .serve(routes::DNS_LS, list)
+        .serve(routes::DNS_EXPORT, export_zone)
+        .serve(routes::DNS_ADD, add)
+        .serve(routes::DNS_RM, remove)
+        .serve(routes::DNS_IMPORT, import)
+        .serve(routes::DNS_CHECK, check)
         .with_state(Arc::clone(manager))
 }
 

@@ -12,7 +12,9 @@ use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
 
 use crate::failure::Failure;
-use crate::ingress::{IngressLine, IngressStatus, RouteFinding};
+use crate::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding};
+use crate::routes;
+use crate::routes::Route;
 use crate::{Client, Node, NodeState, StackInfo};
 
 /// Most stacks whose failing containers are asked for their last lines.
@@ -83,28 +85,29 @@ impl Status {
     /// # Errors
     /// The agent does not answer.
     pub async fn fetch(agent: &Client, max_age: Duration) -> Result<Self, Failure> {
-        let nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+        let nodes: Vec<Node> = agent.call(routes::NODE_LS).await?;
         let began = Instant::now();
         let own = nodes
             .iter()
             .filter(|node| node.me)
             .flat_map(|node| &node.report);
         let is_current = own.map(|report| report.level).max() >= Some(ROUTE_CHECK_LEVEL);
-        let ingress: IngressStatus = get_if_known(agent, "/v1/ingress", is_current).await?;
+        let ingress: IngressStatus = get_if_known(agent, routes::INGRESS_LS, is_current).await?;
         let mut route_findings = ingress.findings;
         if !ingress.routes.is_empty() {
-            let path = format!("/v1/ingress/check?max_age_ms={}", max_age.as_millis());
-            route_findings.extend(get_if_known::<Vec<_>>(agent, &path, is_current).await?);
+            let max_age_ms = u32::try_from(max_age.as_millis()).unwrap_or(u32::MAX);
+            let route = routes::INGRESS_CHECK.query(&CheckRoutes { max_age_ms });
+            route_findings.extend(get_if_known(agent, route, is_current).await?);
         }
         let mut status = Self {
             // The check takes seconds if a node fails meanwhile.
             nodes: match began.elapsed() < MAX_AGE_OF_NODES {
                 true => nodes,
-                false => agent.get("/v1/nodes").await?,
+                false => agent.call(routes::NODE_LS).await?,
             },
-            stacks: agent.get("/v1/stacks").await?,
-            overwritten: agent.get("/v1/lost").await?,
-            job_alarms: get_if_known(agent, "/v1/job-alarms", is_current).await?,
+            stacks: agent.call(routes::STACK_LS).await?,
+            overwritten: agent.call(routes::LOST_LS).await?,
+            job_alarms: get_if_known(agent, routes::JOB_ALARMS, is_current).await?,
             agent_notes: agent.info().await?.map(|i| i.notes).unwrap_or_default(),
             routes: ingress.routes,
             route_findings,
@@ -259,10 +262,10 @@ impl Status {
 /// Gets an answer that older agents do not have. If a current agent fails to give it, nobody knows whether all is well.
 async fn get_if_known<T: DeserializeOwned + Default>(
     agent: &Client,
-    path: &str,
+    route: Route<T>,
     is_current: bool,
 ) -> Result<T, Failure> {
-    match agent.get(path).await {
+    match agent.call(route).await {
         Err(_) if !is_current => Ok(T::default()),
         answer => answer,
     }

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_api::director::{DirectorLine, DirectorTable};
-use wharfie_api::ingress::IngressStatus;
+use wharfie_api::director::DirectorLine;
+use wharfie_api::routes;
 use wharfie_compose::model::Project;
 use wharfie_core::observed::PortBinding;
 
@@ -24,8 +24,8 @@ pub(super) async fn describe(control: &Control, project: &Project) -> Vec<String
         }
     };
     let (ingress, director, containers) = tokio::join!(
-        control.read::<IngressStatus>("/v1/ingress"),
-        control.read::<DirectorTable>("/v1/director/table"),
+        control.read(routes::INGRESS_LS),
+        control.read(routes::DIRECTOR_STATUS),
         published
     );
     let mut all = BTreeMap::<String, Vec<String>>::new();

@@ -7,6 +7,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::ingress::ambassador::{Ambassador as Port, from_links};
 use wharfie_edge::forward::{Destination, Forwards, Port as OpenPort, Targets};
 
@@ -100,10 +101,10 @@ struct Rm {
     names: Vec<String>,
 }
 
-fn path(name: &str) -> Result<String, Failure> {
+fn valid_name(name: &str) -> Result<&str, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match !name.is_empty() && name.chars().all(plain) {
-        true => Ok(format!("/v1/ambassadors/{name}")),
+        true => Ok(name),
         false => Err(Failure::usage(format!(
             "{name:?} is not a valid ambassador name"
         ))),
@@ -126,7 +127,7 @@ impl Ambassador {
                     proxy_protocol: add.proxy_protocol.unwrap_or(0),
                     generation: 0,
                 };
-                let path = path(&add.name)?;
+                let route = routes::AMBASSADOR_SET.at([valid_name(&add.name)?]);
                 if dry {
                     return output::line(&format!(
                         "forward port {} to {}",
@@ -135,11 +136,11 @@ impl Ambassador {
                     ));
                 }
                 let control = Control::acting(context).await?;
-                control.agent().put::<()>(&path, &new).await
+                control.agent().send(route, &new).await
             }
             What::Ls(ls) => ls.run(&agent).await,
             What::Retarget(change) => {
-                let all: BTreeMap<String, Port> = agent.get("/v1/ambassadors").await?;
+                let all: BTreeMap<String, Port> = agent.call(routes::AMBASSADOR_LS).await?;
                 let known = all.get(&change.name).ok_or_else(|| {
                     Failure::failed(format!("there is no ambassador {}", change.name))
                         .help("`wharfie ambassador ls` lists them")
@@ -155,7 +156,11 @@ impl Ambassador {
                         change.name,
                         change.to.join(", ")
                     )),
-                    false => agent.put::<()>(&path(&change.name)?, &new).await,
+                    false => {
+                        agent
+                            .send(routes::AMBASSADOR_SET.at([valid_name(&change.name)?]), &new)
+                            .await
+                    }
                 }
             }
             What::Rm(rm) => {
@@ -163,7 +168,9 @@ impl Ambassador {
                     return output::line(&format!("remove {}", rm.names.join(", ")));
                 }
                 for name in &rm.names {
-                    agent.delete::<()>(&path(name)?).await?;
+                    agent
+                        .call(routes::AMBASSADOR_RM.at([valid_name(name)?]))
+                        .await?;
                 }
                 Ok(())
             }
@@ -173,7 +180,7 @@ impl Ambassador {
 
 impl Ls {
     async fn run(&self, agent: &Client) -> Result<(), Failure> {
-        let all: BTreeMap<String, Port> = agent.get("/v1/ambassadors").await?;
+        let all: BTreeMap<String, Port> = agent.call(routes::AMBASSADOR_LS).await?;
         let protocol = |one: &Port| if one.udp { "udp" } else { "tcp" };
         if matches!(self.format, Listing::Json) {
             return Ok(output::lines(all.iter().map(|(name, one)| {

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_compose::model::{Condition, Project};
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Intent, Operation, Plan};
@@ -401,12 +402,8 @@ impl Attached<'_> {
             return Ok(false);
         }
         // The agent restarts these, unless they were stopped or have used up their attempts.
-        let path = format!("/v1/stacks/{}", self.project.name);
-        let info = self
-            .control
-            .agent()
-            .get::<wharfie_api::StackInfo>(&path)
-            .await;
+        let route = routes::STACK_INSPECT.at([&self.project.name]);
+        let info = self.control.agent().call(route).await;
         Ok(info.is_ok_and(|info| {
             restarted
                 .iter()

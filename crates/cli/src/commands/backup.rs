@@ -6,6 +6,7 @@ use std::path::Path;
 
 use clap::Args;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
 
 use crate::context::Context;
@@ -67,7 +68,7 @@ impl Backup {
         if context.dry_run() {
             return Ok(output::lines([format!("write {}", self.file)])?);
         }
-        let backup: String = context.agent().get("/v1/backup").await?;
+        let backup: String = context.agent().call(routes::BACKUP).await?;
         if backup.len() > MAX_BACKUP_BYTES {
             output::warn(&format!(
                 "the backup is larger than {} MiB, so `wharfie restore` cannot restore it: remove large configs and secrets, and make another one",
@@ -108,7 +109,7 @@ impl Restore {
             replace: self.replace,
         };
         let agent = context.agent();
-        let restored: secrets::Restored = agent.post_json("/v1/restore", &request).await?;
+        let restored: secrets::Restored = agent.send(routes::RESTORE, &request).await?;
         for (kind, names) in restored.objects {
             output::line(&format!("{kind}: {}", names.join(", ")))?;
         }

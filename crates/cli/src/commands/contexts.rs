@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_access::Principal;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::clusters::{Contexts, DEFAULT, TOKEN_FILE, complete_url};
 use crate::context::Context;
@@ -137,7 +137,7 @@ impl Add {
                 ));
             }
         };
-        let ask = async |agent: Client| agent.get::<Principal>("/v1/whoami").await;
+        let ask = async |agent: Client| agent.call(routes::WHOAMI).await;
         let who = contexts.add((&self.name, &self.url), &files, ask).await?;
         contexts.select(&self.name)?;
         output::say(&format!(

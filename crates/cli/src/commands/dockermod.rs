@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::settings::{FILE, Given};
 use wharfie_api::template;
 
 use super::dockermod_import::{Becomes, Outcome, outcomes, without_comments};
-use super::template::{fault, path, put, read};
+use super::template::{fault, read, valid_name};
 use crate::context::Context;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
@@ -81,7 +82,9 @@ impl Import {
         if !context.dry_run() {
             let agent = context.agent();
             for (name, body) in &templates {
-                put(&agent, &path(name)?, body).await?;
+                agent
+                    .send(routes::TEMPLATE_PUT.at([valid_name(name)?]), body)
+                    .await?;
             }
             if let (Some(listen), None) = (&listen, &there) {
                 add_setting(&settings, listen)?;
@@ -156,7 +159,7 @@ impl Import {
         files.sort();
         let one = |file: PathBuf| {
             let name = file.file_stem().unwrap_or_default().to_string_lossy();
-            path(&name)?;
+            valid_name(&name)?;
             let (shown, text) = read(&file)?;
             let body = template::parse(&without_comments(&text)).map_err(|f| fault(&f, &shown))?;
             Ok((name.into_owned(), body))

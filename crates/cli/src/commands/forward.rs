@@ -5,6 +5,8 @@ use std::net::{IpAddr, SocketAddr};
 use clap::Args;
 use tokio::net::TcpListener;
 use wharfie_api::failure::Failure;
+use wharfie_api::ingress::ConnectTo;
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output::{self, warn};
@@ -43,8 +45,10 @@ impl Forward {
             true => self.service.clone(),
             false => format!("{}/{}", context.stack(None)?, self.service),
         };
-        let path = format!("/v1/connect?to={service}:{port}");
-        context.agent().get::<()>(&path).await?;
+        let to = format!("{service}:{port}");
+        let route = routes::FORWARD.query(&ConnectTo { to });
+        // Without an upgrade, the agent only says whether the target exists.
+        context.agent().call(route.clone().reply_as::<()>()).await?;
         let at = SocketAddr::new(self.address, local);
         let listener = TcpListener::bind(at).await.map_err(|e| {
             Failure::failed(format!("cannot listen on {at}: {e}"))
@@ -59,9 +63,9 @@ impl Forward {
                 accepted = listener.accept() => accepted?,
                 () = interrupts.next() => return Ok(()),
             };
-            let (agent, path) = (context.agent(), path.clone());
+            let (agent, route) = (context.agent(), route.clone());
             tokio::spawn(async move {
-                match agent.open_stream(path).await {
+                match agent.open_stream(route).await {
                     // Each side notices by itself that the other one has closed.
                     Ok(mut task) => {
                         drop(tokio::io::copy_bidirectional(&mut client, &mut task).await)

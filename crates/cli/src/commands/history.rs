@@ -3,6 +3,7 @@
 use clap::Args;
 use wharfie_api::Version;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output::table::Table;
@@ -33,7 +34,7 @@ impl History {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let stack = context.stack(self.stack.as_ref())?;
         let agent = context.agent();
-        let versions: Vec<Version> = agent.get(&format!("/v1/stacks/{stack}/history")).await?;
+        let versions: Vec<Version> = agent.call(routes::STACK_HISTORY.at([&stack])).await?;
         if versions.is_empty() {
             return Err(Failure::failed(format!("stack {stack} has no history"))
                 .help("`wharfie ls` lists the existing projects"));

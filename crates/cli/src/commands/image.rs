@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes::{self, OnNode, Route};
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
 use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
@@ -100,15 +101,14 @@ struct Prune {
 impl Image {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let mut nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+        let mut nodes: Vec<Node> = agent.call(routes::NODE_LS).await?;
         // Ask the nodes to list their images again: Engines send no event for some new images.
         let looks = nodes.iter().filter(|n| n.may_answer()).map(|node| async {
-            let path = look(node);
-            let looked = agent.post_json::<()>(&path, &());
+            let looked = agent.send(routes::IMAGE_REFRESH.on(&node.id), &());
             tokio::time::timeout(REFRESH_TIMEOUT, looked).await
         });
         join_all(looks).await;
-        nodes = agent.get("/v1/nodes").await?;
+        nodes = agent.call(routes::NODE_LS).await?;
         let work = async {
             match &self.what {
                 What::Ls(ls) => ls.run(&nodes),
@@ -251,30 +251,16 @@ pub(super) fn has_image(node: &Node, image: &str) -> bool {
     report.is_some_and(|r| r.image(image).is_some())
 }
 
-/// The query string that selects a node in a request to the agent. A node outside a cluster has no
-/// id, and needs none.
-pub(super) fn node_query(node: &Node) -> String {
-    match node.id.as_str() {
-        "" => String::new(),
-        id => format!("?on={id}"),
-    }
-}
-
-/// The request path that makes a node list its images again.
-pub(crate) fn look(node: &Node) -> String {
-    format!("/v1/images/look{}", node_query(node))
-}
-
-/// Makes a node fetch an image from other nodes, and shows the progress.
+/// Makes a node fetch an image from other nodes, and shows the progress. An empty `node` is that of the agent.
 pub(super) async fn fetch_image(
     agent: &Client,
-    path: &str,
+    node: &str,
     wanted: &FetchImage,
     subject: &str,
     progress: &Progress,
 ) -> Result<(), Failure> {
     progress.update(subject, "Taking", State::Working);
-    let took = agent.lines(path, wanted, |line| match line {
+    let took = agent.lines(routes::IMAGE_FETCH.on(node), wanted, |line| match line {
         Fetching::At { text, .. } => {
             progress.detail(subject, &text);
             None
@@ -356,9 +342,8 @@ impl Push {
             from,
         };
         let work = join_all(to.into_iter().map(|node| async {
-            let path = format!("/v1/images/fetch{}", node_query(node));
             let subject = format!("{} to {}", self.image, node.name);
-            let took = fetch_image(agent, &path, &wanted, &subject, &progress).await;
+            let took = fetch_image(agent, &node.id, &wanted, &subject, &progress).await;
             (node.name.clone(), took)
         }));
         combine_failures(progress.during(work).await)
@@ -379,7 +364,7 @@ impl Pull {
             image: self.image.clone(),
             from: self.from.clone(),
         };
-        let work = fetch_image(agent, "/v1/images/fetch", &wanted, &self.image, &progress);
+        let work = fetch_image(agent, "", &wanted, &self.image, &progress);
         progress.during(work).await
     }
 }
@@ -412,7 +397,7 @@ impl Rm {
             force: self.force,
         };
         let said = format!("remove image {image}");
-        remove_images(context, agent, on_these, "remove", &wanted, &said).await
+        remove_images(context, agent, on_these, routes::IMAGE_RM, &wanted, &said).await
     }
 }
 
@@ -422,7 +407,7 @@ impl Prune {
         let on_these = select_nodes(nodes, &[], |_| true)?;
         let wanted = |_: &Node| PruneImages { named: self.all };
         let said = "remove unused images";
-        remove_images(context, agent, on_these, "prune", &wanted, said).await
+        remove_images(context, agent, on_these, routes::IMAGE_PRUNE, &wanted, said).await
     }
 }
 
@@ -431,7 +416,7 @@ async fn remove_images<T: serde::Serialize + Sync>(
     context: &Context,
     agent: &Client,
     nodes: Vec<&Node>,
-    how: &str,
+    route: Route<ImagesRemoved, T, OnNode>,
     wanted: &(impl Fn(&Node) -> T + Sync),
     said: &str,
 ) -> Result<(), Failure> {
@@ -441,8 +426,7 @@ async fn remove_images<T: serde::Serialize + Sync>(
         )?);
     }
     let asked = nodes.into_iter().map(|node| async {
-        let path = format!("/v1/images/{how}{}", node_query(node));
-        let removed: Result<ImagesRemoved, Failure> = agent.post_json(&path, &wanted(node)).await;
+        let removed = agent.send(route.clone().on(&node.id), &wanted(node)).await;
         (node.name.clone(), removed)
     });
     let mut results = Vec::new();

@@ -8,7 +8,7 @@ use wharfie_compose::model::Project;
 use wharfie_core::reconcile::{UpOptions, selection};
 use wharfie_core::{Image, names};
 
-use super::image::{fetch_image, node_query};
+use super::image::fetch_image;
 use crate::control::{Control, Observed};
 use crate::output::progress::Progress;
 use crate::output::warn;
@@ -36,17 +36,19 @@ pub(super) async fn take(
     let Some(home) = control.nodes().iter().find(|n| control.is_home(n)) else {
         return false;
     };
-    let path = format!("/v1/images/fetch{}", node_query(home));
+
     let offered = offered(control, project, seen, options).await;
-    let work = join_all(offered.into_iter().map(|(image, Offered { from, .. })| {
-        let path = path.as_str();
-        async move {
-            let subject = format!("Image {image}");
-            let request = FetchImage { image, from };
-            let took = fetch_image(control.agent(), path, &request, &subject, progress).await;
-            (request.image, took)
-        }
-    }));
+    let work = join_all(
+        offered
+            .into_iter()
+            .map(|(image, Offered { from, .. })| async move {
+                let subject = format!("Image {image}");
+                let request = FetchImage { image, from };
+                let took =
+                    fetch_image(control.agent(), &home.id, &request, &subject, progress).await;
+                (request.image, took)
+            }),
+    );
     let mut any = false;
     for (image, took) in progress.during(work).await {
         match took {

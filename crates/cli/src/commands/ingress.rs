@@ -9,8 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::json;
 use wharfie_api::failure::Failure;
-use wharfie_api::ingress::{Explained, ImportedCertificate, IngressLine, IngressStatus};
-use wharfie_api::percent_encode;
+use wharfie_api::ingress::{ImportedCertificate, IngressLine, IngressStatus};
 use wharfie_core::ingress::definition::added;
 use wharfie_core::ingress::{Filter, Route, Tls};
 
@@ -20,6 +19,8 @@ use crate::control::Control;
 use crate::input;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
+use wharfie_api::ingress::ExplainUrl;
+use wharfie_api::routes;
 
 /// Routes HTTP requests to services, by host and path.
 ///
@@ -79,9 +80,9 @@ impl Allow {
             stack: stack.clone(),
             allowed: !self.revoke,
         };
-        let () = context
+        context
             .agent()
-            .post_json("/v1/ingress/hosts", &request)
+            .send(routes::INGRESS_ALLOW, &request)
             .await?;
         output::line(&line)
     }
@@ -175,7 +176,7 @@ impl Ingress {
             What::Rm(rm) => rm.run(context).await,
             What::Allow(allow) => allow.run(context).await,
             What::Ca(_) => {
-                let root: String = context.agent().get("/v1/ingress/root").await?;
+                let root: String = context.agent().call(routes::INGRESS_CA).await?;
                 output::line(root.trim_end())
             }
             What::Renew(renew) => renew.run(context).await,
@@ -185,7 +186,7 @@ impl Ingress {
                     return output::line("delete the settings of the proxy");
                 }
                 let agent = context.agent();
-                agent.delete::<()>("/v1/ingress").await
+                agent.call(routes::INGRESS_RELEASE).await
             }
         }
     }
@@ -202,7 +203,7 @@ fn schemes(tls: Tls) -> &'static str {
 impl Ls {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let status: IngressStatus = agent.get("/v1/ingress").await?;
+        let status: IngressStatus = agent.call(routes::INGRESS_LS).await?;
         if matches!(self.format, Listing::Json) {
             return Ok(output::lines(status.routes.iter().map(|r| {
                 json!({
@@ -273,8 +274,10 @@ fn describe(filter: &Filter) -> String {
 impl Explain {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let path = format!("/v1/ingress/explain?url={}", percent_encode(&self.url));
-        let explained: Explained = agent.get(&path).await?;
+        let url = self.url.clone();
+        let explained = agent
+            .call(routes::INGRESS_EXPLAIN.query(&ExplainUrl { url }))
+            .await?;
         let mut lines = Vec::new();
         match &explained.route {
             None => lines.push("no route serves this: the answer is 404".to_owned()),
@@ -315,8 +318,8 @@ impl Add {
             return output::line(&format!("add route {}", self.name));
         }
         let control = Control::acting(context).await?;
-        let path = format!("/v1/ingress/routes/{}", percent_encode(&self.name));
-        control.agent().put::<()>(&path, &route).await
+        let add = routes::INGRESS_ADD.at([&self.name]);
+        control.agent().send(add, &route).await
     }
 
     fn route(&self) -> Result<Route, Failure> {
@@ -339,8 +342,8 @@ impl Rm {
         }
         let agent = context.agent();
         for name in &self.names {
-            let path = format!("/v1/ingress/routes/{}", percent_encode(name));
-            agent.delete::<()>(&path).await?;
+            let route = routes::INGRESS_RM.at([name]);
+            agent.call(route).await?;
         }
         Ok(())
     }
@@ -353,10 +356,7 @@ impl Renew {
             return output::line(&format!("order new certificates for {}", hosts.join(", ")));
         }
         let control = Control::acting(context).await?;
-        control
-            .agent()
-            .post_json::<()>("/v1/ingress/renew", &hosts)
-            .await
+        control.agent().send(routes::INGRESS_RENEW, &hosts).await
     }
 }
 
@@ -377,10 +377,7 @@ impl Import {
             return output::line(&format!("import certificates for {names}"));
         }
         let control = Control::acting(context).await?;
-        control
-            .agent()
-            .post_json::<()>("/v1/ingress/certificates", &found)
-            .await?;
+        control.agent().send(routes::INGRESS_IMPORT, &found).await?;
         output::line(&format!("imported certificates for {names}"))
     }
 }
@@ -456,7 +453,6 @@ mod tests {
         ] {
             assert!(add(requests, to).is_err(), "{requests} {to}");
         }
-        assert_eq!(percent_encode("a/b?c=d"), "a%2Fb%3Fc%3Dd");
     }
 
     #[test]

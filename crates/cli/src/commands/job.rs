@@ -6,7 +6,9 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::jobs::WhichRun;
 use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
+use wharfie_api::routes;
 use wharfie_compose::job::{self, Schedule, format_instant};
 use wharfie_compose::model::Project;
 use wharfie_compose::units::format_duration;
@@ -166,8 +168,13 @@ impl Job {
 }
 
 impl Handle {
+    /// The stack and the name of the job.
+    fn parts(&self) -> [&str; 2] {
+        self.key.split_once('/').unwrap_or_default().into()
+    }
+
     async fn history(&self) -> Result<Vec<RunInfo>, Failure> {
-        self.agent.get(&format!("/v1/jobs/{}", self.key)).await
+        self.agent.call(routes::JOB_HISTORY.at(self.parts())).await
     }
 
     async fn request(&self, request: JobRequest) -> Result<Vec<String>, Failure> {
@@ -182,7 +189,7 @@ impl Handle {
         }
         let runs: Vec<String> = self
             .agent
-            .post_json(&format!("/v1/jobs/{key}"), &request)
+            .send(routes::JOB_CHANGE.at(self.parts()), &request)
             .await?;
         match request {
             JobRequest::Pause => say(&format!("Job {key} is paused")),
@@ -231,11 +238,8 @@ impl Handle {
     }
 
     async fn print_logs(&self, run: Option<String>) -> Result<(), Failure> {
-        let query = run.map(|run| format!("?run={run}")).unwrap_or_default();
-        let tasks: Vec<TaskOutput> = self
-            .agent
-            .get(&format!("/v1/jobs/{}/logs{query}", self.key))
-            .await?;
+        let route = routes::JOB_LOGS.at(self.parts()).query(&WhichRun { run });
+        let tasks: Vec<TaskOutput> = self.agent.call(route).await?;
         for task in &tasks {
             let prefix = if tasks.len() > 1 {
                 format!("{} | ", task.node)
@@ -260,7 +264,7 @@ impl Handle {
 }
 
 async fn list(context: &Context, format: &Listing) -> Result<(), Failure> {
-    let mut all: Vec<JobInfo> = context.agent().get("/v1/jobs").await?;
+    let mut all: Vec<JobInfo> = context.agent().call(routes::JOB_LS).await?;
     if let Some(stack) = &context.global.project_name {
         all.retain(|job| job.name.starts_with(&jobs::key(stack, "")));
     }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use clap::Args;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{JoinRequest, Joined};
 
 use crate::context::Context;
@@ -54,10 +55,7 @@ impl Join {
             name: self.name.clone(),
             new_key: self.new_key,
         };
-        let joined: Joined = control
-            .agent()
-            .post_json("/v1/cluster/join", &request)
-            .await?;
+        let joined: Joined = control.agent().send(routes::JOIN, &request).await?;
         let nodes = &joined.nodes;
         let me = nodes.iter().find(|n| n.me).map(|n| n.name.as_str());
         output::say(&format!(

@@ -2,6 +2,7 @@
 
 use futures_util::future::join_all;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 use wharfie_core::{Intent, Plan};
 use wharfie_host::Engine;
 
@@ -56,8 +57,11 @@ async fn ask_agent(
 
 /// Whether a project has containers on any node, or a desired state.
 async fn is_known(control: &Control, project: &str) -> Result<bool, Failure> {
-    let path = format!("/v1/stacks/{}", wharfie_api::percent_encode(project));
-    let is_desired = control.read::<serde_json::Value>(&path).await.is_some();
+    let route = routes::STACK_INSPECT.at([project]);
+    let is_desired = control
+        .read(route.reply_as::<serde_json::Value>())
+        .await
+        .is_some();
     Ok(is_desired || !control.containers(project).await?.is_empty())
 }
 

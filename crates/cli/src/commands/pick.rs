@@ -3,6 +3,7 @@
 
 use wharfie_api::Node;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 
 use crate::context::{Context, Target, check_services};
 use crate::control::{Container, ContainerEvent, Control};
@@ -190,7 +191,7 @@ async fn out_of_reach(
     if !control.several() {
         return None;
     }
-    let nodes: Vec<Node> = control.agent().get("/v1/nodes").await.ok()?;
+    let nodes: Vec<Node> = control.agent().call(routes::NODE_LS).await.ok()?;
     let (node, container) = last_seen(&nodes, project, name, index)?;
     let what = format!(
         "container {container} cannot be reached: {}",

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
-use wharfie_api::StackInfo;
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::desired::task;
 use wharfie_core::labels;
 
@@ -299,8 +299,8 @@ impl Ps {
 
 /// Warns about tasks that the agent is recovering. Prints nothing if no agent is running.
 async fn warn_about_unhealthy_tasks(control: &Control, stack: &str) {
-    let path = format!("/v1/stacks/{stack}");
-    let Ok(info) = control.agent().get::<StackInfo>(&path).await else {
+    let route = routes::STACK_INSPECT.at([stack]);
+    let Ok(info) = control.agent().call(route).await else {
         return;
     };
     if let Some(trouble) = &info.trouble {

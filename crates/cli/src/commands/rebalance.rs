@@ -2,6 +2,7 @@
 
 use clap::Args;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Moved, Rebalance as Wanted};
 
 use crate::context::Context;
@@ -25,7 +26,7 @@ impl Rebalance {
             stacks: self.stacks.clone(),
             dry_run: context.dry_run(),
         };
-        let moved: Vec<Moved> = agent.post_json("/v1/rebalance", &wanted).await?;
+        let moved: Vec<Moved> = agent.send(routes::REBALANCE, &wanted).await?;
         if moved.is_empty() {
             return output::line("Nothing to move: the tasks are evenly distributed");
         }

@@ -2,6 +2,7 @@
 
 use clap::Args;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output;
@@ -13,7 +14,7 @@ pub(crate) struct Reload {}
 
 impl Reload {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let changed: Vec<String> = context.agent().post("/v1/reload").await?;
+        let changed: Vec<String> = context.agent().call(routes::AGENT_RELOAD).await?;
         Ok(output::lines([if changed.is_empty() {
             "nothing changed".to_owned()
         } else {

@@ -2,6 +2,7 @@
 
 use clap::{Args, Subcommand};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Change, Rollout as Shown, RolloutChange};
 
 use crate::context::Context;
@@ -70,10 +71,10 @@ impl Rollout {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
         let stack = context.stack(None)?;
-        let path = format!("/v1/stacks/{stack}/rollout");
+
         let (change, services) = match &self.what {
             What::Status(status) => {
-                let rollouts: Vec<Shown> = agent.get(&path).await?;
+                let rollouts: Vec<Shown> = agent.call(routes::ROLLOUT_STATUS.at([&stack])).await?;
                 return show(&rollouts, &status.format);
             }
             What::Pause(p) => (Change::Pause, &p.services),
@@ -84,7 +85,9 @@ impl Rollout {
             change,
             services: services.clone(),
         };
-        let rollouts: Vec<Shown> = agent.post_json(&path, &change).await?;
+        let rollouts: Vec<Shown> = agent
+            .send(routes::ROLLOUT_CHANGE.at([&stack]), &change)
+            .await?;
         show(&rollouts, &Listing::Table)
     }
 }

@@ -3,10 +3,10 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use serde_json::{Map, Value};
 use wharfie_api::Client;
 use wharfie_api::TemplateInfo;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::template;
 
 use crate::context::Context;
@@ -85,7 +85,9 @@ impl Template {
         match &self.what {
             What::Ls(ls) => ls.run(&agent).await,
             What::Show(show) => {
-                let body: Value = agent.get(&path(&show.name)?).await?;
+                let body = agent
+                    .call(routes::TEMPLATE_SHOW.at([valid_name(&show.name)?]))
+                    .await?;
                 let text = serde_json::to_string_pretty(&body).unwrap_or_default();
                 Ok(output::print(&format!("{text}\n"))?)
             }
@@ -97,7 +99,7 @@ impl Template {
 
 impl Ls {
     async fn run(&self, agent: &Client) -> Result<(), Failure> {
-        let templates: Vec<TemplateInfo> = agent.get("/v1/templates").await?;
+        let templates: Vec<TemplateInfo> = agent.call(routes::TEMPLATE_LS).await?;
         if self.quiet {
             return Ok(output::lines(templates.iter().map(|t| &t.name))?);
         }
@@ -119,24 +121,24 @@ impl Ls {
 
 impl Put {
     async fn run(&self, agent: &Client, context: &Context) -> Result<(), Failure> {
-        let path = path(&self.name)?;
+        let route = routes::TEMPLATE_PUT.at([valid_name(&self.name)?]);
         let (file, text) = read(&self.file)?;
         let body = template::parse(&text).map_err(|f| fault(&f, &file))?;
         if context.dry_run() {
             return Ok(output::lines([format!("save template {}", self.name)])?);
         }
-        put(agent, &path, &body).await.map(drop)
+        agent.send(route, &body).await.map(drop)
     }
 }
 
 impl Rm {
     async fn run(&self, agent: &Client, context: &Context) -> Result<(), Failure> {
-        let paths: Result<Vec<String>, Failure> = self.names.iter().map(|n| path(n)).collect();
+        let names: Result<Vec<&str>, Failure> = self.names.iter().map(|n| valid_name(n)).collect();
         let mut failures = Vec::new();
-        for (name, path) in self.names.iter().zip(paths?) {
+        for name in names? {
             if context.dry_run() {
                 output::lines([format!("remove template {name}")])?;
-            } else if let Err(failure) = agent.delete::<()>(&path).await {
+            } else if let Err(failure) = agent.call(routes::TEMPLATE_RM.at([name])).await {
                 failures.push(failure);
             }
         }
@@ -147,21 +149,11 @@ impl Rm {
     }
 }
 
-/// Path of a template in the agent's API.
-pub(super) fn path(name: &str) -> Result<String, Failure> {
+pub(super) fn valid_name(name: &str) -> Result<&str, Failure> {
     match template::name_fault(name) {
         Some(fault) => Err(Failure::usage(fault)),
-        None => Ok(format!("/v1/templates/{name}")),
+        None => Ok(name),
     }
-}
-
-/// Saves a template through the agent.
-pub(super) async fn put(
-    agent: &Client,
-    path: &str,
-    body: &Map<String, Value>,
-) -> Result<TemplateInfo, Failure> {
-    agent.put(path, body).await
 }
 
 /// The failure for an invalid file.

@@ -3,6 +3,7 @@
 use clap::Args;
 use serde_json::json;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{TokenReply, TokenRequest};
 
 use super::access::credentials::Credentials;
@@ -64,12 +65,7 @@ impl Token {
         let request = TokenRequest { ttl };
         let mut tokens: Vec<TokenReply> = Vec::new();
         for _ in 0..self.count {
-            tokens.push(
-                control
-                    .agent()
-                    .post_json("/v1/cluster/token", &request)
-                    .await?,
-            );
+            tokens.push(control.agent().send(routes::JOIN_TOKEN, &request).await?);
         }
         if matches!(self.format, Listing::Json) {
             return Ok(output::lines(tokens.iter().map(|reply| {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 use serde_json::{Value, json};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
 use wharfie_api::{Client, bytes};
 
@@ -203,7 +204,7 @@ pub(super) async fn run(context: &Context, format: Listing, sort: Sort) -> Resul
 async fn show(agent: &Client, format: Listing, sort: Sort) -> Result<(), Failure> {
     let read_after = async |pause| {
         tokio::time::sleep(pause).await;
-        agent.get::<Vec<NodeUsage>>("/v1/usage").await
+        agent.call(routes::USAGE).await
     };
     let mut old = read_after(Duration::ZERO).await?;
     let mut new = read_after(FIRST_INTERVAL).await?;

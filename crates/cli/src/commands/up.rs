@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 use wharfie_api::{StackInfo, What};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
@@ -299,8 +300,8 @@ async fn bring_up(
             };
             progress.line(&format!("task {} waits{colon}{why}", task.task));
         }
-        let path = format!("/v1/stacks/{name}");
-        let info: Result<StackInfo, Failure> = control.agent().get(&path).await;
+        let route = routes::STACK_INSPECT.at([name]);
+        let info: Result<StackInfo, Failure> = control.agent().call(route).await;
         let tied = info.map(|i| i.tied).unwrap_or_default();
         tied.iter().for_each(|t| progress.line(t));
         let fits_nowhere = waiting.iter().find(|task| task.why.contains("no node "));

@@ -7,10 +7,10 @@ use serde_json::{Value, json};
 use wharfie_api::bytes;
 use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
+use wharfie_api::routes;
 use wharfie_api::{MoveVolumes, Moving, Node, RemoveVolume};
 use wharfie_core::report::AnonymousVolumes;
 
-use super::image::node_query;
 use super::volume_inventory::{VolumeInventory, rows};
 use crate::context::Context;
 use crate::output::progress::State;
@@ -269,8 +269,8 @@ impl Move {
             to: to.id.clone(),
             keep: self.keep,
         };
-        let path = format!("/v1/volumes/move{}", node_query(from));
-        let moved = inventory.agent.lines(&path, &wanted, |line| match line {
+        let route = routes::VOLUME_MOVE.on(&from.id);
+        let moved = inventory.agent.lines(route, &wanted, |line| match line {
             Moving::At { text } => {
                 progress.detail(subject, &text);
                 None
@@ -339,10 +339,7 @@ impl Rm {
                 let line = format!("give up volume {name} on {of}");
                 return Ok(output::lines([line])?);
             }
-            let () = inventory
-                .agent
-                .post_json("/v1/volumes/forget", &wanted)
-                .await?;
+            inventory.agent.send(routes::VOLUME_FORGET, &wanted).await?;
             return Ok(output::lines([format!(
                 "gave up {name}, which was on {of}"
             )])?);
@@ -359,8 +356,8 @@ impl Rm {
                 node.name
             )])?);
         }
-        let path = format!("/v1/volumes/remove{}", node_query(node));
-        let () = inventory.agent.post_json(&path, &wanted).await?;
+        let route = routes::VOLUME_RM.on(&node.id);
+        inventory.agent.send(route, &wanted).await?;
         Ok(output::lines([format!("removed {name} on {}", node.name)])?)
     }
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes;
+use wharfie_api::routes;
 use wharfie_api::{Node, TiedVolume};
 use wharfie_core::labels;
 use wharfie_host::VolumeDetails;
@@ -29,10 +30,10 @@ impl VolumeInventory {
         let seen = control.everywhere(|engine| async move { engine.volume_details("").await });
         let seen = seen.await?;
         let agent = context.agent();
-        let (nodes, tied) = match agent.get::<Vec<Node>>("/v1/nodes").await {
+        let (nodes, tied) = match agent.call(routes::NODE_LS).await {
             // With -H, list only the volumes of that Engine.
             Ok(nodes) if nodes.len() < 2 || control.several() => {
-                let tied: Vec<TiedVolume> = agent.get("/v1/volumes").await?;
+                let tied: Vec<TiedVolume> = agent.call(routes::VOLUME_LS).await?;
                 (nodes, tied)
             }
             Ok(_) | Err(Failure::NoAgent) => Default::default(),

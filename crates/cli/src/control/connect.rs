@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use wharfie_api::DataOf;
 use wharfie_api::failure::Failure;
 use wharfie_api::nodes;
+use wharfie_api::routes;
 use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
 use wharfie_core::adoption::Adopted;
 use wharfie_host::{Address, Engine, client_config};
@@ -238,9 +240,12 @@ impl Control {
             .insert(service.name.clone(), service.clone());
         project.secrets.clear();
         project.configs.clear();
-        let path = format!("/v1/stacks/{}/data?service={}", project.name, service.name);
+        let query = DataOf {
+            service: service.name.clone(),
+        };
+        let route = routes::STACK_DATA.at([&project.name]).query(&query);
         let definition = wharfie_core::desired::Definition::from(&project);
-        let node: Option<String> = match self.agent.post_json(&path, &definition).await {
+        let node: Option<String> = match self.agent.send(route, &definition).await {
             Err(Failure::NoAgent) => None,
             // An older agent has no such route.
             Err(failure) if failure.text().contains("no such route") => None,
@@ -259,7 +264,7 @@ impl Control {
     async fn use_main_node(mut self, stack: &str, on: Option<&str>) -> Result<Self, Failure> {
         let managed: Option<StackInfo> = match self.direct {
             true => None,
-            false => match self.agent.get(&format!("/v1/stacks/{stack}")).await {
+            false => match self.agent.call(routes::STACK_INSPECT.at([stack])).await {
                 Ok(info) => Some(info),
                 // No agent manages the stack yet.
                 Err(Failure::Failed(_)) => None,
@@ -276,7 +281,7 @@ impl Control {
         );
         let Some(places) = self.places.clone() else {
             if let Some(on) = on {
-                let nodes: Vec<Node> = self.agent.get("/v1/nodes").await?;
+                let nodes: Vec<Node> = self.agent.call(routes::NODE_LS).await?;
                 nodes::find(&nodes, on)?;
             }
             return Ok(self);
@@ -318,7 +323,7 @@ impl Control {
 }
 
 async fn remaining_nodes(agent: &Client) -> Result<Vec<Node>, Failure> {
-    let mut nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+    let mut nodes: Vec<Node> = agent.call(routes::NODE_LS).await?;
     nodes.retain(|n| n.me || n.state != NodeState::Removed);
     Ok(nodes)
 }

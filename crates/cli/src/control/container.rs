@@ -2,6 +2,7 @@
 
 use wharfie_api::failure::Failure;
 use wharfie_api::network::StartFirewalled;
+use wharfie_api::routes;
 use wharfie_compose::model::Project;
 use wharfie_core::network::firewall::has_firewall;
 use wharfie_host::{ExecOptions, OneOff, Session};
@@ -50,14 +51,13 @@ impl Control {
         if !of.is_some_and(|s| has_firewall(project, s)) {
             return self.start(id).await;
         }
-        let on = self.on.as_ref().map(|on| format!("?on={on}"));
-        let path = format!("/v1/networks/start{}", on.unwrap_or_default());
+        let route = routes::FIREWALL_START.on(self.on.as_deref().unwrap_or_default());
         let wanted = StartFirewalled {
             stack: project.name.clone(),
             service: service.to_owned(),
             container: id.to_owned(),
         };
-        let started = self.agent.post_json(&path, &wanted).await;
+        let started = self.agent.send(route, &wanted).await;
         if started.is_err() {
             // The container never ran.
             self.remove(id).await?;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::builds::{self, Candidates, Choice};
 use wharfie_core::report::Report;
 use wharfie_core::{Image, Observed, names};
 
 use super::Control;
-use crate::commands::image::look;
 use crate::output::warn;
 
 impl Control {
@@ -100,6 +100,9 @@ impl Control {
             return;
         };
         // Agents of the first release do not know this request. They notice the image within half a minute.
-        let _: Result<(), Failure> = self.agent.post_json(&look(home), &()).await;
+        let _ = self
+            .agent
+            .send(routes::IMAGE_REFRESH.on(&home.id), &())
+            .await;
     }
 }

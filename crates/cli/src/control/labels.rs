@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::ingress::{IngressStatus, LabelNote};
+use wharfie_api::routes;
 use wharfie_compose::Loaded;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::desired::Definition;
@@ -47,7 +48,7 @@ impl Control {
         {
             return;
         }
-        let status: Result<IngressStatus, _> = self.agent().get("/v1/ingress").await;
+        let status: Result<IngressStatus, _> = self.agent().call(routes::INGRESS_LS).await;
         let settings = status.ok().and_then(|s| s.settings).unwrap_or_default();
         let read = |kind: &LabelKind| settings.labels.contains(kind);
         for (kind, services) in found.iter().filter(|(kind, _)| offers && !read(kind)) {
@@ -65,12 +66,9 @@ impl Control {
                 all.join(",")
             ));
         }
-        let path = format!("/v1/stacks/{}/routes", project.name);
+        let route = routes::STACK_ROUTES.at([&project.name]);
         // Without an agent there are no routes, and older agents list these notes in `ingress ls`.
-        let notes = self
-            .agent()
-            .post_json(&path, &Definition::from(project))
-            .await;
+        let notes = self.agent().send(route, &Definition::from(project)).await;
         let notes: Vec<LabelNote> = notes.unwrap_or_default();
         for LabelNote { service, what, why } in notes {
             let service = project.any_service(&service);

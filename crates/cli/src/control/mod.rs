@@ -44,6 +44,7 @@ use wharfie_api::{Durable, Explained, Fault, Message as Told, Node, Request, Sta
 
 use places::Places;
 use report::Reporter;
+use wharfie_api::routes::{self, Route};
 
 pub(crate) use self::protect::near_miss;
 use crate::output::progress::{self, Progress};
@@ -200,10 +201,10 @@ impl Control {
     }
 
     /// An answer of the agent, if one manages the Engine and knows the path.
-    pub(crate) async fn read<T: serde::de::DeserializeOwned>(&self, path: &str) -> Option<T> {
+    pub(crate) async fn read<T: serde::de::DeserializeOwned>(&self, route: Route<T>) -> Option<T> {
         match self.direct {
             true => None,
-            false => self.agent.get(path).await.ok(),
+            false => self.agent.call(route).await.ok(),
         }
     }
 
@@ -414,7 +415,7 @@ impl Control {
                 .filter(|name| !seen.networks.contains_key(*name))
                 .collect();
             if !missing.is_empty() {
-                let all: Vec<NetworkInfo> = self.agent.get("/v1/networks").await?;
+                let all: Vec<NetworkInfo> = self.agent.call(routes::NETWORK_LS).await?;
                 let known = all.into_iter().map(|n| n.name);
                 let known: Vec<String> = known.filter(|n| missing.contains(&n)).collect();
                 for name in known {
@@ -477,7 +478,7 @@ impl Control {
             return Ok(projects);
         }
         // The agent also knows stacks on nodes that do not answer.
-        let stacks: Vec<StackInfo> = self.agent.get("/v1/stacks").await.unwrap_or_default();
+        let stacks: Vec<StackInfo> = self.agent.call(routes::STACK_LS).await.unwrap_or_default();
         for stack in stacks {
             let known = projects.iter().any(|p| p.name == stack.name);
             let answers = |p: &Places| p.known(&stack.node).is_some();
@@ -550,8 +551,8 @@ impl Control {
         let stack = wharfie_core::Stack::after_up(None, project, options, seen);
         let mut stack = stack.map_err(|refusal| Failure::usage(refusal.to_string()))?;
         stack.home = self.on.clone().unwrap_or_default();
-        let path = format!("/v1/stacks/{}/placement", project.name);
-        self.agent.post_json(&path, &Some(stack)).await
+        let route = routes::STACK_PLACEMENT.at([&project.name]);
+        self.agent.send(route, &Some(stack)).await
     }
 
     /// Executes a plan without the agent, and shows its progress. `--dry-run` only prints the plan. The desired state does

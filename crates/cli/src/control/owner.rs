@@ -1,8 +1,8 @@
 //! Keeps admins from deploying into the stack of another user by accident. Its owner could read all that they put there.
 
 use wharfie_access::Principal;
-use wharfie_api::access::OwnerInfo;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_compose::model::Project;
 
 use super::Control;
@@ -21,24 +21,17 @@ impl Control {
         if self.direct {
             return Ok(());
         }
-        let info = match self
-            .agent
-            .get::<OwnerInfo>(&format!("/v1/owners/{name}"))
-            .await
-        {
+        let info = match self.agent.call(routes::OWNER_INSPECT.at([name])).await {
             Ok(info) if !info.ownership.owner.is_empty() => info,
             _ => return Ok(()),
         };
-        let me: Principal = self.agent.get("/v1/whoami").await?;
+        let me: Principal = self.agent.call(routes::WHOAMI).await?;
         let Some(warning) = info.warning_for(&me).filter(|_| me.is_admin()) else {
             return Ok(());
         };
         warn(&warning);
         let owner = &info.ownership.owner;
-        let deployed = self
-            .agent
-            .get(&format!("/v1/stacks/{name}/definition"))
-            .await;
+        let deployed = self.agent.call(routes::STACK_DEFINITION.at([name])).await;
         let is_same = |stack: wharfie_core::Stack| stack.project.working_dir == project.working_dir;
         if is_confirmed
             || self.dry_run

@@ -2,6 +2,7 @@
 //! replaced.
 
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
@@ -81,11 +82,8 @@ impl Control {
             service: service.to_owned(),
             container: container.to_owned(),
         };
-        let path = match &self.on {
-            Some(node) => format!("/v1/secrets/run?on={node}"),
-            None => "/v1/secrets/run".to_owned(),
-        };
-        let files: Vec<PreparedFile> = self.agent.post_json(&path, &request).await?;
+        let route = routes::SECRET_PREPARE.on(self.on.as_deref().unwrap_or_default());
+        let files: Vec<PreparedFile> = self.agent.send(route, &request).await?;
         Ok(files.into_iter().map(|f| (f.target, f.source)).collect())
     }
 

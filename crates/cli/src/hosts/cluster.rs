@@ -1,6 +1,7 @@
 //! The cluster that hosts are added to, or whose nodes are upgraded.
 
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Client, Labels, Node, TokenReply, TokenRequest};
 
 use super::facts::Member;
@@ -23,7 +24,7 @@ impl Cluster<'_> {
     pub(crate) async fn members(&self) -> Result<Vec<Member>, Failure> {
         let mut members: Vec<Member> = match self {
             Self::Agent(agent) => {
-                let nodes: Vec<Node> = agent.get("/v1/nodes").await?;
+                let nodes: Vec<Node> = agent.call(routes::NODE_LS).await?;
                 nodes.iter().map(Member::from).collect()
             }
             Self::Host(host) => {
@@ -51,7 +52,7 @@ impl Cluster<'_> {
         match self {
             Self::Agent(agent) => {
                 let request = TokenRequest { ttl };
-                let reply: TokenReply = agent.post_json("/v1/cluster/token", &request).await?;
+                let reply: TokenReply = agent.send(routes::JOIN_TOKEN, &request).await?;
                 Ok(reply.token)
             }
             Self::Host(host) => {
@@ -67,9 +68,9 @@ impl Cluster<'_> {
         match self {
             Self::Agent(agent) => {
                 let labels = [(SSH_LABEL.to_owned(), Some(destination.to_owned()))].into();
-                let path = format!("/v1/nodes/{id}");
-                let node = agent.post_json(&path, &Labels { labels }).await;
-                node.map(|_: serde_json::Value| ())
+                let route = routes::NODE_LABEL.at([id]);
+                let node = agent.send(route, &Labels { labels }).await;
+                node.map(drop)
             }
             Self::Host(host) => {
                 let script =

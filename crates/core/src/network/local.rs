@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{IpamPool, Network as Definition, Project};
 
 use super::layout::Layout;
@@ -137,6 +138,15 @@ fn pool(
         aux_addresses: kept.map(|(k, a)| (k.clone(), a.to_string())).collect(),
         ..IpamPool::default()
     })
+}
+
+/// What a cleanup removed from a node, and what it kept.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CleanupReport {
+    /// What was removed, one line each.
+    pub removed: Vec<String>,
+    /// What was kept and why, one line each.
+    pub kept: Vec<String>,
 }
 
 #[cfg(test)]

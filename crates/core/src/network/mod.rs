@@ -50,7 +50,9 @@ pub use cidr::{IpNetExt, parse_cidr};
 pub use conflict::{Clash, Conflict, conflicts, may_conflict, renumber, route_overlaps};
 pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
-pub use local::{BRIDGE_NAME_OPTION, BRIDGE_PREFIX, bridge_name, localize, single_host_networks};
+pub use local::{
+    BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, localize, single_host_networks,
+};
 pub use mtu::{link_mtu, mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};
 pub use object::{

@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
-use wharfie_api::percent_encode;
+use wharfie_api::routes;
 use wharfie_api::{Drain, DrainedTask};
 use wharfie_core::desired::task;
 
@@ -20,21 +20,19 @@ use crate::view::View;
 /// Time for which the moves are followed.
 const MOVE_TIMEOUT: Duration = Duration::from_secs(600);
 
-fn path(view: &View) -> String {
-    format!(
-        "/v1/nodes/{}/drain",
-        percent_encode(view.params.get("node"))
-    )
-}
-
 pub(super) async fn drain(view: View) -> Result<Response, Failure> {
-    let tasks: Vec<DrainedTask> = view.api.get(&path(&view)).await?;
+    let tasks: Vec<DrainedTask> = view
+        .api
+        .call(routes::NODE_DRAIN_PLAN.at([view.params.get("node")]))
+        .await?;
     let title = format!("Drain {}", view.params.get("node"));
     if is_confirmed(&view) {
         return Ok(progress::run(title, async move |progress| {
-            let () = view
-                .api
-                .post_json(&path(&view), &Drain { drained: true })
+            view.api
+                .send(
+                    routes::NODE_DRAIN.at([view.params.get("node")]),
+                    &Drain { drained: true },
+                )
                 .await?;
             let late = || {
                 Failure::failed("some tasks have not moved within ten minutes")
@@ -109,9 +107,11 @@ async fn follow(view: &View, tasks: &[DrainedTask], progress: &Progress) -> Resu
 }
 
 pub(super) async fn undrain(view: &View) -> Result<Update, Failure> {
-    let () = view
-        .api
-        .post_json(&path(view), &Drain { drained: false })
+    view.api
+        .send(
+            routes::NODE_DRAIN.at([view.params.get("node")]),
+            &Drain { drained: false },
+        )
         .await?;
     Ok(done(
         &format!("Node {}", view.params.get("node")),

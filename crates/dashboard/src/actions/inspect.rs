@@ -3,12 +3,12 @@
 use maud::html;
 use serde_json::Value;
 use wharfie_api::failure::Failure;
-use wharfie_api::jobs::TaskOutput;
+use wharfie_api::jobs::WhichRun;
 use wharfie_api::network::{TraceNetwork, Traced};
+use wharfie_api::routes;
 
-use super::job_path;
 use crate::html::{Tone, badge, code, dialog_footer, empty, facts, notice, sentence, text};
-use crate::params::encode;
+use crate::params::given;
 use crate::sse::Update;
 use crate::text::plain;
 use crate::view::View;
@@ -52,12 +52,10 @@ pub(super) async fn container(view: &View) -> Result<Update, Failure> {
 }
 
 pub(super) async fn job_output(view: &View) -> Result<Update, Failure> {
-    let path = format!(
-        "{}/logs?{}",
-        job_path(view),
-        encode([("run", view.params.get("run"))])
-    );
-    let outputs: Vec<TaskOutput> = view.api.get(&path).await?;
+    let scope = view.params.scope();
+    let route = routes::JOB_LOGS.at([scope.stack, scope.service]);
+    let run = given(view.params.get("run"));
+    let outputs = view.api.call(route.query(&WhichRun { run })).await?;
     let body = html! {
         @for output in &outputs {
             h3 { "On " (text(&output.node)) }
@@ -89,7 +87,7 @@ pub(super) async fn trace(view: &View) -> Result<Update, Failure> {
         protocol: field("protocol"),
         port,
     };
-    let traced: Traced = view.api.post_json("/v1/networks/trace", &question).await?;
+    let traced: Traced = view.api.send(routes::NETWORK_TRACE, &question).await?;
     let body = html! {
         ol.steps tabindex="0" aria-label="Hops" {
             @for hop in &traced.way.hops {

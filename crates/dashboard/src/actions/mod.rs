@@ -11,9 +11,10 @@ mod users;
 
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use wharfie_api::failure::Failure;
-use wharfie_api::percent_encode;
+use wharfie_api::routes;
 
 use crate::html::{Tone, dialog_footer, form, is_destructive, notice, sentence};
 use crate::sse::Update;
@@ -80,15 +81,17 @@ fn done(title: &str, message: &str) -> Update {
     )
 }
 
+/// A request of the API from the fields of a form.
+fn from_fields<T: DeserializeOwned>(fields: Value) -> Result<T, Failure> {
+    serde_json::from_value(fields)
+        .map_err(|e| Failure::usage(format!("the request is not valid: {e}")))
+}
+
 async fn change_rollout(view: &View) -> Result<Update, Failure> {
     let (service, change) = (view.params.get("service"), view.params.get("change"));
-    let _: Value = view
-        .api
-        .post_json(
-            &view.stack_path("/rollout"),
-            &json!({"change": change, "services": [service]}),
-        )
-        .await?;
+    let request = from_fields(json!({"change": change, "services": [service]}))?;
+    let route = routes::ROLLOUT_CHANGE.at([view.params.get("stack")]);
+    view.api.send(route, &request).await?;
     Ok(done(
         &format!("Rollout of {service}"),
         if change == "pause" {
@@ -99,21 +102,12 @@ async fn change_rollout(view: &View) -> Result<Update, Failure> {
     ))
 }
 
-fn job_path(view: &View) -> String {
-    let scope = view.params.scope();
-    format!(
-        "/v1/jobs/{}/{}",
-        percent_encode(scope.stack),
-        percent_encode(scope.service)
-    )
-}
-
 async fn change_job(view: &View) -> Result<Update, Failure> {
     let operation = view.params.get("do");
-    let _: Value = view
-        .api
-        .post_json(&job_path(view), &json!({"do": operation}))
-        .await?;
+    let request = from_fields(json!({"do": operation}))?;
+    let scope = view.params.scope();
+    let route = routes::JOB_CHANGE.at([scope.stack, scope.service]);
+    view.api.send(route, &request).await?;
     let message = match operation {
         "run" => "a run was added.",
         "pause" => "the schedule is paused.",

@@ -3,7 +3,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wharfie_api::failure::Failure;
-use wharfie_api::secrets::{PutReply, PutSecret};
+use wharfie_api::routes;
+use wharfie_api::secrets::PutSecret;
 
 use super::done;
 use crate::sse::Update;
@@ -22,7 +23,9 @@ pub(super) async fn create(view: &View) -> Result<Update, Failure> {
         change: false,
         labels: Default::default(),
     };
-    let _: PutReply = view.api.post_json("/v1/secrets/secret", &request).await?;
+    view.api
+        .send(routes::SECRET_PUT.at(["secret"]), &request)
+        .await?;
     Ok(done(
         &format!("Secret {name}"),
         "the secret is stored. A compose file uses it with `external: true`.",

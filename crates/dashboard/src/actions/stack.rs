@@ -3,6 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use maud::html;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Request, StackInfo, What};
 use wharfie_core::desired::Definition;
 use wharfie_core::jobs::before_rollout;
@@ -67,7 +68,10 @@ async fn read(action: &str, view: &View) -> Result<(What, &'static str, String),
                     "the number of tasks must be from 0 to {MAX_REPLICAS}"
                 ))
             })?;
-            let Stack { mut project, .. } = view.api.get(&view.stack_path("/definition")).await?;
+            let Stack { mut project, .. } = view
+                .api
+                .call(routes::STACK_DEFINITION.at([view.params.get("stack")]))
+                .await?;
             // The agent adds these jobs again.
             before_rollout::collapse(&mut project);
             let options = UpOptions {
@@ -98,7 +102,10 @@ async fn read(action: &str, view: &View) -> Result<(What, &'static str, String),
 
 pub(super) async fn change(action: &str, view: View) -> Result<Response, Failure> {
     // Read first: a plan that is newer than its revision can only make the change fail.
-    let stack: StackInfo = view.api.get(&view.stack_path("")).await?;
+    let stack: StackInfo = view
+        .api
+        .call(routes::STACK_INSPECT.at([view.params.get("stack")]))
+        .await?;
     let (what, verb, object) = read(action, &view).await?;
     let (mut request, title) = (Request::new(what), format!("{verb} {object}"));
     if is_confirmed(&view) {

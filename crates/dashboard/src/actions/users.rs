@@ -4,24 +4,21 @@ use std::collections::BTreeSet;
 
 use maud::html;
 use wharfie_access::session::check_password;
-use wharfie_api::access::{NewUser, Revoked, SetPassword};
+use wharfie_api::access::RevokeQuery;
+use wharfie_api::access::{NewUser, SetPassword};
 use wharfie_api::failure::Failure;
-use wharfie_api::percent_encode;
+use wharfie_api::routes;
 
 use super::{CONFIRMED, confirmation, done, is_confirmed};
 use crate::html::form;
 use crate::sse::Update;
 use crate::view::View;
 
-fn path(view: &View) -> String {
-    format!("/v1/users/{}", percent_encode(view.params.get("user")))
-}
-
 async fn store_password(view: &View) -> Result<(), Failure> {
     let password = Some(view.params.get("password").to_owned());
     view.api
-        .put(
-            &format!("{}/password", path(view)),
+        .send(
+            routes::USER_PASSWORD.at([view.params.get("user")]),
             &SetPassword { password },
         )
         .await
@@ -34,10 +31,9 @@ pub(super) async fn add(view: &View) -> Result<Update, Failure> {
     );
     check_password(view.params.get("password")).map_err(Failure::usage)?;
     let title = format!("User {name}");
-    let () = view
-        .api
-        .post_json(
-            "/v1/users",
+    view.api
+        .send(
+            routes::USER_ADD,
             &NewUser {
                 name,
                 role,
@@ -78,9 +74,12 @@ pub(super) async fn set_password(view: &View) -> Result<Update, Failure> {
 pub(super) async fn remove(view: &View) -> Result<Update, Failure> {
     let title = format!("Remove {}", view.params.get("user"));
     if is_confirmed(view) {
-        let path = format!("{}?unconfirmed=true", path(view));
-        let revoked: Revoked = view.api.delete(&path).await?;
-        let outcome = match revoked.warning() {
+        let route = routes::USER_RM.at([view.params.get("user")]);
+        let revoked = view
+            .api
+            .call(route.query(&RevokeQuery { unconfirmed: true }))
+            .await?;
+        let outcome = match revoked.and_then(|revoked| revoked.warning()) {
             Some(warning) => format!("the user was removed, but {warning}."),
             None => "the user was removed.".to_owned(),
         };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::status::Status;
 use wharfie_api::{Node, Request, What};
 use wharfie_compose::model::{Project, SealedContent, StoredContent};
@@ -96,7 +97,7 @@ async fn current(view: &View, status: &Status, revision: u64) -> Result<Option<S
             .help("choose another name, or edit that stack")),
         (Ok(stack), _) if stack.revision == revision => view
             .api
-            .get(&view.stack_path("/definition"))
+            .call(routes::STACK_DEFINITION.at([view.params.get("stack")]))
             .await
             .map(Some),
         _ => Err(Failure::usage(format!(
@@ -145,9 +146,9 @@ fn load(
 /// A warning for an admin whose draft would go into the stack of another user.
 async fn foreign_owner(view: &View) -> Option<String> {
     let name = view.params.get("stack");
-    let path = format!("/v1/owners/{}", wharfie_api::percent_encode(name));
-    let info: wharfie_api::access::OwnerInfo = view.api.get(&path).await.ok()?;
-    info.warning_for(&view.api.get("/v1/whoami").await.ok()?)
+    let route = routes::OWNER_INSPECT.at([name]);
+    let info: wharfie_api::access::OwnerInfo = view.api.call(route).await.ok()?;
+    info.warning_for(&view.api.call(routes::WHOAMI).await.ok()?)
 }
 
 impl Draft {
@@ -263,7 +264,7 @@ impl Draft {
             .map(|step| self.pull(&step.operation, progress));
         let pulled = futures_util::future::try_join_all(pulls).await?;
         if !pulled.is_empty() {
-            let () = view.api.post_json("/v1/images/look", &()).await?;
+            view.api.send(routes::IMAGE_REFRESH, &()).await?;
         }
         self.images.extend(pulled.into_iter().flatten());
         progress.change_stack(view, &self.request()).await

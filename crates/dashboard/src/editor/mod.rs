@@ -18,11 +18,14 @@ use crate::actions::progress::{self, Outcome};
 use crate::html::layout::Page;
 use crate::html::{self as ui, dialog_footer, empty, hidden, sentence};
 use crate::pages::{Rendered, stacks};
-use crate::params::{Scope, encode, href};
+use crate::params::given;
+use crate::params::{Scope, href};
 use crate::sse::Update;
 use crate::text::plain;
 use crate::view::View;
 use draft::Draft;
+use wharfie_api::OfVersion;
+use wharfie_api::routes;
 
 const EXAMPLE: &str = "services:\n  web:\n    image: nginx\n    ports:\n      - 8080:80\n";
 /// Faults that the editor lists.
@@ -88,15 +91,19 @@ fn verdict(summary: &str, body: &Markup, is_deployable: bool) -> Markup {
 }
 
 async fn version(view: &View, id: &str) -> Result<Stack, Failure> {
+    let route = routes::STACK_DEFINITION.at([view.params.get("stack")]);
     view.api
-        .get(&view.stack_path(&format!("/definition?{}", encode([("version", id)]))))
+        .call(route.query(&OfVersion { version: given(id) }))
         .await
 }
 
 /// The form with the file of an existing stack.
 pub(crate) async fn open(view: &View) -> Result<Update, Failure> {
     // Read first: a file that is newer than its revision can only make the change fail.
-    let info: StackInfo = view.api.get(&view.stack_path("")).await?;
+    let info: StackInfo = view
+        .api
+        .call(routes::STACK_INSPECT.at([view.params.get("stack")]))
+        .await?;
     let text = source::export(&version(view, "").await?);
     Ok(Update::Patch(form(
         &hidden([("stack", info.name.as_str())]),
@@ -150,7 +157,11 @@ pub(crate) async fn deploy(view: View) -> Result<Response, Failure> {
                 Ok(revision) => (None, "Deployed", revision.unwrap_or(0)),
                 // The editor needs the new revision to deploy a correction.
                 Err(failure) if progress.has_begun() => {
-                    match view.api.get::<StackInfo>(&view.stack_path("")).await {
+                    match view
+                        .api
+                        .call(routes::STACK_INSPECT.at([view.params.get("stack")]))
+                        .await
+                    {
                         Ok(stack) => (Some(failure), "Failed", stack.revision),
                         Err(_) => return Err(failure),
                     }

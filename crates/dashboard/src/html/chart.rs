@@ -5,11 +5,14 @@ use std::fmt::Write as _;
 use maud::{Markup, html};
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::status::counted;
+use wharfie_api::usage::HistoryQuery;
 use wharfie_api::usage::{HISTORY_SAMPLES, NodeHistory, Rates};
 
 use super::{Tone, notice, sentence};
-use crate::params::{Scope, encode};
+use crate::params::Scope;
+use crate::params::given;
 use crate::view::View;
 
 /// Height of a chart in the units of its paths. Each sample is one unit wide.
@@ -64,8 +67,14 @@ pub(crate) async fn fetch(
     scope: Scope<'_>,
     minutes: &str,
 ) -> Result<Vec<NodeHistory>, Failure> {
-    let query = encode(scope.fields().into_iter().chain([("minutes", minutes)]));
-    view.api.get(&format!("/v1/usage/history?{query}")).await
+    let query = HistoryQuery {
+        node: given(scope.node),
+        stack: given(scope.stack),
+        service: given(scope.service),
+        container: given(scope.container),
+        minutes: minutes.parse().ok(),
+    };
+    view.api.call(routes::USAGE_HISTORY.query(&query)).await
 }
 
 /// The section with all charts of a scope.

@@ -2,7 +2,9 @@
 
 use maud::html;
 use wharfie_access::Role;
+use wharfie_api::access::AuditQuery;
 use wharfie_api::access::{AuditTrail, CredentialInfo, UserInfo};
+use wharfie_api::routes;
 use wharfie_api::secrets::SecretInfo;
 use wharfie_api::status::Status;
 
@@ -18,7 +20,7 @@ const AUDIT_ENTRIES: usize = 2000;
 pub(super) async fn secrets(view: &View, _: &Status) -> Rendered {
     let mut all = Vec::new();
     for kind in ["secret", "config"] {
-        let found: Vec<SecretInfo> = view.api.get(&format!("/v1/secrets/{kind}")).await?;
+        let found: Vec<SecretInfo> = view.api.call(routes::SECRET_LS.at([kind])).await?;
         // Names with a colon are those of Wharfie's own certificates, which have a page of their own.
         all.extend(
             found
@@ -56,8 +58,8 @@ pub(super) async fn secrets(view: &View, _: &Status) -> Rendered {
 }
 
 pub(super) async fn users(view: &View, _: &Status) -> Rendered {
-    let users: Vec<UserInfo> = view.api.get("/v1/users").await?;
-    let credentials: Vec<CredentialInfo> = view.api.get("/v1/tokens").await?;
+    let users: Vec<UserInfo> = view.api.call(routes::USER_LS).await?;
+    let credentials: Vec<CredentialInfo> = view.api.call(routes::TOKEN_LS).await?;
     let (shown, pages) = paged(&users, &view.params);
     let rows = shown.iter().map(|UserInfo { name, user }| {
         let field = [("user", name.as_str())];
@@ -88,7 +90,10 @@ pub(super) async fn audit(view: &View, _: &Status) -> Rendered {
         missing,
     } = view
         .api
-        .get(&format!("/v1/audit?limit={AUDIT_ENTRIES}"))
+        .call(routes::AUDIT.query(&AuditQuery {
+            limit: Some(AUDIT_ENTRIES),
+            ..AuditQuery::default()
+        }))
         .await?;
     let matches = matcher(&view.params);
     entries.retain(|entry| matches(&[&entry.user, &entry.action, &entry.object, &entry.source]));

@@ -2,6 +2,7 @@
 
 use maud::html;
 use wharfie_api::Version;
+use wharfie_api::routes;
 use wharfie_api::status::Status;
 
 use super::{Rendered, stacks};
@@ -14,7 +15,10 @@ const MAX_CHANGES: usize = 8;
 
 pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     let stack = view.stack(status)?;
-    let versions: Vec<Version> = view.api.get(&view.stack_path("/history")).await?;
+    let versions: Vec<Version> = view
+        .api
+        .call(routes::STACK_HISTORY.at([view.params.get("stack")]))
+        .await?;
     let rows = versions.iter().enumerate().map(|(i, version)| {
         let fields = [("stack", stack.name.as_str()), ("version", &version.id)];
         let before = versions[i + 1..].iter().find(|older| !older.lost).filter(|older| older.services.is_some());

@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
 use wharfie_api::jobs::{JobInfo, RunInfo};
-use wharfie_api::percent_encode;
+use wharfie_api::routes;
 use wharfie_api::status::Status;
 use wharfie_core::jobs::RunState;
 
@@ -56,7 +56,7 @@ pub(super) fn table_of(jobs: &[JobInfo]) -> Markup {
 }
 
 pub(super) async fn list(view: &View, _: &Status) -> Rendered {
-    let jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
+    let jobs: Vec<JobInfo> = view.api.call(routes::JOB_LS).await?;
     let (shown, pages) = paged(&jobs, &view.params);
     Ok(Page::new("Jobs", html! { (table_of(shown)) (pages) }))
 }
@@ -64,18 +64,14 @@ pub(super) async fn list(view: &View, _: &Status) -> Rendered {
 pub(super) async fn job(view: &View, _: &Status) -> Rendered {
     let scope = view.params.scope();
     let name = format!("{}/{}", scope.stack, scope.service);
-    let jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
+    let jobs: Vec<JobInfo> = view.api.call(routes::JOB_LS).await?;
     let job = jobs
         .iter()
         .find(|job| job.name == name)
         .ok_or_else(|| Failure::usage(format!("there is no job {name}")))?;
     let runs: Vec<RunInfo> = view
         .api
-        .get(&format!(
-            "/v1/jobs/{}/{}",
-            percent_encode(scope.stack),
-            percent_encode(scope.service)
-        ))
+        .call(routes::JOB_HISTORY.at([scope.stack, scope.service]))
         .await?;
     let with = |field, value| scope.fields().into_iter().chain([(field, value)]);
     let (shown, pages) = paged(&runs, &view.params);

@@ -3,6 +3,7 @@
 use maud::{Markup, html};
 use wharfie_api::director::DirectorTable;
 use wharfie_api::ingress::{CertifiedName, IngressLine, IngressStatus};
+use wharfie_api::routes;
 use wharfie_api::status::{Status, counted};
 use wharfie_core::ingress::Tls;
 
@@ -18,7 +19,7 @@ const DAY_MS: i64 = 24 * 3_600_000;
 const WARNING_DAYS: i64 = 7;
 
 pub(super) async fn names(view: &View, _: &Status) -> Rendered {
-    let mut director: DirectorTable = view.api.get("/v1/director/table").await?;
+    let mut director: DirectorTable = view.api.call(routes::DIRECTOR_STATUS).await?;
     let if_empty = match director.lines.is_empty() {
         true => {
             "no service has a name or an address on the LAN. `wharfie director init` sets that up."
@@ -70,9 +71,9 @@ pub(super) fn ready_tasks(route: &IngressLine) -> Markup {
 }
 
 pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
-    let mut ingress: IngressStatus = view.api.get("/v1/ingress").await?;
+    let mut ingress: IngressStatus = view.api.call(routes::INGRESS_LS).await?;
     let mut certificates: Vec<CertifiedName> = match view.who.is_admin() {
-        true => view.api.get("/v1/ingress/certificates").await?,
+        true => view.api.call(routes::INGRESS_CERTIFICATES).await?,
         false => Vec::new(),
     };
     let if_empty = match ingress.routes.is_empty() {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use maud::{Markup, html};
 use wharfie_api::failure::Failure;
 use wharfie_api::jobs::JobInfo;
+use wharfie_api::routes;
 use wharfie_api::status::{Problem, Status, Subject};
 use wharfie_api::{Node, Rollout, StackInfo};
 use wharfie_core::desired::service_of;
@@ -254,7 +255,10 @@ async fn alerts(view: &View, status: &Status) -> Result<Markup, Failure> {
         Subject::Job(stack, _) => stack == scope.stack && scope.service.is_empty(),
         subject => subject.stack() == Some(scope.stack),
     });
-    let rollouts: Vec<Rollout> = view.api.get(&view.stack_path("/rollout")).await?;
+    let rollouts: Vec<Rollout> = view
+        .api
+        .call(routes::ROLLOUT_STATUS.at([view.params.get("stack")]))
+        .await?;
     let describe = |Rollout { status, .. }: &Rollout| {
         let change = |label, change| {
             button(
@@ -360,7 +364,7 @@ pub(super) async fn stack(view: &View, status: &Status) -> Rendered {
         rows,
         "the stack has no services besides its jobs.",
     );
-    let mut jobs: Vec<JobInfo> = view.api.get("/v1/jobs").await?;
+    let mut jobs: Vec<JobInfo> = view.api.call(routes::JOB_LS).await?;
     jobs.retain(|job| job.name.split('/').next() == Some(&stack.name));
     let body = html! {
         (alerts(view, status).await?)

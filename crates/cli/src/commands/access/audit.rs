@@ -2,13 +2,14 @@
 
 use clap::Args;
 use jiff::Timestamp;
-use wharfie_api::access::{AuditEntry, AuditTrail};
+use wharfie_api::access::AuditEntry;
 use wharfie_api::failure::Failure;
 
 use super::{Ls, show_time};
 use crate::context::Context;
 use crate::output::{self, when};
-use wharfie_api::percent_encode;
+use wharfie_api::access::AuditQuery;
+use wharfie_api::routes;
 
 /// Shows who changed what, when and from where, and which requests were refused.
 #[derive(Debug, Args)]
@@ -36,16 +37,13 @@ pub(crate) struct Audit {
 
 impl Audit {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let mut path = format!("/v1/audit?limit={}", self.tail);
-        path.extend(
-            self.user
-                .as_ref()
-                .map(|user| format!("&user={}", percent_encode(user))),
-        );
-        for (name, time) in [("since", self.since), ("until", self.until)] {
-            path.extend(time.map(|time| format!("&{name}={}", time.as_millisecond())));
-        }
-        let trail: AuditTrail = context.agent().get(&path).await?;
+        let query = AuditQuery {
+            user: self.user.clone(),
+            since: self.since.map(|time| time.as_millisecond()),
+            until: self.until.map(|time| time.as_millisecond()),
+            limit: Some(self.tail),
+        };
+        let trail = context.agent().call(routes::AUDIT.query(&query)).await?;
         trail
             .missing
             .iter()

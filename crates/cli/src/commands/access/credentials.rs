@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use wharfie_access::directory::CredentialKind;
 use wharfie_api::access::{CredentialInfo, IssuedCredential, NewCredential};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::{Ls, only_says, plain_name, show_time};
 use crate::clusters::TOKEN_FILE;
@@ -64,7 +65,7 @@ impl Credentials {
         match self {
             Self::Create(create) => create.run(context).await,
             Self::Ls(ls) => ls.print(
-                agent.get("/v1/tokens").await?,
+                agent.call(routes::TOKEN_LS.reply_as()).await?,
                 ["ID", "USER", "KIND", "EXPIRES"],
                 |c: CredentialInfo| {
                     let kind = match c.kind {
@@ -75,7 +76,7 @@ impl Credentials {
                 },
             ),
             Self::Revoke { id } if only_says(context, &format!("revoke {id}"))? => Ok(()),
-            Self::Revoke { id } => super::revoke(context, &format!("/v1/tokens/{id}")).await,
+            Self::Revoke { id } => super::revoke(context, routes::TOKEN_REVOKE.at([id])).await,
         }
     }
 }
@@ -103,14 +104,12 @@ impl Create {
             return Ok(());
         }
         let agent = context.agent();
-        let issued: IssuedCredential = agent.post_json("/v1/tokens", &request).await?;
+        let issued: IssuedCredential = agent.send(routes::TOKEN_CREATE, &request).await?;
         match &self.out {
             None => output::line(&issued.secret)?,
             Some(dir) => {
                 if let Err(e) = write(dir, &issued) {
-                    agent
-                        .delete::<()>(&format!("/v1/tokens/{}", issued.id))
-                        .await?;
+                    agent.call(routes::TOKEN_REVOKE.at([&issued.id])).await?;
                     return Err(Failure::failed(format!(
                         "cannot write to {}: {e}",
                         dir.display()

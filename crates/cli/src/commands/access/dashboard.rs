@@ -3,6 +3,7 @@
 use clap::Args;
 use wharfie_api::access::{IssuedLink, NewLink};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::status::counted;
 
 use super::{only_says, plain_name};
@@ -42,12 +43,12 @@ impl Dashboard {
             Control::acting(context).await?;
         }
         if self.log_out_all {
-            let ended: usize = agent.delete("/v1/sessions").await?;
+            let ended: usize = agent.call(routes::DASHBOARD_LOG_OUT_ALL).await?;
             output::say(&format!("Ended {}", counted(ended, "session")));
             return Ok(());
         }
         let link: IssuedLink = agent
-            .post_json("/v1/sessions", &NewLink { user: self.user })
+            .send(routes::DASHBOARD_LINK, &NewLink { user: self.user })
             .await?;
         let (url, advice) = describe(&link, agent.url());
         output::line(&url)?;

@@ -10,8 +10,10 @@ pub(crate) mod user;
 use clap::Args;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use wharfie_api::access::RevokeQuery;
 use wharfie_api::access::Revoked;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes::{NoBody, Route};
 use wharfie_api::time::show as show_time;
 
 use crate::context::Context;
@@ -54,9 +56,12 @@ fn only_says(context: &Context, what: &str) -> Result<bool, Failure> {
 }
 
 /// Deletes a user or a credential, and names the nodes that lack the change. Released agents name none.
-async fn revoke(context: &Context, path: &str) -> Result<(), Failure> {
-    let path = format!("{path}?unconfirmed=true");
-    let revoked: Option<Revoked> = context.agent().delete(&path).await?;
+async fn revoke(
+    context: &Context,
+    route: Route<Option<Revoked>, NoBody, RevokeQuery>,
+) -> Result<(), Failure> {
+    let route = route.query(&RevokeQuery { unconfirmed: true });
+    let revoked = context.agent().call(route).await?;
     if let Some(warning) = revoked.and_then(|revoked| revoked.warning()) {
         output::warn(&warning);
     }

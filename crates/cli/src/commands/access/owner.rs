@@ -3,6 +3,7 @@
 use clap::{Args, Subcommand};
 use wharfie_api::access::{ChangeOwner, OwnerInfo};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::{Ls, only_says, plain_name};
 use crate::context::Context;
@@ -55,7 +56,7 @@ impl Owner {
         let agent = context.agent();
         match self.what {
             What::Ls(ls) => ls.print(
-                agent.get("/v1/owners").await?,
+                agent.call(routes::OWNER_LS.reply_as()).await?,
                 ["STACK", "OWNER", "SEEN BY"],
                 |OwnerInfo { stack, ownership }| {
                     let owner = Some(ownership.owner).filter(|owner| !owner.is_empty());
@@ -82,7 +83,7 @@ impl Owner {
                     public: (set.public || set.private).then_some(set.public),
                 };
                 agent
-                    .post_json(&format!("/v1/owners/{}", set.stack), &change)
+                    .send(routes::OWNER_SET.at([&set.stack]), &change)
                     .await
             }
         }

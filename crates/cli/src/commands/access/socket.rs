@@ -5,6 +5,7 @@ use wharfie_access::Role;
 use wharfie_access::directory::Socket as Rights;
 use wharfie_api::access::SocketInfo;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::{Ls, only_says, plain_name};
 use crate::context::Context;
@@ -73,12 +74,12 @@ impl Socket {
         let agent = context.agent();
         match self.what {
             What::Ls(ls) => ls.print(
-                agent.get("/v1/sockets").await?,
+                agent.call(routes::SOCKET_LS.reply_as()).await?,
                 ["NAME", "RIGHTS", "PATH"],
                 |socket: SocketInfo| [socket.name, words(&socket.rights).join(" "), socket.path],
             ),
             What::Rm { name } if only_says(context, &format!("remove socket {name}"))? => Ok(()),
-            What::Rm { name } => agent.delete(&format!("/v1/sockets/{name}")).await,
+            What::Rm { name } => agent.call(routes::SOCKET_RM.at([&name])).await,
             What::Create(Create {
                 name,
                 role,
@@ -92,7 +93,9 @@ impl Socket {
                 if only_says(context, &format!("create socket {name}"))? {
                     return Ok(());
                 }
-                let socket: SocketInfo = agent.put(&format!("/v1/sockets/{name}"), &rights).await?;
+                let socket: SocketInfo = agent
+                    .send(routes::SOCKET_CREATE.at([&name]), &rights)
+                    .await?;
                 output::line(&socket.path)
             }
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use wharfie_access::Role;
 use wharfie_api::access::{ChangeUser, NewUser, SetPassword, UserInfo};
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 
 use super::{Ls, only_says, plain_name, revoke};
 use crate::context::Context;
@@ -80,7 +81,7 @@ impl User {
         let agent = context.agent();
         match self.what {
             OfUser::Ls(ls) => ls.print(
-                agent.get("/v1/users").await?,
+                agent.call(routes::USER_LS.reply_as()).await?,
                 ["NAME", "ROLE", "TEAMS"],
                 |UserInfo { name, user }| {
                     [
@@ -101,7 +102,7 @@ impl User {
             OfUser::Add { name, role, teams } => {
                 let teams = BTreeSet::from_iter(teams);
                 agent
-                    .post_json("/v1/users", &NewUser { name, role, teams })
+                    .send(routes::USER_ADD, &NewUser { name, role, teams })
                     .await
             }
             OfUser::Set { name, role } => {
@@ -109,18 +110,15 @@ impl User {
                     role: Some(role),
                     ..ChangeUser::default()
                 };
-                agent.post_json(&format!("/v1/users/{name}"), &change).await
+                agent.send(routes::USER_SET.at([&name]), &change).await
             }
             OfUser::Password { name, remove } => {
                 let password = (!remove).then(read_password).transpose()?;
                 agent
-                    .put(
-                        &format!("/v1/users/{name}/password"),
-                        &SetPassword { password },
-                    )
+                    .send(routes::USER_PASSWORD.at([&name]), &SetPassword { password })
                     .await
             }
-            OfUser::Rm { name } => revoke(context, &format!("/v1/users/{name}")).await,
+            OfUser::Rm { name } => revoke(context, routes::USER_RM.at([&name])).await,
         }
     }
 }
@@ -179,7 +177,7 @@ enum OfTeam {
 impl Team {
     pub(crate) async fn run(self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let all: Vec<UserInfo> = agent.get("/v1/users").await?;
+        let all: Vec<UserInfo> = agent.call(routes::USER_LS).await?;
         let mut teams: BTreeMap<&str, Vec<String>> = BTreeMap::new();
         for UserInfo { name, user } in &all {
             user.teams
@@ -223,9 +221,7 @@ impl Team {
         }
         for user in users {
             if !only_says(context, &format!("change the teams of {user}"))? {
-                agent
-                    .post_json::<()>(&format!("/v1/users/{user}"), &change)
-                    .await?;
+                agent.send(routes::USER_SET.at([&user]), &change).await?;
             }
         }
         Ok(())

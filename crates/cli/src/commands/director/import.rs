@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use wharfie_api::director::{DirectorSettings, SetDirector};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_core::director::{Director, RecordSet, record_name};
 use wharfie_edge::zone::{self, Name};
 
@@ -64,7 +65,7 @@ impl Import {
             None => Vec::new(),
         };
         let control = Control::acting(context).await?;
-        let before: DirectorSettings = control.agent().get("/v1/director").await?;
+        let before: DirectorSettings = control.agent().call(routes::DIRECTOR_SHOW).await?;
         let known = before.clone().unwrap_or_default();
         let mut director = settings
             .director(file, &addresses, known)

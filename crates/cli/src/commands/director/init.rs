@@ -8,6 +8,7 @@ use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use wharfie_api::director::{DirectorSettings, SetDirector};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_compose::units::parse_duration;
 use wharfie_core::director::{
     AddressPolicy, DNS_PORT, Director, NodeRange, Range, Secondary, Transfer, TsigKey,
@@ -240,7 +241,7 @@ impl Init {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let control = Control::acting(context).await?;
         let agent = control.agent();
-        let before: DirectorSettings = agent.get("/v1/director").await?;
+        let before: DirectorSettings = agent.call(routes::DIRECTOR_SHOW).await?;
         let mut director = before.clone().unwrap_or_default();
         self.apply_to(&mut director)?;
         if let Some(mut keys) = option_values("key", &self.keys)? {
@@ -257,7 +258,7 @@ impl Init {
             true => Vec::new(),
             // Agents of older versions do not have this route.
             false => {
-                let found = agent.get("/v1/director/unpublished").await;
+                let found = agent.call(routes::DIRECTOR_UNPUBLISHED).await;
                 found.unwrap_or_default()
             }
         };
@@ -358,7 +359,7 @@ pub(super) async fn save(
         dry_run: context.dry_run(),
         ..records.unwrap_or_default()
     };
-    let warnings: Vec<String> = agent.put("/v1/director", &wanted).await?;
+    let warnings: Vec<String> = agent.send(routes::DIRECTOR_INIT, &wanted).await?;
     warnings.iter().for_each(|what| output::warn(what));
     output::line(&summary(&wanted.director, context.dry_run()))
 }

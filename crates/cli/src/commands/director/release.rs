@@ -2,6 +2,7 @@
 
 use clap::Args;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output;
@@ -19,7 +20,7 @@ impl Release {
             return output::line("release all addresses, and delete the director's settings");
         }
         let agent = context.agent();
-        let gone: usize = agent.delete("/v1/director").await?;
+        let gone: usize = agent.call(routes::DIRECTOR_RELEASE).await?;
         output::line(&match gone {
             1 => "released 1 address".to_owned(),
             n => format!("released {n} addresses"),

@@ -4,6 +4,7 @@ use clap::Args;
 use serde_json::json;
 use wharfie_api::director::{DirectorLine, DirectorTable};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output::table::Table;
@@ -26,7 +27,7 @@ pub(super) struct Status {
 impl Status {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let table: DirectorTable = agent.get("/v1/director/table").await?;
+        let table: DirectorTable = agent.call(routes::DIRECTOR_STATUS).await?;
         let Some(settings) = &table.settings else {
             return Err(Failure::failed("the director is not configured")
                 .help("set its addresses and its zone with `wharfie director init`"));

@@ -7,6 +7,7 @@ use serde_json::json;
 use wharfie_api::Client;
 use wharfie_api::dns::{CheckZone, Checked};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::output::{self, Listing};
 
@@ -53,7 +54,7 @@ impl Check {
             parents: self.parent.clone(),
             names: self.names,
         };
-        let checked: Checked = agent.post_json("/v1/dns/check", &wanted).await?;
+        let checked: Checked = agent.send(routes::DNS_CHECK, &wanted).await?;
         let faults = checked.findings.iter().filter(|f| f.level == "fault");
         let faults = faults.count();
         let shown = checked.findings.iter();

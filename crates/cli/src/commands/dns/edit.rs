@@ -4,6 +4,7 @@ use clap::Args;
 use wharfie_api::Client;
 use wharfie_api::dns::{AddRecord, Edited, RemoveRecord};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::print_changes;
 use crate::context::Context;
@@ -76,7 +77,7 @@ impl Add {
             replace: self.replace,
             dry_run: context.dry_run(),
         };
-        let edited: Edited = agent.post_json("/v1/dns/add", &wanted).await?;
+        let edited: Edited = agent.send(routes::DNS_ADD, &wanted).await?;
         print_changes(&edited, context.dry_run())
     }
 }
@@ -89,7 +90,7 @@ impl Rm {
             value: self.value.clone(),
             dry_run: context.dry_run(),
         };
-        let edited: Edited = agent.post_json("/v1/dns/remove", &wanted).await?;
+        let edited: Edited = agent.send(routes::DNS_RM, &wanted).await?;
         print_changes(&edited, context.dry_run())
     }
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use wharfie_api::Client;
 use wharfie_api::dns::{Edited, ImportRecords};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use super::print_changes;
 use crate::context::Context;
@@ -41,7 +42,7 @@ impl Import {
             replace: self.replace,
             dry_run: context.dry_run(),
         };
-        let edited: Edited = agent.post_json("/v1/dns/import", &wanted).await?;
+        let edited: Edited = agent.send(routes::DNS_IMPORT, &wanted).await?;
         if !edited.faults.is_empty() {
             edited.faults.iter().for_each(|fault| output::say(fault));
             let count = match edited.faults.len() {

@@ -5,6 +5,7 @@ use serde_json::json;
 use wharfie_api::Client;
 use wharfie_api::dns::{RecordInfo, ZoneInfo};
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 
 use crate::output::table::Table;
 use crate::output::{self, Listing};
@@ -43,7 +44,7 @@ fn matches_name(record: &RecordInfo, wanted: &str, zone: &str) -> bool {
 
 impl Ls {
     pub(super) async fn run(&self, agent: &Client) -> Result<(), Failure> {
-        let zone: ZoneInfo = agent.get("/v1/dns").await?;
+        let zone: ZoneInfo = agent.call(routes::DNS_LS).await?;
         let asked = |r: &&RecordInfo| match &self.name {
             Some(name) => matches_name(r, name, &zone.zone),
             None => true,
@@ -90,7 +91,7 @@ impl Ls {
 
 impl Export {
     pub(super) async fn run(&self, agent: &Client) -> Result<(), Failure> {
-        let text: String = agent.get("/v1/dns/export").await?;
+        let text: String = agent.call(routes::DNS_EXPORT).await?;
         Ok(output::print_raw(&text)?)
     }
 }

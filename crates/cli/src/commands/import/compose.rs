@@ -6,8 +6,9 @@ use std::path::{Path, PathBuf};
 use futures_util::future::try_join_all;
 use wharfie_access::OWNER_LABEL;
 use wharfie_api::failure::{Failure, Message};
+use wharfie_api::routes;
 use wharfie_api::status::counted;
-use wharfie_api::{Node, StackInfo, percent_encode};
+use wharfie_api::{Node, StackInfo};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::adoption::ADOPTION_LEVEL;
@@ -40,7 +41,7 @@ impl Importer<'_> {
         let managed: Result<StackInfo, _> = self
             .context
             .agent()
-            .get(&format!("/v1/stacks/{}", percent_encode(name)))
+            .call(routes::STACK_INSPECT.at([name]))
             .await;
         if managed.is_ok() {
             return Ok(Report {

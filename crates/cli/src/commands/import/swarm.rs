@@ -6,6 +6,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::SecretInfo;
 use wharfie_api::status::counted;
 use wharfie_compose::LoadOptions;
@@ -87,7 +88,7 @@ pub(super) async fn import(
         // Without an agent the cluster has none of them.
         false => context
             .agent()
-            .get("/v1/secrets/secret")
+            .call(routes::SECRET_LS.at(["secret"]))
             .await
             .unwrap_or_default(),
     };

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{IngressStatus, OldProxyChoice, SetIngress};
+use wharfie_api::routes;
 use wharfie_compose::units::{parse_bytes, parse_duration};
 use wharfie_core::ingress::{AccessLog, Acme, CertificateFiles, LabelKind, Settings, definition};
 
@@ -120,7 +121,7 @@ impl Init {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let control = Control::acting(context).await?;
         let agent = control.agent();
-        let before: IngressStatus = agent.get("/v1/ingress").await?;
+        let before: IngressStatus = agent.call(routes::INGRESS_LS).await?;
         let mut settings = before.settings.unwrap_or_default();
         self.apply_to(&mut settings);
         self.set_authority(&mut settings)?;
@@ -134,8 +135,8 @@ impl Init {
                 OldProxy::Ignore => OldProxyChoice::Ignore,
             }),
         };
-        agent.put::<()>("/v1/ingress", &request).await?;
-        let after: IngressStatus = agent.get("/v1/ingress").await?;
+        agent.send(routes::INGRESS_INIT, &request).await?;
+        let after: IngressStatus = agent.call(routes::INGRESS_LS).await?;
         let new = after
             .notes
             .iter()

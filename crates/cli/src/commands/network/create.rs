@@ -4,6 +4,7 @@ use clap::Args;
 use ipnet::IpNet;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{CreateNetwork, NetworkInfo};
+use wharfie_api::routes;
 use wharfie_compose::model;
 use wharfie_core::network::parse_cidr;
 
@@ -63,7 +64,7 @@ impl Create {
             return output::line(&format!("create network {}", self.name));
         }
         let agent = context.agent();
-        let made: NetworkInfo = agent.post_json("/v1/networks", &wanted).await?;
+        let made: NetworkInfo = agent.send(routes::NETWORK_CREATE, &wanted).await?;
         output::line(&made.name)
     }
 

@@ -5,9 +5,9 @@ use futures_util::future::join_all;
 use wharfie_api::Client;
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
-use wharfie_api::network::{DroppedPacket, FirewallLogRequest, RuleHits};
+use wharfie_api::network::{DroppedPacket, FirewallLogRequest};
+use wharfie_api::routes;
 
-use crate::commands::image::node_query;
 use crate::commands::node::nodes;
 use crate::context::Context;
 use crate::output::table::Table;
@@ -46,8 +46,8 @@ impl Drops {
         }
         let (agent, wanted) = (&agent, &wanted);
         let asked = there.iter().map(|node| async move {
-            let path = format!("/v1/networks/drops{}", node_query(node));
-            agent.post_json::<Vec<RuleHits>>(&path, wanted).await
+            let route = routes::FIREWALL_COUNTERS.on(&node.id);
+            agent.send(route, wanted).await
         });
         let mut rows = Vec::new();
         for answer in join_all(asked).await {
@@ -106,8 +106,8 @@ impl Drops {
         wanted: &FirewallLogRequest,
     ) -> Result<(), Failure> {
         let each = nodes.iter().map(|node| async move {
-            let path = format!("/v1/networks/drops/follow{}", node_query(node));
-            let lines = agent.lines(&path, wanted, |packet: DroppedPacket| {
+            let route = routes::FIREWALL_FOLLOW.on(&node.id);
+            let lines = agent.lines(route, wanted, |packet: DroppedPacket| {
                 let line = match self.format {
                     Listing::Json => serde_json::to_string(&packet).unwrap_or_default(),
                     Listing::Table => format!("{}  {}", packet.container, packet.text),

@@ -3,6 +3,7 @@
 use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::NetworkInfo;
+use wharfie_api::routes;
 use wharfie_core::labels;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
@@ -57,10 +58,10 @@ impl NetworkInventory {
         });
         let seen = seen.await?;
         let agent = context.agent();
-        let (nodes, cluster) = match agent.get::<Vec<Node>>("/v1/nodes").await {
+        let (nodes, cluster) = match agent.call(routes::NODE_LS).await {
             // With -H, list only the networks of that Engine.
             Ok(nodes) if nodes.len() < 2 || control.several() => {
-                let cluster: Vec<NetworkInfo> = agent.get("/v1/networks").await?;
+                let cluster: Vec<NetworkInfo> = agent.call(routes::NETWORK_LS).await?;
                 (nodes, cluster)
             }
             Ok(_) | Err(Failure::NoAgent) => Default::default(),

@@ -5,10 +5,11 @@ use wharfie_api::Node;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::PruneNetworks;
 use wharfie_api::nodes;
-use wharfie_host::sweep::{CleanupReport, CleanupScope, sweep};
+use wharfie_api::routes;
+use wharfie_core::network::CleanupReport;
+use wharfie_host::sweep::{CleanupScope, sweep};
 use wharfie_host::{Engine, LocalNetwork};
 
-use crate::commands::image::node_query;
 use crate::context::Context;
 use crate::output;
 
@@ -36,7 +37,7 @@ pub(super) struct Prune {
 impl Prune {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        let nodes: Vec<Node> = match agent.get("/v1/nodes").await {
+        let nodes: Vec<Node> = match agent.call(routes::NODE_LS).await {
             Ok(nodes) => nodes,
             Err(Failure::NoAgent) => return self.without_agent(context).await,
             Err(failure) => return Err(failure),
@@ -52,8 +53,8 @@ impl Prune {
             let wanted = PruneNetworks {
                 dry_run: context.dry_run(),
             };
-            let path = format!("/v1/networks/prune{}", node_query(node));
-            let swept: Result<CleanupReport, Failure> = agent.post_json(&path, &wanted).await;
+            let route = routes::NETWORK_PRUNE.on(&node.id);
+            let swept: Result<CleanupReport, Failure> = agent.send(route, &wanted).await;
             let of = match nodes.len() {
                 1 => String::new(),
                 _ => format!("{}: ", node.name),

@@ -4,9 +4,9 @@ use clap::Args;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{NetworkRemoved, RemoveNetwork};
 use wharfie_api::nodes;
+use wharfie_api::routes;
 
 use super::inventory::{NetworkInventory, NodeNetwork};
-use crate::commands::image::node_query;
 use crate::context::Context;
 use crate::output;
 
@@ -91,8 +91,8 @@ impl Rm {
         match node.next() {
             // Let the agent remove it, because the agent knows whether a stack uses it.
             Some(node) => {
-                let path = format!("/v1/networks/drop{}", node_query(node));
-                let _: bool = inventory.agent.post_json(&path, &wanted).await?;
+                let route = routes::NETWORK_RM_LOCAL.on(&node.id);
+                inventory.agent.send(route, &wanted).await?;
             }
             None => {
                 let control = inventory.control.at_node(&local.node);
@@ -115,10 +115,7 @@ async fn remove_cluster_network(
     let wanted = RemoveNetwork {
         name: name.to_owned(),
     };
-    let removed: NetworkRemoved = inventory
-        .agent
-        .post_json("/v1/networks/remove", &wanted)
-        .await?;
+    let removed: NetworkRemoved = inventory.agent.send(routes::NETWORK_RM, &wanted).await?;
     output::line(&match removed.nodes.is_empty() {
         true => format!("removed {name}"),
         false => format!("removed {name} on {}", removed.nodes.join(", ")),

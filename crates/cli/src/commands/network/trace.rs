@@ -3,6 +3,7 @@
 use clap::Args;
 use wharfie_api::failure::Failure;
 use wharfie_api::network::{TraceNetwork, Traced};
+use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::output::table::Table;
@@ -46,7 +47,7 @@ impl Trace {
             protocol: self.protocol.clone(),
             port: self.port,
         };
-        let traced: Traced = agent.post_json("/v1/networks/trace", &wanted).await?;
+        let traced: Traced = agent.send(routes::NETWORK_TRACE, &wanted).await?;
         match self.format {
             Listing::Json => {
                 let text = serde_json::to_string(&traced);

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Labels, Node as Member, NodeState};
 
 use crate::context::Context;
@@ -144,10 +145,8 @@ async fn drain(agent: &Client, names: &[String], drained: bool) -> Result<(), Fa
     // Change nothing unless all of them exist.
     let found = names.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
     for node in found.collect::<Result<Vec<_>, _>>()? {
-        let path = format!("/v1/nodes/{}/drain", node.id);
-        let () = agent
-            .post_json(&path, &wharfie_api::Drain { drained })
-            .await?;
+        let route = routes::NODE_DRAIN.at([&node.id]);
+        agent.send(route, &wharfie_api::Drain { drained }).await?;
         output::say(&match drained {
             true => format!(
                 "Draining {}: its tasks move to other nodes where possible",
@@ -167,7 +166,7 @@ async fn drain(agent: &Client, names: &[String], drained: bool) -> Result<(), Fa
 
 /// Gets the nodes from the agent.
 pub(super) async fn nodes(agent: &Client) -> Result<Vec<Member>, Failure> {
-    agent.get("/v1/nodes").await
+    agent.call(routes::NODE_LS).await
 }
 
 impl Ls {
@@ -273,8 +272,8 @@ impl Label {
         }
         let nodes = nodes(agent).await?;
         let node = wharfie_api::nodes::find(&nodes, &self.node)?;
-        let path = format!("/v1/nodes/{}", node.id);
-        let _: Value = agent.post_json(&path, &Labels { labels }).await?;
+        let route = routes::NODE_LABEL.at([&node.id]);
+        agent.send(route, &Labels { labels }).await?;
         Ok(())
     }
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use serde_json::Value;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::{Client, DrainedTask, Node, TiedVolume};
 use wharfie_core::report::AnonymousVolumes;
 
@@ -29,7 +29,7 @@ pub(super) struct Rm {
 
 /// The tasks that cannot leave a node, each with the reason.
 pub(super) async fn staying_tasks(agent: &Client, node: &Node) -> Result<Vec<String>, Failure> {
-    let tasks: Vec<DrainedTask> = agent.get(&format!("/v1/nodes/{}/drain", node.id)).await?;
+    let tasks: Vec<DrainedTask> = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
     let staying = tasks.into_iter().filter(|task| !task.placement.moves);
     let lines = staying.map(|DrainedTask { stack, placement }| {
         // The reason is the one for a drained node, also before a removal.
@@ -83,7 +83,7 @@ impl Rm {
             .map(|n| wharfie_api::nodes::find(&nodes, n));
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let remaining: Vec<&Node> = nodes.iter().filter(|n| !found.contains(n)).collect();
-        let tied: Vec<TiedVolume> = agent.get("/v1/volumes").await?;
+        let tied: Vec<TiedVolume> = agent.call(routes::VOLUME_LS).await?;
         let mut has_data = false;
         // The agent refuses to remove itself.
         for node in found.iter().filter(|node| !node.me) {
@@ -107,7 +107,7 @@ impl Rm {
             ));
         }
         for node in found {
-            let _: Value = agent.delete(&format!("/v1/nodes/{}", node.id)).await?;
+            agent.call(routes::NODE_RM.at([&node.id])).await?;
             output::say(&match node.may_answer() {
                 true => format!(
                     "Removed {}: its containers keep running there, outside the cluster",

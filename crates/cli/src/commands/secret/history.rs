@@ -4,10 +4,10 @@ use clap::Args;
 use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{RollBackSecret, SecretVersion};
 use wharfie_core::secrets::Kind;
 
-use super::path;
 use crate::context::Context;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
@@ -40,8 +40,9 @@ pub(crate) struct Rollback {
 
 impl History {
     pub(super) async fn run(&self, kind: Kind, agent: &Client) -> Result<(), Failure> {
-        let versions: Vec<SecretVersion> =
-            agent.post_json(&path(kind, "/history"), &self.name).await?;
+        let versions: Vec<SecretVersion> = agent
+            .send(routes::SECRET_HISTORY.at([kind.word()]), &self.name)
+            .await?;
         if self.format == Listing::Json {
             return Ok(output::json(&serde_json::json!(versions))?);
         }
@@ -82,6 +83,8 @@ impl Rollback {
             name: self.name.clone(),
             to: self.to.clone(),
         };
-        agent.post_json(&path(kind, "/rollback"), &request).await
+        agent
+            .send(routes::SECRET_ROLLBACK.at([kind.word()]), &request)
+            .await
     }
 }

@@ -3,6 +3,7 @@
 use clap::Args;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{self, RecoveryKey, Rotated};
 
 use crate::commands::backup::read_key;
@@ -41,9 +42,7 @@ impl CreateRecoveryKey {
         let request = secrets::CreateRecoveryKey {
             replace: self.replace,
         };
-        let made: RecoveryKey = agent
-            .post_json("/v1/secrets/recovery-key", &request)
-            .await?;
+        let made: RecoveryKey = agent.send(routes::SECRET_RECOVERY_KEY, &request).await?;
         output::line(&made.key)
     }
 }
@@ -51,7 +50,7 @@ impl CreateRecoveryKey {
 impl Recover {
     pub(super) async fn run(&self, agent: &Client) -> Result<(), Failure> {
         let key = read_key(&self.key)?;
-        let count: usize = agent.post_json("/v1/secrets/recover", &key).await?;
+        let count: usize = agent.send(routes::SECRET_RECOVER, &key).await?;
         output::say(&match count {
             0 => "nothing to recover: this node can decrypt everything".to_owned(),
             1 => "recovered 1 secret or config".to_owned(),
@@ -64,7 +63,7 @@ impl Recover {
 impl RotateKeys {
     pub(super) async fn run(&self, agent: &Client) -> Result<(), Failure> {
         let request = secrets::RotateKeys::default();
-        let rotated: Rotated = agent.post_json("/v1/secrets/rotate", &request).await?;
+        let rotated: Rotated = agent.send(routes::SECRET_ROTATE_KEYS, &request).await?;
         output::say(&format!("{} encrypted again", rotated.count));
         match rotated.left.first() {
             None => Ok(()),

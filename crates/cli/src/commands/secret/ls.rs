@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use wharfie_api::Client;
 use wharfie_api::bytes;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::SecretInfo;
 use wharfie_core::secrets::Kind;
 
-use super::path;
 use crate::output::table::Table;
 use crate::output::{self, Listing};
 
@@ -59,7 +59,7 @@ impl Ls {
     }
 
     pub(super) async fn run(&self, kind: Kind, agent: &Client) -> Result<(), Failure> {
-        let infos: Vec<SecretInfo> = agent.get(&path(kind, "")).await?;
+        let infos: Vec<SecretInfo> = agent.call(routes::SECRET_LS.at([kind.word()])).await?;
         if self.quiet {
             return Ok(output::lines(infos.iter().map(|i| &i.name))?);
         }
@@ -82,7 +82,7 @@ impl Ls {
 
 impl Inspect {
     pub(super) async fn run(&self, kind: Kind, agent: &Client) -> Result<(), Failure> {
-        let infos: Vec<SecretInfo> = agent.get(&path(kind, "")).await?;
+        let infos: Vec<SecretInfo> = agent.call(routes::SECRET_LS.at([kind.word()])).await?;
         let mut found = Vec::new();
         for name in &self.names {
             let info = infos.iter().find(|i| i.name == *name).ok_or_else(|| {

@@ -8,6 +8,7 @@ mod put;
 use clap::{Args, Subcommand};
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::RemoveSecrets;
 use wharfie_core::secrets::Kind;
 
@@ -106,11 +107,8 @@ impl Rm {
             names: self.names.clone(),
             force: self.force,
         };
-        agent.post_json(&path(kind, "/remove"), &request).await
+        agent
+            .send(routes::SECRET_RM.at([kind.word()]), &request)
+            .await
     }
-}
-
-/// A path of the agent's API.
-fn path(kind: Kind, rest: &str) -> String {
-    format!("/v1/secrets/{}{rest}", kind.word())
 }

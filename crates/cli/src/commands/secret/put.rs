@@ -7,10 +7,10 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::Args;
 use wharfie_api::Client;
 use wharfie_api::failure::Failure;
+use wharfie_api::routes;
 use wharfie_api::secrets::{PutReply, PutSecret};
 use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 
-use super::path;
 use crate::context::Context;
 use crate::control::Control;
 use crate::control::near_miss;
@@ -135,7 +135,9 @@ impl Create {
             // Secrets come before the first `up`, which would start the agent.
             Control::acting(context).await?;
         }
-        let _: PutReply = agent.post_json(&path(kind, ""), &request).await?;
+        agent
+            .send(routes::SECRET_PUT.at([kind.word()]), &request)
+            .await?;
         // Like docker, which prints the id.
         output::line(&self.name)
     }
@@ -161,7 +163,9 @@ impl Set {
                 self.name
             )])?);
         }
-        let reply: PutReply = agent.post_json(&path(kind, ""), &request).await?;
+        let reply: PutReply = agent
+            .send(routes::SECRET_PUT.at([kind.word()]), &request)
+            .await?;
         match reply.changed {
             true => output::line(&self.name),
             false => {

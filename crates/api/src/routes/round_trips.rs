@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use schemars::SchemaGenerator;
+use schemars::{JsonSchema, SchemaGenerator};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
-
-use super::route::Message;
 
 const SAMPLES: usize = 200;
 /// Schemas that only outline a type of another crate.
@@ -22,7 +22,7 @@ pub(super) struct MessageType {
 }
 
 impl MessageType {
-    pub(super) fn of<T: Message>() -> Self {
+    pub(super) fn of<T: JsonSchema + Serialize + DeserializeOwned>() -> Self {
         Self {
             name: std::any::type_name::<T>(),
             schema: || {
@@ -167,8 +167,8 @@ fn check(message: &MessageType) -> Result<(), String> {
 
 #[test]
 fn every_message_of_the_api_survives_a_round_trip() {
-    let messages = super::table::routes().flat_map(|route| &route.messages);
-    let messages: BTreeMap<&str, &MessageType> = messages.map(|m| (m.name, m)).collect();
+    let messages = super::table::message_types();
+    let messages: BTreeMap<&str, &MessageType> = messages.iter().map(|m| (m.name, m)).collect();
     assert!(messages.len() > 80, "only {} types", messages.len());
     let failures = messages
         .iter()

@@ -1,0 +1,251 @@
+//! What the agent needs to know of a route, to check its calls and to describe it.
+
+use schemars::{JsonSchema, Schema, SchemaGenerator};
+
+use super::Method;
+
+/// Makes the schema of a type.
+pub type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
+
+/// Who may call a route, besides admins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Need {
+    /// Everybody, without a login.
+    Public,
+    /// Every user. The answer has only what the user sees.
+    Login,
+    /// Every operator.
+    Operator,
+    /// Users who see the stack in the path.
+    See,
+    /// Operators who own the stack in the path.
+    Change,
+    /// The same, or any operator for an unused name. The project in the body must be confined.
+    Deploy(Payload),
+    /// Operators who own the stack, if the version that a rollback would restore is confined.
+    Rollout,
+    /// Operators who own the stacks of the secrets in the body.
+    Secrets,
+    /// Operators who own the stack of the project in the body, if that is confined.
+    OneOff,
+    /// Every operator, unless the copy changes which build an image of other owners is.
+    Fetch,
+    /// Operators who own the stack of the service in the query.
+    Connect,
+    /// Every user for the Engine, which is then behind the checks of Docker's API.
+    NodeService,
+    /// Nobody else.
+    Admin,
+    /// Nobody else. Nodes call it, and the document leaves it out.
+    Node,
+}
+
+/// The type of a body that has a project.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Payload {
+    /// A change of a stack.
+    Request,
+    /// A project.
+    Definition,
+    /// A desired state.
+    Stack,
+}
+
+impl Need {
+    /// The weakest role that may succeed; `none` if no login is needed.
+    #[must_use]
+    pub fn role(self) -> &'static str {
+        match self {
+            Self::Public => "none",
+            Self::Login | Self::See | Self::NodeService => "viewer",
+            Self::Admin | Self::Node => "admin",
+            _ => "operator",
+        }
+    }
+}
+
+/// The body of a successful answer.
+#[derive(Debug, Clone, Copy)]
+pub enum Answer {
+    /// A JSON value.
+    Json(MakeSchema),
+    /// A JSON array, in pages if the client asks.
+    List(MakeSchema),
+    /// A stream or text of this media type, with the schema of each of its items.
+    Other(&'static str, MakeSchema),
+    /// Status 202 without a body.
+    Accepted,
+    /// The connection becomes a stream of bytes.
+    Upgrade,
+}
+
+/// What reduces an answer about the whole cluster to what a user sees.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Filter {
+    /// The user sees no item.
+    Nothing,
+    /// The `name` of each item begins with its stack.
+    ByName,
+    /// Each item has a `stack`.
+    ByStack,
+    /// The agent's notes are for admins.
+    Info,
+    /// Reports keep what they say about the host, and the containers of visible stacks.
+    Nodes,
+    /// Each alarm names its job.
+    JobAlarms,
+    /// Secrets of visible stacks.
+    Secrets,
+    /// Networks of visible stacks.
+    Networks,
+    /// LAN addresses of visible stacks.
+    Director,
+    /// Routes of visible stacks.
+    Ingress,
+}
+
+/// The stored object whose revision is the `ETag` of a route. The parameter `name` says which one of several.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[expect(missing_docs, reason = "each is named like its object")]
+pub enum Versioned {
+    Stack,
+    Template,
+    DirectorSettings,
+    IngressSettings,
+    AddedRoute,
+    Ambassador,
+    User,
+    Socket,
+    Owner,
+}
+
+/// All that is declared of a route, with schemas in place of types.
+#[derive(Debug, Clone, Copy)]
+pub struct RouteSpec {
+    /// The method.
+    pub method: Method,
+    /// The path, with parameters written as `{name}`.
+    pub path: &'static str,
+    /// Name in the audit trail and, with hyphens, in the document.
+    pub action: &'static str,
+    /// Its purpose, in one line.
+    pub summary: &'static str,
+    /// Who may call it.
+    pub need: Need,
+    /// Whether it changes something, and so takes an `Idempotency-Key`.
+    pub changes: bool,
+    /// Whether the audit trail has its calls. It has all refused ones.
+    pub audited: bool,
+    /// The query, if it takes one.
+    pub query: Option<MakeSchema>,
+    /// The body, if it takes one.
+    pub body: Option<MakeSchema>,
+    /// The body of a successful answer.
+    pub answer: Answer,
+    /// What users other than admins see of the answer. All of it, if there is no filter.
+    pub filter: Option<Filter>,
+    /// The object that `If-Match` refers to.
+    pub versioned: Option<Versioned>,
+}
+
+fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
+    generator.subschema_for::<T>()
+}
+
+impl Answer {
+    pub(super) const fn json<T: JsonSchema>() -> Self {
+        Self::Json(schema::<T>)
+    }
+
+    pub(super) const fn list<T: JsonSchema>() -> Self {
+        Self::List(schema::<Vec<T>>)
+    }
+
+    pub(super) const fn lines<T: JsonSchema>() -> Self {
+        Self::Other("application/x-ndjson", schema::<T>)
+    }
+
+    pub(super) const fn events<T: JsonSchema>() -> Self {
+        Self::Other("text/event-stream", schema::<T>)
+    }
+
+    pub(super) const fn text() -> Self {
+        Self::Other("text/plain", schema::<String>)
+    }
+
+    pub(super) const fn accepted() -> Self {
+        Self::Accepted
+    }
+
+    pub(super) const fn upgrade() -> Self {
+        Self::Upgrade
+    }
+
+    /// The document leaves out routes between nodes, so the schema does not matter.
+    pub(super) const fn private() -> Self {
+        Self::json::<serde_json::Value>()
+    }
+}
+
+impl RouteSpec {
+    /// A route for admins.
+    pub(super) const fn new(
+        method: Method,
+        path: &'static str,
+        action: &'static str,
+        summary: &'static str,
+        answer: Answer,
+    ) -> Self {
+        let changes = !matches!(method, Method::Get);
+        Self {
+            method,
+            path,
+            action,
+            summary: summary.trim_ascii(),
+            need: Need::Admin,
+            changes,
+            audited: changes,
+            query: None,
+            body: None,
+            answer,
+            filter: None,
+            versioned: None,
+        }
+    }
+
+    pub(super) const fn query<T: JsonSchema>(mut self) -> Self {
+        self.query = Some(T::json_schema);
+        self
+    }
+
+    pub(super) const fn body<T: JsonSchema>(mut self) -> Self {
+        self.body = Some(schema::<T>);
+        self
+    }
+
+    pub(super) const fn needs(mut self, need: Need) -> Self {
+        self.need = need;
+        self
+    }
+
+    /// For every user, with an answer that `filter` reduces to what the user sees.
+    pub(super) const fn filtered(mut self, filter: Filter) -> Self {
+        self.filter = Some(filter);
+        self.needs(Need::Login)
+    }
+
+    pub(super) const fn read_only(mut self) -> Self {
+        (self.changes, self.audited) = (false, false);
+        self
+    }
+
+    pub(super) const fn audited(mut self) -> Self {
+        self.audited = true;
+        self
+    }
+
+    pub(super) const fn versioned(mut self, object: Versioned) -> Self {
+        self.versioned = Some(object);
+        self
+    }
+}

@@ -1,0 +1,408 @@
+//! All routes. A route is for admins unless it says otherwise.
+//!
+//! ```text
+//! /// Summary
+//! NAME: Method "/path" [Query] (Body) -> form(Reply) = "action" .rules(…);
+//! ```
+//!
+//! `Type as StandIn` names the schema of a type that has none. The forms are the constructors of [`Answer`], and the
+//! rules are methods of [`RouteSpec`].
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+use serde_json::{Map, Value};
+use wharfie_access::Principal;
+use wharfie_access::directory::Socket;
+use wharfie_core::Stack;
+use wharfie_core::desired::Definition;
+use wharfie_core::ingress::Route as HttpRoute;
+use wharfie_core::ingress::ambassador::Ambassador;
+use wharfie_core::network::CleanupReport;
+
+#[cfg(test)]
+use super::round_trips::MessageType;
+use super::route::count_params;
+use super::spec::Need::{Change, Connect, Deploy, Login, NodeService, Operator, Secrets, See};
+use super::{
+    Answer, Filter, Lines, Method, Need, NoBody, NoQuery, OnNode, Opaque, Payload, Route,
+    RouteSpec, Upgrade, Versioned,
+};
+use crate::access::*;
+use crate::director::{DirectorSettings, DirectorTable, SetDirector};
+use crate::dns::*;
+use crate::ingress::{
+    AllowHost, CertifiedName, CheckRoutes, ConnectTo, ExplainUrl, ImportedCertificate,
+    IngressStatus, LabelNote, RouteFinding, SetIngress,
+};
+use crate::jobs::*;
+use crate::network::*;
+use crate::schema::Object;
+use crate::secrets::*;
+use crate::*;
+
+/// The first of some types.
+macro_rules! first {
+    ($first:ty $(, $other:ty)*) => {
+        $first
+    };
+}
+
+/// The type that a client gets for a form of answers.
+macro_rules! reply {
+    (json $value:ty) => { $value };
+    (list $item:ty) => { Vec<$item> };
+    (lines $message:ty) => { Lines<$message> };
+    (accepted) => { () };
+    (upgrade) => { Upgrade };
+    ($other:ident $($item:ty)?) => { Opaque };
+}
+
+macro_rules! routes {
+    ($($group:literal { $(
+        #[doc = $summary:literal]
+        $name:ident: $method:ident $path:literal $([$query:ty])? $(($body:ty $(as $body_schema:ty)?))?
+            -> $form:ident($($reply:ty $(as $reply_schema:ty)?)?)
+            = $action:literal $(.$rule:ident($($argument:expr)?))*;
+    )* })*) => {
+        $($(
+            #[doc = $summary]
+            pub const $name: Route<
+                reply!($form $($reply)?),
+                first!($($body,)? NoBody),
+                first!($($query,)? NoQuery),
+                { count_params($path) },
+            > = Route::new(Method::$method, Cow::Borrowed($path));
+        )*)*
+
+        /// The specifications of the routes, in groups with a name.
+        pub static GROUPS: &[(&str, &[RouteSpec])] = &[$(($group, &[$(
+            RouteSpec::new(
+                Method::$method,
+                $path,
+                $action,
+                $summary,
+                Answer::$form $(::<first!($($reply_schema,)? $reply)>)? (),
+            )
+            $(.query::<$query>())?
+            $(.body::<first!($($body_schema,)? $body)>())?
+            $(.$rule($($argument)?))*
+        ),*])),*];
+
+        /// The types of all bodies and answers.
+        #[cfg(test)]
+        pub(super) fn message_types() -> Vec<MessageType> {
+            vec![$($(
+                $(MessageType::of::<first!($($body_schema,)? $body)>(),)?
+                $(MessageType::of::<first!($($reply_schema,)? $reply)>(),)?
+            )*)*]
+        }
+    };
+}
+
+routes! {
+    "Nodes" {
+        /// This document
+        API_DESCRIBE: Get "/v1/openapi.json" -> json(Object) = "api describe" .needs(Login);
+        /// Version and state of the agent
+        AGENT_INFO: Get "/v1/info" -> json(Info) = "agent info" .filtered(Filter::Info);
+        /// Changes of nodes, stacks and containers; `Last-Event-ID` resumes
+        EVENTS: Get "/v1/events" -> events(Event) = "events" .needs(Login);
+        /// Changes made on this node that a concurrent change overwrote
+        LOST_LS: Get "/v1/lost" -> list(String) = "lost ls" .filtered(Filter::Nothing);
+        /// Reloads the settings; returns those that changed
+        AGENT_RELOAD: Post "/v1/reload" -> json(Vec<String>) = "agent reload";
+        /// Stops the agent; containers keep running
+        AGENT_STOP: Post "/v1/stop" -> accepted() = "agent stop";
+        /// Creates a token that admits one node
+        JOIN_TOKEN: Post "/v1/cluster/token" (TokenRequest) -> json(TokenReply) = "join token";
+        /// Joins the cluster of a token
+        JOIN: Post "/v1/cluster/join" (JoinRequest) -> json(Joined) = "join";
+        /// All nodes with their reports
+        NODE_LS: Get "/v1/nodes" -> list(Node) = "node ls" .filtered(Filter::Nodes);
+        /// Sets and removes labels
+        NODE_LABEL: Post "/v1/nodes/{node}" (Labels) -> json(Option<Node>) = "node label";
+        /// Removes a node from the cluster
+        NODE_RM: Delete "/v1/nodes/{node}" -> json(()) = "node rm";
+        /// Where the tasks of a node would run after a drain
+        NODE_DRAIN_PLAN: Get "/v1/nodes/{node}/drain" -> list(DrainedTask) = "node drain plan";
+        /// Moves all tasks off a node, or allows tasks again
+        NODE_DRAIN: Post "/v1/nodes/{node}/drain" (Drain) -> json(()) = "node drain";
+        /// A stream to the `engine` or `agent` of a node
+        NODE_CONNECT: Get "/v1/nodes/{node}/{service}" -> upgrade() = "node connect" .needs(NodeService);
+        /// Spreads tasks evenly
+        REBALANCE: Post "/v1/rebalance" (Rebalance) -> json(Vec<Moved>) = "rebalance";
+        /// All desired state, encrypted with the recovery key
+        BACKUP: Get "/v1/backup" -> json(String) = "backup" .audited();
+        /// Restores a backup
+        RESTORE: Post "/v1/restore" (Restore) -> json(Restored) = "restore";
+    }
+
+    "Stacks and jobs" {
+        /// All stacks
+        STACK_LS: Get "/v1/stacks" -> list(StackInfo) = "stack ls" .filtered(Filter::ByName);
+        /// One stack
+        STACK_INSPECT: Get "/v1/stacks/{name}" -> json(StackInfo) = "stack inspect" .needs(See).versioned(Versioned::Stack);
+        /// Changes a stack; the last line is `done` or `failed`
+        STACK_CHANGE: Post "/v1/stacks/{name}" (Request) -> lines(Message)
+            = "stack" .needs(Deploy(Payload::Request)).versioned(Versioned::Stack);
+        /// What a change would do on each node
+        STACK_PLAN: Post "/v1/stacks/{name}/plan" (Request) -> json(Planned)
+            = "stack plan" .needs(Deploy(Payload::Request)).read_only();
+        /// Where tasks would run, and why
+        STACK_PLACEMENT: Post "/v1/stacks/{name}/placement" (Option<Stack> as Option<Object>) -> json(Vec<Explained>)
+            = "stack placement" .needs(Deploy(Payload::Stack)).read_only();
+        /// Encrypts the secrets of a project
+        STACK_ENCRYPT: Post "/v1/stacks/{name}/secrets" (Definition as schema::Definition) -> json(ProtectedProject)
+            = "stack encrypt" .needs(Deploy(Payload::Definition)).read_only();
+        /// Labels of a project that have no effect, or close a route
+        STACK_ROUTES: Post "/v1/stacks/{name}/routes" (Definition as schema::Definition) -> json(Vec<LabelNote>)
+            = "stack routes" .needs(Deploy(Payload::Definition)).read_only();
+        /// The node with the local data of a service
+        STACK_DATA: Post "/v1/stacks/{name}/data" [DataOf] (Definition as schema::Definition) -> json(Option<String>)
+            = "stack data" .needs(Deploy(Payload::Definition)).read_only();
+        /// Versions of a stack, the latest first
+        STACK_HISTORY: Get "/v1/stacks/{name}/history" -> list(Version) = "stack history" .needs(See);
+        /// Exit codes and last lines of removed containers
+        STACK_PREVIOUS: Get "/v1/stacks/{name}/previous" [outcomes::OfService] -> json(outcomes::Outcomes)
+            = "stack previous" .needs(See);
+        /// Exit codes, health checks and last lines of failing containers
+        STACK_FAILURES: Get "/v1/stacks/{name}/failures" [outcomes::Within] -> json(outcomes::Outcomes)
+            = "stack failures" .needs(See);
+        /// The desired state, with the values of variables
+        STACK_DEFINITION: Get "/v1/stacks/{name}/definition" [OfVersion] -> json(Stack as Object)
+            = "stack definition" .needs(Change);
+        /// Progress of rollouts
+        ROLLOUT_STATUS: Get "/v1/stacks/{name}/rollout" -> list(Rollout) = "rollout status" .needs(See);
+        /// Pauses, resumes or undoes rollouts
+        ROLLOUT_CHANGE: Post "/v1/stacks/{name}/rollout" (RolloutChange) -> json(Vec<Rollout>)
+            = "rollout" .needs(Need::Rollout);
+        /// All jobs
+        JOB_LS: Get "/v1/jobs" -> list(JobInfo) = "job ls" .filtered(Filter::ByName);
+        /// Problems of jobs
+        JOB_ALARMS: Get "/v1/job-alarms" -> list(String) = "job alarms" .filtered(Filter::JobAlarms);
+        /// Runs of a job, the latest first
+        JOB_HISTORY: Get "/v1/jobs/{stack}/{name}" -> list(RunInfo) = "job history" .needs(See);
+        /// Runs, pauses, resumes or cancels a job
+        JOB_CHANGE: Post "/v1/jobs/{stack}/{name}" (JobRequest) -> json(Vec<String>) = "job" .needs(Change);
+        /// Output of a run
+        JOB_LOGS: Get "/v1/jobs/{stack}/{name}/logs" [WhichRun] -> json(Vec<TaskOutput>) = "job logs" .needs(See);
+        /// Templates of DockerMod requests
+        TEMPLATE_LS: Get "/v1/templates" -> list(TemplateInfo) = "template ls" .needs(Login);
+        /// One template
+        TEMPLATE_SHOW: Get "/v1/templates/{name}" -> json(Map<String, Value> as Object)
+            = "template show" .versioned(Versioned::Template);
+        /// Stores a template
+        TEMPLATE_PUT: Put "/v1/templates/{name}" (Map<String, Value> as Object) -> json(TemplateInfo)
+            = "template put" .versioned(Versioned::Template);
+        /// Removes a template
+        TEMPLATE_RM: Delete "/v1/templates/{name}" -> json(()) = "template rm" .versioned(Versioned::Template);
+    }
+
+    "Secrets, images and volumes" {
+        /// Names of all objects of the kind `secret` or `config`
+        SECRET_LS: Get "/v1/secrets/{kind}" -> list(SecretInfo) = "secret ls" .filtered(Filter::Secrets);
+        /// Creates or changes a secret or config
+        SECRET_PUT: Post "/v1/secrets/{kind}" (PutSecret) -> json(PutReply) = "secret put" .needs(Secrets);
+        /// Removes secrets or configs
+        SECRET_RM: Post "/v1/secrets/{kind}/remove" (RemoveSecrets) -> json(()) = "secret rm" .needs(Secrets);
+        /// Versions of a secret or config
+        SECRET_HISTORY: Post "/v1/secrets/{kind}/history" (String) -> json(Vec<SecretVersion>)
+            = "secret history" .needs(Secrets).read_only();
+        /// Restores an earlier version
+        SECRET_ROLLBACK: Post "/v1/secrets/{kind}/rollback" (RollBackSecret) -> json(()) = "secret rollback" .needs(Secrets);
+        /// Prepares the files for a one-off container
+        SECRET_PREPARE: Post "/v1/secrets/run" [OnNode] (FilesForContainer) -> json(Vec<PreparedFile>)
+            = "secret prepare" .needs(Need::OneOff);
+        /// Creates the recovery key
+        SECRET_RECOVERY_KEY: Post "/v1/secrets/recovery-key" (CreateRecoveryKey) -> json(RecoveryKey) = "secret recovery-key";
+        /// Recovers secrets with the recovery key
+        SECRET_RECOVER: Post "/v1/secrets/recover" (String) -> json(usize) = "secret recover";
+        /// Encrypts secrets and configs with new keys
+        SECRET_ROTATE_KEYS: Post "/v1/secrets/rotate" (RotateKeys) -> json(Rotated) = "secret rotate-keys";
+        /// Copies an image from other nodes
+        IMAGE_FETCH: Post "/v1/images/fetch" [OnNode] (FetchImage) -> lines(Fetching) = "image fetch" .needs(Need::Fetch);
+        /// Makes a node report its images now
+        IMAGE_REFRESH: Post "/v1/images/look" [OnNode] (()) -> json(()) = "image refresh" .needs(Operator).read_only();
+        /// Removes an image from a node
+        IMAGE_RM: Post "/v1/images/remove" [OnNode] (RemoveImage) -> json(ImagesRemoved) = "image rm";
+        /// Removes unused images from a node
+        IMAGE_PRUNE: Post "/v1/images/prune" [OnNode] (PruneImages) -> json(ImagesRemoved) = "image prune";
+        /// Local volumes of stacks, and their nodes
+        VOLUME_LS: Get "/v1/volumes" -> list(TiedVolume) = "volume ls" .filtered(Filter::ByStack);
+        /// Moves volumes and their tasks to another node
+        VOLUME_MOVE: Post "/v1/volumes/move" [OnNode] (MoveVolumes) -> lines(Moving) = "volume move";
+        /// Removes a volume from a node
+        VOLUME_RM: Post "/v1/volumes/remove" [OnNode] (RemoveVolume) -> json(()) = "volume rm";
+        /// Forgets on which node a volume is
+        VOLUME_FORGET: Post "/v1/volumes/forget" (RemoveVolume) -> json(()) = "volume forget";
+    }
+
+    "Networks and names" {
+        /// Networks that span nodes
+        NETWORK_LS: Get "/v1/networks" -> list(NetworkInfo) = "network ls" .filtered(Filter::Networks);
+        /// Creates a network
+        NETWORK_CREATE: Post "/v1/networks" (CreateNetwork) -> json(NetworkInfo) = "network create";
+        /// Removes a network from all nodes
+        NETWORK_RM: Post "/v1/networks/remove" (RemoveNetwork) -> json(NetworkRemoved) = "network rm";
+        /// Removes a network from one Engine
+        NETWORK_RM_LOCAL: Post "/v1/networks/drop" [OnNode] (RemoveNetwork) -> json(bool) = "network rm local";
+        /// Removes unused networks from a node
+        NETWORK_PRUNE: Post "/v1/networks/prune" [OnNode] (PruneNetworks) -> json(CleanupReport as Object) = "network prune";
+        /// Why one service can or cannot reach another
+        NETWORK_TRACE: Post "/v1/networks/trace" (TraceNetwork) -> json(Traced) = "network trace" .read_only();
+        /// Starts a one-off container behind its firewall
+        FIREWALL_START: Post "/v1/networks/start" [OnNode] (StartFirewalled) -> json(()) = "firewall start";
+        /// Packets that matched each firewall rule
+        FIREWALL_COUNTERS: Post "/v1/networks/drops" [OnNode] (FirewallLogRequest) -> json(Vec<RuleHits>)
+            = "firewall counters" .read_only();
+        /// Packets that firewalls drop
+        FIREWALL_FOLLOW: Post "/v1/networks/drops/follow" [OnNode] (FirewallLogRequest) -> lines(DroppedPacket)
+            = "firewall follow" .read_only();
+        /// A stream to a port of a service
+        FORWARD: Get "/v1/connect" [ConnectTo] -> upgrade() = "forward" .needs(Connect).audited();
+        /// Records of the zone
+        DNS_LS: Get "/v1/dns" -> json(ZoneInfo) = "dns ls";
+        /// The zone as a zone file
+        DNS_EXPORT: Get "/v1/dns/export" -> json(String) = "dns export";
+        /// Adds records
+        DNS_ADD: Post "/v1/dns/add" (AddRecord) -> json(Edited) = "dns add";
+        /// Removes records
+        DNS_RM: Post "/v1/dns/remove" (RemoveRecord) -> json(Edited) = "dns rm";
+        /// Adds the records of a zone file
+        DNS_IMPORT: Post "/v1/dns/import" (ImportRecords) -> json(Edited) = "dns import";
+        /// Checks the delegation of the zone
+        DNS_CHECK: Post "/v1/dns/check" (CheckZone) -> json(Checked) = "dns check" .read_only();
+        /// Settings of LAN addresses and the zone
+        DIRECTOR_SHOW: Get "/v1/director" -> json(DirectorSettings as Option<Object>)
+            = "director show" .versioned(Versioned::DirectorSettings);
+        /// Changes the director's settings; returns warnings
+        DIRECTOR_INIT: Put "/v1/director" (SetDirector) -> json(Vec<String>)
+            = "director init" .versioned(Versioned::DirectorSettings);
+        /// Deletes the director's settings; counts released addresses
+        DIRECTOR_RELEASE: Delete "/v1/director" -> json(usize) = "director release" .versioned(Versioned::DirectorSettings);
+        /// LAN addresses and their services
+        DIRECTOR_STATUS: Get "/v1/director/table" -> json(DirectorTable) = "director status" .filtered(Filter::Director);
+        /// Services that publish no port
+        DIRECTOR_UNPUBLISHED: Get "/v1/director/unpublished" -> list(String) = "director unpublished";
+        /// Settings and routes of the proxy
+        INGRESS_LS: Get "/v1/ingress" -> json(IngressStatus)
+            = "ingress ls" .filtered(Filter::Ingress).versioned(Versioned::IngressSettings);
+        /// Changes the proxy's settings
+        INGRESS_INIT: Put "/v1/ingress" (SetIngress) -> json(()) = "ingress init" .versioned(Versioned::IngressSettings);
+        /// Deletes the proxy's settings
+        INGRESS_RELEASE: Delete "/v1/ingress" -> json(()) = "ingress release" .versioned(Versioned::IngressSettings);
+        /// Connects from every node to the tasks behind routes, and checks certificates
+        INGRESS_CHECK: Get "/v1/ingress/check" [CheckRoutes] -> json(Vec<RouteFinding>)
+            = "ingress check" .filtered(Filter::ByStack);
+        /// Which route serves a URL
+        INGRESS_EXPLAIN: Get "/v1/ingress/explain" [ExplainUrl] -> json(ingress::Explained) = "ingress explain";
+        /// Lets a stack use a host name of another owner, or ends that
+        INGRESS_ALLOW: Post "/v1/ingress/hosts" (AllowHost) -> json(()) = "ingress allow";
+        /// Root certificate of the cluster's own authority
+        INGRESS_CA: Get "/v1/ingress/root" -> json(String) = "ingress ca" .needs(Login);
+        /// Orders new certificates for these names
+        INGRESS_RENEW: Post "/v1/ingress/renew" (Vec<String>) -> json(()) = "ingress renew";
+        /// Names that have a certificate, and its expiry
+        INGRESS_CERTIFICATES: Get "/v1/ingress/certificates" -> list(CertifiedName) = "ingress certificates";
+        /// Stores certificates
+        INGRESS_IMPORT: Post "/v1/ingress/certificates" (Vec<ImportedCertificate>) -> json(()) = "ingress import";
+        /// Stores a route
+        INGRESS_ADD: Put "/v1/ingress/routes/{name}" (HttpRoute as Object) -> json(())
+            = "ingress add" .versioned(Versioned::AddedRoute);
+        /// Removes a route
+        INGRESS_RM: Delete "/v1/ingress/routes/{name}" -> json(()) = "ingress rm" .versioned(Versioned::AddedRoute);
+        /// All ambassadors, by name
+        AMBASSADOR_LS: Get "/v1/ambassadors" -> json(BTreeMap<String, Ambassador> as Object) = "ambassador ls";
+        /// Stores an ambassador
+        AMBASSADOR_SET: Put "/v1/ambassadors/{name}" (Ambassador as Object) -> json(())
+            = "ambassador set" .versioned(Versioned::Ambassador);
+        /// Removes an ambassador
+        AMBASSADOR_RM: Delete "/v1/ambassadors/{name}" -> json(()) = "ambassador rm" .versioned(Versioned::Ambassador);
+    }
+
+    "Access" {
+        /// The authenticated user
+        WHOAMI: Get "/v1/whoami" -> json(Principal) = "whoami" .needs(Login);
+        /// All users
+        USER_LS: Get "/v1/users" -> list(UserInfo) = "user ls";
+        /// Creates a user
+        USER_ADD: Post "/v1/users" (NewUser) -> json(()) = "user add";
+        /// One user
+        USER_INSPECT: Get "/v1/users/{name}" -> json(UserInfo) = "user inspect" .versioned(Versioned::User);
+        /// Changes role and teams
+        USER_SET: Post "/v1/users/{name}" (ChangeUser) -> json(()) = "user set" .versioned(Versioned::User);
+        /// Removes a user with all credentials
+        USER_RM: Delete "/v1/users/{name}" [RevokeQuery] -> json(Option<Revoked>) = "user rm" .versioned(Versioned::User);
+        /// Sets or removes the password for the dashboard
+        USER_PASSWORD: Put "/v1/users/{name}/password" (SetPassword) -> json(()) = "user password";
+        /// Creates a one-time link to the dashboard
+        DASHBOARD_LINK: Post "/v1/sessions" (NewLink) -> json(IssuedLink) = "dashboard link";
+        /// Ends the sessions of all browsers; returns their number
+        DASHBOARD_LOG_OUT_ALL: Delete "/v1/sessions" -> json(usize) = "dashboard log-out-all";
+        /// Tokens and client certificates: the user's own, or all for admins
+        TOKEN_LS: Get "/v1/tokens" -> list(CredentialInfo) = "token ls" .needs(Login);
+        /// Creates a token or client certificate
+        TOKEN_CREATE: Post "/v1/tokens" (NewCredential) -> json(IssuedCredential) = "token create";
+        /// Revokes a credential: the user's own, or any for admins
+        TOKEN_REVOKE: Delete "/v1/tokens/{id}" [RevokeQuery] -> json(Option<Revoked>) = "token revoke" .needs(Login);
+        /// Restricted Docker sockets
+        SOCKET_LS: Get "/v1/sockets" -> list(SocketInfo) = "socket ls";
+        /// Creates or changes a socket on every node
+        SOCKET_CREATE: Put "/v1/sockets/{name}" (Socket) -> json(SocketInfo) = "socket create" .versioned(Versioned::Socket);
+        /// Removes a socket
+        SOCKET_RM: Delete "/v1/sockets/{name}" -> json(()) = "socket rm" .versioned(Versioned::Socket);
+        /// Owners of stacks
+        OWNER_LS: Get "/v1/owners" -> list(OwnerInfo) = "owner ls" .filtered(Filter::ByStack);
+        /// The owner of a stack
+        OWNER_INSPECT: Get "/v1/owners/{name}" -> json(OwnerInfo) = "owner inspect" .needs(See).versioned(Versioned::Owner);
+        /// Changes the owner or the visibility of a stack
+        OWNER_SET: Post "/v1/owners/{name}" (ChangeOwner) -> json(()) = "owner set" .needs(Change).versioned(Versioned::Owner);
+        /// Public keys for the tokens of tasks (RFC 7517)
+        IDENTITY_KEYS: Get "/v1/identity/keys" -> json(Object) = "identity keys" .needs(Need::Public);
+        /// OpenID Connect discovery document
+        IDENTITY_CONFIGURATION: Get "/.well-known/openid-configuration" -> json(Object)
+            = "identity configuration" .needs(Need::Public);
+        /// The audit trail of all nodes
+        AUDIT: Get "/v1/audit" [AuditQuery] -> json(AuditTrail) = "audit";
+    }
+
+    "Metrics" {
+        /// Metrics of a node, for Prometheus
+        METRICS: Get "/metrics" [usage::OfNode] -> text() = "metrics" .needs(Login);
+        /// Targets for Prometheus' HTTP discovery
+        DISCOVER: Get "/sd" [usage::Discover] -> json(Vec<Object>) = "discover" .needs(Login);
+        /// Usage of all nodes and their containers
+        USAGE: Get "/v1/usage" [usage::OfNode] -> list(usage::NodeUsage) = "usage" .needs(Login);
+        /// Usage of hosts or containers in the last hour
+        USAGE_HISTORY: Get "/v1/usage/history" [usage::HistoryQuery] -> list(usage::NodeHistory)
+            = "usage history" .needs(Login);
+    }
+
+    "Between nodes" {
+        /// Performs a node's part of a change
+        STACK_SHARE: Post "/v1/stacks/{name}/share" -> private() = "node request" .needs(Need::Node);
+        /// Encrypts the key of a content for more nodes
+        SECRET_SHARE: Post "/v1/secrets/share" -> private() = "node request" .needs(Need::Node);
+        /// Compares a content that the caller cannot decrypt
+        SECRET_COMPARE: Post "/v1/secrets/compare" -> private() = "node request" .needs(Need::Node);
+        /// Votes on a run
+        JOB_BALLOT: Post "/v1/job-ballots" -> private() = "node request" .needs(Need::Node);
+        /// Output of a task on this node
+        JOB_OUTPUT: Post "/v1/job-output" -> private() = "node request" .needs(Need::Node);
+        /// Failed and removed containers of this node
+        OUTCOMES: Post "/v1/outcomes" -> private() = "node request" .needs(Need::Node);
+        /// Connects to the tasks behind routes from this node
+        INGRESS_PROBE: Post "/v1/ingress/probe" -> private() = "node request" .needs(Need::Node);
+        /// Who has a port on this node
+        INGRESS_PORTS: Post "/v1/ingress/ports" -> private() = "node request" .needs(Need::Node);
+        /// Whether services that may sleep are in use
+        INGRESS_USAGE: Post "/v1/ingress/usage" -> private() = "node request" .needs(Need::Node);
+        /// The ports at which a container listens
+        NETWORK_LISTENERS: Post "/v1/networks/listeners" -> private() = "node request" .needs(Need::Node);
+        /// Tests the way to another node
+        NETWORK_PROBE: Post "/v1/networks/probe" -> private() = "node request" .needs(Need::Node);
+        /// The audit trail of this node
+        AUDIT_LOCAL: Post "/v1/audit/local" -> private() = "node request" .needs(Need::Node);
+    }
+}

@@ -15,7 +15,7 @@ use wharfie_core::network::interest::Interest;
 use wharfie_core::network::{
     self, DefaultGateways, NetworkSnapshot, Node, NodeContainer, StaticAddresses,
 };
-use wharfie_core::report::ReportedContainer;
+use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Stack, State};
 
@@ -208,16 +208,22 @@ impl NetworkManager {
         let me = self.context.nodes.id();
         let director = self.context.cache.director();
         let lan_addresses = director.given();
-        let encryption = members.iter().filter_map(|node| {
-            let reported = self.context.nodes.report_of(node)?.encryption.clone()?;
+        // Each report is read once. One that arrived between two reads would show a node that is heard and cannot
+        // encrypt, and packets to it would go in clear text.
+        let reports = members.iter().map(|n| (n, self.context.nodes.report_of(n)));
+        let reports: Vec<_> = reports.collect();
+        let encryption = reports.iter().filter_map(|(node, report)| {
+            let reported = report.as_ref()?.encryption.clone()?;
             Some((node.id.clone(), reported))
         });
         let mut encryption: BTreeMap<String, Encryption> = encryption.collect();
         // This node's own report may be out of date.
         encryption.insert(me.clone(), self.own_encryption());
-        let remaining = members.iter().filter(|n| n.state != NodeState::Removed);
+        let remaining = reports
+            .iter()
+            .filter(|(n, _)| n.state != NodeState::Removed);
         let mut nodes: Vec<Node> = remaining
-            .map(|n| self.observed_node(n, &lan_addresses))
+            .map(|(n, report)| self.observed_node(n, report.as_deref(), &lan_addresses))
             .collect();
         let objects = self.context.cache.networks();
         // A node that has just rejoined may not know yet where its tasks were moved.
@@ -267,9 +273,12 @@ impl NetworkManager {
 
     /// A node with its reported state. `lan_addresses` are addresses of services, which a node's device has
     /// while the node holds them.
-    fn observed_node(&self, node: &wharfie_api::Node, lan_addresses: &BTreeSet<IpAddr>) -> Node {
-        let report = self.context.nodes.report_of(node);
-        let report = report.as_deref();
+    fn observed_node(
+        &self,
+        node: &wharfie_api::Node,
+        report: Option<&Report>,
+        lan_addresses: &BTreeSet<IpAddr>,
+    ) -> Node {
         // A node reports the address that it sends from, so the other nodes send to the same one.
         let underlay = report.and_then(|r| r.underlay);
         let containers = report.map(|r| r.containers.iter().map(node_container).collect());
@@ -319,5 +328,27 @@ pub(super) fn node_container(c: &ReportedContainer) -> NodeContainer {
             .iter()
             .map(|(n, a)| (n.clone(), *a))
             .collect::<BTreeMap<_, _>>(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::testing::{Cluster, wait_until};
+
+    #[tokio::test]
+    async fn a_node_is_heard_together_with_its_encryption() {
+        let cluster = Cluster::start(&["alpha", "beta"]).await;
+        let networks = &cluster.members[0].agent.networks;
+        let of_beta = || {
+            let state = networks.state();
+            let heard = state.nodes().any(|n| n.id == "beta-id" && n.heard);
+            (heard, state.encryption.contains_key("beta-id"))
+        };
+        wait_until(|| of_beta() == (true, true)).await;
+        for reads in 1..=4 {
+            cluster.net.hide_reports(reads);
+            let (heard, has_encryption) = of_beta();
+            assert_eq!(heard, has_encryption, "it arrives after {reads} reads");
+        }
     }
 }

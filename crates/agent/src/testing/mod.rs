@@ -29,6 +29,8 @@ pub struct TestNetwork {
     agents: Mutex<BTreeMap<String, Weak<Nodes>>>,
     /// Ids of nodes that accept connections and never answer.
     silent: Mutex<Vec<String>>,
+    /// Number of further reads that find no report.
+    hidden_reads: Mutex<usize>,
     /// The reports that nodes have published, in order.
     pub(crate) published: Mutex<Vec<Report>>,
 }
@@ -40,6 +42,11 @@ impl TestNetwork {
         let node = nodes.iter_mut().find(|n| n.name == name).unwrap();
         node.state = state;
         node.since = 1_795_000_000_000;
+    }
+
+    /// Lets reports of other nodes arrive only after a number of reads.
+    pub fn hide_reports(&self, reads: usize) {
+        *self.hidden_reads.lock().unwrap() = reads;
     }
 
     /// Makes a node stop answering. The others still count it as up.
@@ -69,6 +76,11 @@ impl Peers for InMemoryPeers {
     }
 
     fn report(&self, id: &str) -> Option<Arc<Report>> {
+        let mut hidden_reads = self.net.hidden_reads.lock().unwrap();
+        if *hidden_reads > 0 {
+            *hidden_reads -= 1;
+            return None;
+        }
         let nodes = self.net.agents.lock().unwrap().get(id).cloned();
         let nodes = nodes.and_then(|f| f.upgrade())?;
         let report = Arc::clone(&nodes.report().borrow());

@@ -15,9 +15,9 @@ use tokio::net::{TcpListener, UnixListener, UnixStream};
 use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, warn};
 use wharfie_access::{Caller, Principal, Role};
-use wharfie_api::failure::Failure;
 use wharfie_edge::ConnectionLimiter;
 
+use crate::error::AgentError;
 use crate::handler::{Origin, error_response, with_extensions};
 
 /// Pause after a connection could not be accepted, for example because the process has no free file
@@ -179,7 +179,7 @@ pub(crate) async fn serve_local(
 /// Answers all requests with an error while the agent waits for the state that it has lost.
 pub(crate) async fn refuse_while_refilling(listener: &UnixListener) -> Infallible {
     let refuse = async |_| {
-        let failure = Failure::failed(
+        let failure = AgentError::failed(
             "this node's state was damaged, and it waits for another node to send it; containers keep running",
         )
         .help("start the agent of another node. If none is left, restart this agent with its state directory moved away, and run `wharfie restore FILE --key KEY` with a backup");

@@ -8,13 +8,15 @@ use futures_util::stream::BoxStream;
 use wharfie_access::directory::Directory;
 use wharfie_access::session::end_session;
 use wharfie_access::{Caller, Principal};
+use wharfie_api::Fault;
 use wharfie_api::access::Event;
-use wharfie_api::failure::Failure;
-use wharfie_api::{Client, Remote};
+use wharfie_client::failure::Failure;
+use wharfie_client::{Client, Remote};
 use wharfie_dashboard::Credentials;
 use wharfie_host::{BoxedStream, Dialer};
 
 use crate::Agent;
+use crate::error::AgentError;
 use crate::handler::Origin;
 use crate::nodes::PIPE_BYTES;
 use crate::nodes::proxy::serve_as;
@@ -22,6 +24,11 @@ use crate::nodes::proxy::serve_as;
 /// The pages of the dashboard. `api` is the REST API with its gate.
 pub(crate) fn router(agent: Arc<Agent>, api: Router) -> Router {
     wharfie_dashboard::router(Arc::new(Backend { agent, api }))
+}
+
+/// An error as the dashboard would get it through the API.
+fn to_failure(error: AgentError) -> Failure {
+    Fault::from(error).into()
 }
 
 struct Backend {
@@ -55,16 +62,16 @@ impl wharfie_dashboard::Agent for Backend {
         address: Arc<str>,
     ) -> BoxFuture<'_, Result<(), Failure>> {
         Box::pin(async move {
-            self.agent
-                .access
-                .log_in(credentials, cookie_digest, &address)
-                .await
+            let access = &self.agent.access;
+            let logged_in = access.log_in(credentials, cookie_digest, &address).await;
+            logged_in.map_err(to_failure)
         })
     }
 
     fn log_out(&self, cookie_digest: String) -> BoxFuture<'_, Result<(), Failure>> {
         let end = move |_: &Directory| Ok(vec![end_session(&cookie_digest)]);
-        Box::pin(self.agent.context.change_access("log out", end))
+        let changed = self.agent.context.change_access("log out", end);
+        Box::pin(async { changed.await.map_err(to_failure) })
     }
 
     fn may_change(&self, who: &Principal, stack: &str) -> bool {

@@ -14,15 +14,15 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use tokio::sync::Notify;
 use tracing::warn;
 use wharfie_access::{Caller, Denied, Owners, Principal};
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes::ENGINE;
 use wharfie_api::routes;
-use wharfie_api::settings::Settings;
 use wharfie_api::{FetchImage, Fetching};
 use wharfie_core::schedule;
 use wharfie_docker::{Cluster, Connection, Node, OnNode, StackImage};
+use wharfie_settings::Settings;
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::handler::ActiveRequest;
 use crate::nodes::proxy::{forward_request, serve_as};
 use crate::{accept, http};
@@ -242,12 +242,12 @@ impl DockerSocket {
     }
 
     /// Applies new settings.
-    pub(crate) fn reload(&self, old: &Settings, new: &Settings) -> Result<(), Failure> {
+    pub(crate) fn reload(&self, old: &Settings, new: &Settings) -> Result<(), AgentError> {
         let Some(path) = self.path.get() else {
             return Ok(());
         };
         if is_of_engine(path, new.engine.as_deref()) {
-            return Err(Failure::usage(format!(
+            return Err(AgentError::invalid(format!(
                 "engine: {} is the agent's own socket for Docker's API",
                 path.display()
             ))

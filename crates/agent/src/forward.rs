@@ -7,10 +7,10 @@ use axum::response::Response;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::OnNode;
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::handler::{ActiveRequest, error_response, read_json};
 use crate::nodes::proxy::{FORWARDED_BY, forward_request};
 
@@ -41,7 +41,7 @@ pub(crate) async fn forward_counted(
     context: &Context,
     node: &Node,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, AgentError> {
     let active_request = ActiveRequest::new(&context.active_requests);
     let answer = forward_request(&context.nodes, node, request).await?;
     let (parts, body) = answer.into_parts();

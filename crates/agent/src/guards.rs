@@ -5,9 +5,10 @@ use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
 use rustix::rand::{GetRandomFlags, getrandom};
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::listen::Token;
-use wharfie_api::settings::{Settings, Start};
+use wharfie_settings::listen::Token;
+use wharfie_settings::{Settings, Start};
+
+use crate::error::AgentError;
 
 /// Name of the file in the state directory with the token for `dockermod-token = "auto"`.
 const TOKEN_FILE: &str = "dockermod-token";
@@ -39,17 +40,17 @@ pub(crate) fn warn(start: &Start, settings: &Settings) {
 }
 
 /// The token that DockerMod requests must send. With `auto`, the agent creates one.
-pub(crate) fn token(settings: &Settings) -> Result<Option<Token>, Failure> {
+pub(crate) fn token(settings: &Settings) -> Result<Option<Token>, AgentError> {
     match &settings.dockermod_token {
         Some(token) if token.is_auto() => generated_token(&settings.state_dir).map(Some),
         token => Ok(token.clone()),
     }
 }
 
-fn generated_token(dir: &Path) -> Result<Token, Failure> {
+fn generated_token(dir: &Path) -> Result<Token, AgentError> {
     let path = dir.join(TOKEN_FILE);
     let failed = |e: std::io::Error| {
-        Failure::failed(format!(
+        AgentError::failed(format!(
             "the token in {} cannot be used: {e}",
             path.display()
         ))

@@ -23,9 +23,9 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use wharfie_api::Fault;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::{Method, Route};
 
+use crate::error::AgentError;
 use crate::json::Json;
 
 /// Largest request body, in bytes. It must hold a whole project.
@@ -90,7 +90,7 @@ pub(crate) fn with_extensions(
 }
 
 fn crash_response() -> Response {
-    let failure = Failure::failed("the request has crashed in the agent")
+    let failure = AgentError::internal("the request has crashed in the agent")
         .help("this is a bug: please report it with the agent's log");
     error_response(StatusCode::INTERNAL_SERVER_ERROR, failure)
 }
@@ -125,7 +125,7 @@ pub(crate) async fn read_body(body: Body) -> Result<Bytes, Response> {
             };
             error_response(
                 status,
-                Failure::usage(format!("the request cannot be read: {why}")),
+                AgentError::invalid(format!("the request cannot be read: {why}")),
             )
         })
 }
@@ -134,7 +134,7 @@ pub(crate) async fn read_body(body: Body) -> Result<Bytes, Response> {
 pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Response> {
     let body = read_body(body).await?;
     serde_json::from_slice(&body).map_err(|e| {
-        let failure = Failure::usage(format!("the request is not valid: {e}")).help(
+        let failure = AgentError::invalid(format!("the request is not valid: {e}")).help(
             "the command and the agent should have the same version: `wharfie version` shows both",
         );
         error_response(StatusCode::BAD_REQUEST, failure)
@@ -142,24 +142,15 @@ pub(crate) async fn read_json<T: DeserializeOwned>(body: Body) -> Result<T, Resp
 }
 
 /// A response that reports a failure.
-pub(crate) fn error_response(status: StatusCode, failure: Failure) -> Response {
+pub(crate) fn error_response(status: StatusCode, failure: AgentError) -> Response {
     (status, Json(Fault::from(failure))).into_response()
 }
 
 /// The response with a result.
-pub(crate) fn reply<T: Serialize>(result: Result<T, Failure>) -> Response {
+pub(crate) fn reply<T: Serialize>(result: Result<T, AgentError>) -> Response {
     match result {
         Ok(value) => Json(value).into_response(),
-        Err(failure) => {
-            let status = match failure {
-                Failure::Usage(_) => StatusCode::BAD_REQUEST,
-                Failure::NoEngine(_) => StatusCode::SERVICE_UNAVAILABLE,
-                Failure::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,
-                // The request is valid, but the state of the cluster does not allow it.
-                _ => StatusCode::CONFLICT,
-            };
-            error_response(status, failure)
-        }
+        Err(error) => error_response(error.status(), error),
     }
 }
 

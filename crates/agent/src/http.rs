@@ -14,12 +14,12 @@ use futures_util::{Stream, StreamExt};
 use hyper::body::Body as _;
 use tokio::net::{UnixListener, UnixStream};
 use wharfie_access::Caller;
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE};
 use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, RotateKeys};
 use wharfie_api::{Info, Node};
 
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, reply};
 use crate::json::Json;
@@ -33,9 +33,9 @@ use crate::{
 const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Creates the socket, and its directory if necessary. Replaces a socket on which no agent listens.
-pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, Failure> {
+pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, AgentError> {
     let failed = |what: &str, e: std::io::Error| {
-        Failure::failed(format!("cannot {what} {}: {e}", path.display()))
+        AgentError::failed(format!("cannot {what} {}: {e}", path.display()))
             .help("choose another path with --socket, or run as root")
     };
     if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
@@ -44,7 +44,7 @@ pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListene
     if path.exists() {
         if UnixStream::connect(path).await.is_ok() {
             return Err(
-                Failure::failed(format!("another agent listens on {}", path.display()))
+                AgentError::failed(format!("another agent listens on {}", path.display()))
                     .help("stop it, or choose another path with --socket"),
             );
         }
@@ -62,12 +62,12 @@ pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListene
 
 /// Sets the group of the socket. None for the agent's own group, which revokes the access of the previous
 /// one.
-pub(crate) fn set_group(path: &Path, group: Option<&str>) -> Result<(), Failure> {
+pub(crate) fn set_group(path: &Path, group: Option<&str>) -> Result<(), AgentError> {
     let own = rustix::process::getegid().as_raw();
     let id = group.map_or(Ok(own), group_id)?;
     let group = group.unwrap_or("of the agent");
     std::os::unix::fs::chown(path, None, Some(id)).map_err(|e| {
-        Failure::failed(format!(
+        AgentError::failed(format!(
             "cannot give {} to group {group}: {e}",
             path.display()
         ))
@@ -75,7 +75,7 @@ pub(crate) fn set_group(path: &Path, group: Option<&str>) -> Result<(), Failure>
 }
 
 /// The id of a group, from `/etc/group`.
-fn group_id(group: &str) -> Result<u32, Failure> {
+fn group_id(group: &str) -> Result<u32, AgentError> {
     if let Ok(id) = group.parse() {
         return Ok(id);
     }
@@ -83,7 +83,7 @@ fn group_id(group: &str) -> Result<u32, Failure> {
     let line = file.lines().find(|l| l.split(':').next() == Some(group));
     let id = line.and_then(|l| l.split(':').nth(2)?.parse().ok());
     id.ok_or_else(|| {
-        Failure::usage(format!("socket-group: there is no group {group:?}"))
+        AgentError::invalid(format!("socket-group: there is no group {group:?}"))
             .help("`groupadd` creates one")
     })
 }
@@ -213,7 +213,7 @@ async fn connect_service(
         Err(failure) => return error_response(StatusCode::NOT_FOUND, failure),
     };
     if !matches!(service.as_str(), ENGINE | AGENT) {
-        let failure = Failure::usage(format!("nodes have no service {service:?}"));
+        let failure = AgentError::invalid(format!("nodes have no service {service:?}"));
         return error_response(StatusCode::NOT_FOUND, failure);
     }
     let active_request = ActiveRequest::new(&agent.context.active_requests);

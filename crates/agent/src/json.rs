@@ -10,7 +10,8 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wharfie_api::Fault;
-use wharfie_api::failure::Failure;
+
+use crate::error::AgentError;
 
 /// A value that is sent or received as JSON.
 #[derive(Debug)]
@@ -29,7 +30,7 @@ impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for Json<T> {
 }
 
 fn invalid_request(error: serde_json::Error) -> Response {
-    let failure = Failure::usage(format!("the request is not valid: {error}"));
+    let failure = AgentError::invalid(format!("the request is not valid: {error}"));
     (StatusCode::BAD_REQUEST, Json(Fault::from(failure))).into_response()
 }
 

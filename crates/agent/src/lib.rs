@@ -23,6 +23,7 @@ mod dashboard;
 mod detached;
 mod docker;
 mod dockermod;
+mod error;
 mod executors;
 mod forward;
 mod guards;
@@ -65,16 +66,17 @@ use futures_util::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::{Mutex, Notify};
 use tracing::{error, info, warn};
-use wharfie_api::failure::Failure;
+use wharfie_api::Fault;
 use wharfie_api::routes;
-use wharfie_api::settings::{Settings, Start};
 use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store};
+use wharfie_settings::{Settings, Start};
 
 use crate::access::AccessManager;
 use crate::context::Context;
 use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
+use crate::error::AgentError;
 use crate::executors::{Executors, blocking};
 use crate::images::ImageManager;
 use crate::ingress::{CertificateManager, IngressManager};
@@ -135,7 +137,7 @@ impl Agent {
         (cluster, peers): (Option<Arc<Cluster>>, Arc<dyn Peers>),
         log: log::Log,
         executors: Arc<Executors>,
-    ) -> Result<(Arc<Self>, axum::Router), Failure> {
+    ) -> Result<(Arc<Self>, axum::Router), AgentError> {
         let report = tokio::sync::watch::Sender::default();
         let nodes = Arc::new(Nodes::new(peers, report.subscribe()));
         let templates = Templates::new(Arc::clone(&replica), Arc::clone(&nodes));
@@ -234,12 +236,12 @@ impl Agent {
     }
 
     /// Reloads the settings, and returns the names of those that changed.
-    async fn reload(&self) -> Result<Vec<String>, Failure> {
+    async fn reload(&self) -> Result<Vec<String>, AgentError> {
         let _one = self.reloading.lock().await;
         let new = self.start.settings()?;
         let old = self.context.settings.borrow().clone();
         if new.state_dir != old.state_dir {
-            return Err(Failure::usage(format!(
+            return Err(AgentError::invalid(format!(
                 "state-dir: a running agent cannot move its state from {}",
                 old.state_dir.display()
             ))
@@ -321,7 +323,7 @@ impl Agent {
 
 impl Agent {
     /// Listens for DockerMod's protocol as the settings say.
-    async fn open_dockermod(&self, settings: &Settings) -> Result<(), Failure> {
+    async fn open_dockermod(&self, settings: &Settings) -> Result<(), AgentError> {
         let (listen, token) = (settings.dockermod_listen, guards::token(settings)?);
         guards::warn(&self.start, settings);
         let engine = self.context.engine().ok();
@@ -333,30 +335,30 @@ impl Agent {
 
 /// Runs an agent until a signal or a client stops it.
 #[must_use]
-pub fn run(start: Start) -> BoxFuture<'static, Result<(), Failure>> {
+pub fn run(start: Start) -> BoxFuture<'static, Result<(), Fault>> {
     Box::pin(async {
-        let (executors, _threads) = Executors::start()?;
+        let (executors, _threads) = Executors::start().map_err(AgentError::from)?;
         let main = executors.main.handle.clone();
         let ended = main.spawn(run_until_stopped(start, executors)).await;
-        ended.unwrap_or_else(|_| Err(crashed("the agent's main task has crashed")))
+        Ok(ended.unwrap_or_else(|_| Err(crashed("the agent's main task has crashed")))?)
     })
 }
 
 /// The failure of an agent that has lost one of its tasks.
-fn crashed(what: impl std::fmt::Display) -> Failure {
-    Failure::failed(format!("{what}; containers keep running")).help(
+fn crashed(what: impl std::fmt::Display) -> AgentError {
+    AgentError::internal(format!("{what}; containers keep running")).help(
         "start the agent again, unless systemd does. This is a bug: please report it with the log above",
     )
 }
 
-async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<(), Failure> {
+async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<(), AgentError> {
     let settings = start.settings()?;
     let log = log::init(settings.log_level, settings.log_format);
     let problems = boot::prepare_host(&settings, start.prepare_only).await;
     if start.prepare_only {
         return match problems.is_empty() {
             true => Ok(()),
-            false => Err(Failure::failed(problems.join("\n"))),
+            false => Err(AgentError::failed(problems.join("\n"))),
         };
     }
     // The node's name defaults to the host's, which may have changed.
@@ -506,7 +508,7 @@ impl Agent {
 
 /// Stops an agent that a command started in the background, since this one replaces it.
 async fn take_over(socket: &std::path::Path) {
-    let other = wharfie_api::Client::new(socket.to_owned());
+    let other = wharfie_client::Client::new(socket.to_owned());
     if let Ok(Some(info)) = other.info().await
         && info.background
     {
@@ -536,7 +538,7 @@ fn cluster_config(settings: &Settings) -> Config {
 }
 
 /// Listens for DockerMod's protocol, or fails. Connects to the Engine only if the port is in use, to name its owner.
-async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Result<(), Failure> {
+async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Result<(), AgentError> {
     let (listen, token) = (settings.dockermod_listen, guards::token(settings)?);
     if dockermod
         .configure(listen, token.clone(), None)
@@ -550,7 +552,7 @@ async fn open_first(dockermod: &DockermodListener, settings: &Settings) -> Resul
 }
 
 /// Opens the store. Waits for another agent that is stopping.
-async fn open(dir: &std::path::Path) -> Result<Arc<Store>, Failure> {
+async fn open(dir: &std::path::Path) -> Result<Arc<Store>, AgentError> {
     let deadline = tokio::time::Instant::now() + TAKE_OVER_TIMEOUT;
     loop {
         match blocking(|| wharfie_cluster::open_store(dir)) {

@@ -9,7 +9,7 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::Layered;
 use tracing_subscriber::prelude::*;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
-use wharfie_api::settings::{Format, Level};
+use wharfie_settings::{Format, Level};
 
 /// The subscriber below the layer that writes the lines.
 type FilteredRegistry = Layered<reload::Layer<Targets, Registry>, Registry>;

@@ -7,13 +7,13 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes;
 use wharfie_api::{JoinRequest, Joined, Labels, TokenReply, TokenRequest};
 use wharfie_cluster::transport::BindError;
 use wharfie_cluster::{Cluster, ClusterError, NodeId, Token};
 
 use crate::Agent;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
@@ -31,29 +31,29 @@ pub(crate) fn routes() -> Router<Arc<Agent>> {
 }
 
 /// Status code and reason of an error response.
-type HttpFailure = (StatusCode, Failure);
+type HttpFailure = (StatusCode, AgentError);
 
 fn cluster(agent: &Agent) -> Result<&Arc<Cluster>, HttpFailure> {
-    let none = || Failure::failed("this agent does not support clusters");
+    let none = || AgentError::failed("this agent does not support clusters");
     let cluster = agent.cluster.as_ref();
     cluster.ok_or_else(|| (StatusCode::CONFLICT, none()))
 }
 
 /// Converts an error of the cluster into a failure with help.
-pub(crate) async fn failure(error: ClusterError) -> Failure {
+pub(crate) async fn failure(error: ClusterError) -> AgentError {
     match error {
         ClusterError::Store(e) => e.into(),
         ClusterError::Bind(BindError::InUse(address)) => {
             let owner = wharfie_host::port_owner(address.port(), None).await;
-            Failure::failed(format!(
+            AgentError::failed(format!(
                 "cannot listen for other nodes on {address}: {owner} has the port"
             ))
             .help("stop it, or set `cluster-listen` in the agent's settings")
         }
-        other => Failure::Failed(Message {
-            what: other.to_string(),
+        other => AgentError {
             help: other.help().map(str::to_owned),
-        }),
+            ..AgentError::failed(other.to_string())
+        },
     }
 }
 
@@ -69,8 +69,9 @@ async fn token(State(agent): State<Arc<Agent>>, Json(request): Json<TokenRequest
     let make = async {
         let cluster = cluster(&agent)?;
         if request.ttl == 0 || request.ttl > MAX_TOKEN_SECONDS {
-            let failure =
-                Failure::usage("a token must be valid for at least a second and at most a week");
+            let failure = AgentError::invalid(
+                "a token must be valid for at least a second and at most a week",
+            );
             return Err((StatusCode::BAD_REQUEST, failure));
         }
         let token = match cluster.token(Duration::from_secs(request.ttl)).await {
@@ -91,7 +92,7 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
     let join = async {
         let cluster = cluster(&agent)?;
         let token: Result<Token, _> = request.token.parse();
-        let bad = |e| (StatusCode::BAD_REQUEST, Failure::usage(format!("{e}")));
+        let bad = |e| (StatusCode::BAD_REQUEST, AgentError::invalid(format!("{e}")));
         let token = token.map_err(bad)?;
         // State of a cluster that this node was removed from must not reach another one.
         if agent.context.nodes.count() == 1 {
@@ -123,7 +124,7 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
 fn node(agent: &Agent, name: &str) -> Result<NodeId, HttpFailure> {
     let found = agent.context.nodes.find(name);
     let node = found.map_err(|f| (StatusCode::NOT_FOUND, f))?;
-    let none = |_| Failure::failed("this node is not in a cluster");
+    let none = |_| AgentError::failed("this node is not in a cluster");
     node.id.parse().map_err(|e| (StatusCode::CONFLICT, none(e)))
 }
 
@@ -165,9 +166,7 @@ mod tests {
             path: "node.key".into(),
             reason: "permission denied".to_owned(),
         };
-        let Failure::Failed(message) = failure(error.into()).await else {
-            panic!("another kind of failure");
-        };
+        let message = failure(error.into()).await;
         assert!(message.what.ends_with("node.key: permission denied"));
         assert_eq!(message.help, None);
     }

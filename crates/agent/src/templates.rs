@@ -6,12 +6,12 @@ use axum::Router;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::template;
 
 use crate::context::Context;
 use crate::dockermod::templates::Templates;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::{error_response, reply};
 use crate::json::Json;
@@ -31,7 +31,7 @@ fn templates(context: &Context) -> Templates {
 }
 
 fn not_found(name: &str) -> Response {
-    let failure = Failure::failed(format!("there is no template {name}"))
+    let failure = AgentError::failed(format!("there is no template {name}"))
         .help("`wharfie template ls` lists them");
     error_response(StatusCode::NOT_FOUND, failure)
 }
@@ -56,7 +56,9 @@ async fn put(
     let body = match template::parse(&body) {
         Ok(body) => body,
         Err(fault) => {
-            return reply::<()>(Err(Failure::usage(fault.of(&format!("template {name}")))));
+            return reply::<()>(Err(AgentError::invalid(
+                fault.of(&format!("template {name}")),
+            )));
         }
     };
     match templates(&context).put(&name, body).await {

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 
 use tracing::warn;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
 use wharfie_core::{Intent, labels};
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::kinds::{VOLUME, VolumePlace};
 
 /// Id of the node that has a volume, if that is known.
@@ -26,7 +26,7 @@ pub(crate) async fn tie(
     context: &Context,
     ties: Vec<(String, Option<VolumePlace>)>,
     note: &'static str,
-) -> Result<Vec<Record>, Failure> {
+) -> Result<Vec<Record>, AgentError> {
     if ties.is_empty() {
         return Ok(Vec::new());
     }
@@ -44,7 +44,7 @@ pub(crate) async fn untie(
     context: &Context,
     names: Vec<String>,
     note: &'static str,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let known = context.cache.volumes();
     let names = names.into_iter().filter(|n| known.contains_key(n));
     let ties = names.map(|n| (n, None)).collect();

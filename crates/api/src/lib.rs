@@ -1,12 +1,10 @@
-//! Code that the command line and the agent share: the messages of the agent's API, a client for
-//! it, the agent's settings, and failures with their exit codes.
+//! The messages and the routes of the agent's API. It does no I/O: the client and the server are other crates.
 
 pub mod access;
 pub mod bytes;
-mod client;
 pub mod director;
 pub mod dns;
-pub mod failure;
+mod fault;
 mod images;
 pub mod ingress;
 pub mod jobs;
@@ -17,15 +15,15 @@ pub mod outcomes;
 pub mod routes;
 pub mod schema;
 pub mod secrets;
-pub mod settings;
-pub mod status;
 pub mod template;
+mod text;
 pub mod time;
 pub mod usage;
 mod volumes;
 
-pub use client::{Client, Remote, percent_encode};
+pub use fault::{Fault, FaultKind};
 pub use images::*;
 pub use messages::*;
 pub use nodes::{JoinRequest, Joined, Labels, Node, NodeState, TokenReply, TokenRequest, host_of};
+pub use text::{counted, percent_encode};
 pub use volumes::*;

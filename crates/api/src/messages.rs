@@ -8,11 +8,10 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 use wharfie_core::crashes::CrashLoop;
 use wharfie_core::heal::Trouble;
-use wharfie_core::reconcile::Refusal;
 use wharfie_core::rollout::Status;
 use wharfie_core::{Intent, Plan, Stack};
 
-use crate::failure::{Failure, Message as Words};
+use crate::Fault;
 use crate::schema;
 
 /// `GET /v1/info`.
@@ -404,111 +403,6 @@ pub enum StepEvent {
     Done,
     /// The step has failed, with the reason.
     Failed(String),
-}
-
-impl From<wharfie_host::Event> for StepEvent {
-    fn from(event: wharfie_host::Event) -> Self {
-        match event {
-            wharfie_host::Event::Started => Self::Started,
-            wharfie_host::Event::Note(line) => Self::Note(line),
-            wharfie_host::Event::Done => Self::Done,
-            wharfie_host::Event::Failed(why) => Self::Failed(why),
-        }
-    }
-}
-
-impl From<StepEvent> for wharfie_host::Event {
-    fn from(event: StepEvent) -> Self {
-        match event {
-            StepEvent::Started => Self::Started,
-            StepEvent::Note(line) => Self::Note(line),
-            StepEvent::Done => Self::Done,
-            StepEvent::Failed(why) => Self::Failed(why),
-        }
-    }
-}
-
-/// An error in an answer of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Fault {
-    /// Kind of the error.
-    pub kind: FaultKind,
-    /// Error message.
-    pub what: String,
-    /// How to fix the problem.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub help: Option<String>,
-    /// Path of the invalid attribute, such as `networks.front`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub path: Option<String>,
-}
-
-/// Kinds of errors. Each has its own exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum FaultKind {
-    /// The operation failed.
-    Failed,
-    /// The request is invalid.
-    Usage,
-    /// The Engine is unavailable, or the client is not permitted.
-    Engine,
-}
-
-impl From<wharfie_host::Error> for Fault {
-    fn from(error: wharfie_host::Error) -> Self {
-        Failure::from(error).into()
-    }
-}
-
-impl From<Failure> for Fault {
-    fn from(failure: Failure) -> Self {
-        let (kind, words) = match failure {
-            Failure::NoEngine(words) => (FaultKind::Engine, words),
-            Failure::Usage(words) => (FaultKind::Usage, words),
-            Failure::Failed(words) | Failure::TimedOut(words) | Failure::Interrupted(words) => {
-                (FaultKind::Failed, words)
-            }
-            Failure::NoAgent => (FaultKind::Engine, crate::failure::no_agent()),
-            other => (FaultKind::Failed, Words::new(other.text())),
-        };
-        Self {
-            kind,
-            what: words.what,
-            help: words.help,
-            path: None,
-        }
-    }
-}
-
-impl From<Refusal> for Fault {
-    fn from(refusal: Refusal) -> Self {
-        let path = refusal.path();
-        Self {
-            kind: if path.is_some() {
-                FaultKind::Failed
-            } else {
-                FaultKind::Usage
-            },
-            what: refusal.to_string(),
-            help: None,
-            path,
-        }
-    }
-}
-
-impl From<Fault> for Failure {
-    fn from(fault: Fault) -> Self {
-        let words = Words {
-            what: fault.what,
-            help: fault.help,
-        };
-        match fault.kind {
-            FaultKind::Failed => Self::Failed(words),
-            FaultKind::Usage => Self::Usage(words),
-            FaultKind::Engine => Self::NoEngine(words),
-        }
-    }
 }
 
 /// `POST /v1/stacks/{name}/plan`: what a [`Request`] would do.

@@ -8,7 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::report::Report;
 
-use crate::failure::{Failure, Message};
+use crate::Fault;
 use crate::schema;
 
 /// A node that does not answer within this time counts as unreachable.
@@ -157,17 +157,11 @@ impl Node {
     }
 }
 
-/// The failure of a request to an unreachable node or Engine.
-#[must_use]
-pub fn unreachable(what: String) -> Failure {
-    Failure::NoEngine(Message::new(what))
-}
-
 /// Finds a node by its name, its id, or a prefix of its id.
 ///
 /// # Errors
 /// No node matches, or several do.
-pub fn find<'n>(nodes: &'n [Node], query: &str) -> Result<&'n Node, Failure> {
+pub fn find<'n>(nodes: &'n [Node], query: &str) -> Result<&'n Node, Fault> {
     let by_name: Vec<&Node> = nodes.iter().filter(|n| n.name == query).collect();
     let by_whole_id = || nodes.iter().find(|n| !query.is_empty() && n.id == query);
     let found = match by_name.as_slice() {
@@ -189,9 +183,9 @@ pub fn find<'n>(nodes: &'n [Node], query: &str) -> Result<&'n Node, Failure> {
     };
     match found.as_slice() {
         [node] => Ok(node),
-        [] => Err(Failure::usage(format!("no such node: {query}"))
+        [] => Err(Fault::usage(format!("no such node: {query}"))
             .help(format!("the nodes are: {}", shown(&mut nodes.iter())))),
-        several => Err(Failure::usage(format!(
+        several => Err(Fault::usage(format!(
             "{query:?} matches {} nodes: {}",
             several.len(),
             shown(&mut several.iter().copied())

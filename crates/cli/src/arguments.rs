@@ -4,7 +4,7 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory, FromArgMatches, Parser};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::cli::Cli;
 

@@ -6,11 +6,11 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 
 use wharfie_access::directory::check_name;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::api::API_PORT;
-use wharfie_api::settings::listen::Token;
-use wharfie_api::{Client, Remote};
+use wharfie_client::failure::Failure;
+use wharfie_client::{Client, Remote};
 use wharfie_host::{Address, Tls};
+use wharfie_settings::api::API_PORT;
+use wharfie_settings::listen::Token;
 
 /// Name of the context for this machine's own agent.
 pub(crate) const DEFAULT: &str = "default";

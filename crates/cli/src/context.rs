@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_compose::{LoadOptions, Loaded};
 use wharfie_core::desired::Definition;
@@ -112,7 +112,7 @@ impl Context {
     /// Path of the agent's socket.
     pub(crate) fn socket(&self) -> std::path::PathBuf {
         let given = self.global.socket.clone();
-        given.unwrap_or_else(wharfie_api::settings::default_socket)
+        given.unwrap_or_else(wharfie_settings::default_socket)
     }
 
     /// Creates a progress display.

@@ -5,14 +5,15 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use wharfie_api::director::DirectorSettings;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
-use wharfie_api::settings::Settings;
-use wharfie_api::settings::listen::is_local;
-use wharfie_api::{Client, Node, host_of};
+use wharfie_api::{Node, host_of};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::ingress::{self, ambassador::Ambassador};
 use wharfie_core::network::encrypt::Demand;
 use wharfie_host::doctor::{ENCRYPTION_PORT, Exposure, Port, VXLAN_PORT, is_in_use};
+use wharfie_settings::Settings;
+use wharfie_settings::listen::is_local;
 
 /// Time for all answers of the agent.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -130,8 +131,8 @@ fn cluster_ports(cluster: &Cluster) -> Vec<Port> {
 mod tests {
     use std::path::Path;
 
-    use wharfie_api::settings::Given;
     use wharfie_core::director::Director;
+    use wharfie_settings::Given;
 
     use super::*;
 

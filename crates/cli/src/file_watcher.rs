@@ -9,7 +9,7 @@ use notify::event::EventKind;
 use notify::{RecommendedWatcher, RecursiveMode, Watcher};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 /// A batch is complete when nothing has changed for this long.
 const DEBOUNCE: Duration = Duration::from_millis(300);

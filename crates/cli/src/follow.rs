@@ -6,8 +6,8 @@ use std::io;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
+use wharfie_client::failure::{Failure, Message};
 
 use wharfie_core::outcome::ContainerOutcome;
 use wharfie_host::timestamps::{LogPiece, TimestampParser};
@@ -327,7 +327,7 @@ impl<'a> LogFollower<'a> {
                             nodes::NODE_RESPONSE_TIMEOUT.as_secs()
                         )
                     };
-                    match next.unwrap_or_else(|_| Some(Err(nodes::unreachable(late())))) {
+                    match next.unwrap_or_else(|_| Some(Err(Failure::unreachable(late())))) {
                         Some(Ok(output)) => log.waiting.extend(self.split(&log.id, &output)),
                         Some(Err(Failure::Failed(m))) => self.warn_about(&log.id, &m.what),
                         Some(Err(Failure::NoEngine(m)))

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufRead, Read};
 use std::path::Path;
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 /// Limit for text files that have none of their own: settings, lists and certificates.
 pub(crate) const MAX_TEXT_BYTES: usize = 8 << 20;

@@ -29,12 +29,13 @@ mod terminal;
 use std::process::ExitCode;
 
 use futures_util::future::BoxFuture;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::Start;
+use wharfie_api::Fault;
+use wharfie_client::failure::Failure;
+use wharfie_settings::Start;
 
 /// Runs an agent until it is asked to stop. The binary passes this function in, so this crate does
 /// not depend on the agent and is not recompiled when the agent changes.
-pub type RunAgent = fn(Start) -> BoxFuture<'static, Result<(), Failure>>;
+pub type RunAgent = fn(Start) -> BoxFuture<'static, Result<(), Fault>>;
 
 /// Parses the process's arguments, runs the command and returns its exit code.
 #[must_use]

@@ -210,7 +210,7 @@ fn settings() -> String {
          ```\n\n\
          | key | description | environment |\n| --- | --- | --- |\n",
     );
-    let command = wharfie_api::settings::Given::augment_args(clap::Command::new("agent"));
+    let command = wharfie_settings::Given::augment_args(clap::Command::new("agent"));
     for arg in command.get_arguments() {
         let Some(name) = arg.get_long() else { continue };
         let mut help = arg.get_help().map(ToString::to_string).unwrap_or_default();

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 /// Differences between the command lines of Wharfie and docker compose. `scripts/compose-parity`
 /// checks this table against both programs.

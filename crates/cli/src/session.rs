@@ -6,7 +6,7 @@ use std::io::{Read, Write};
 use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::mpsc;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::control::{Control, Output, Session};
 use crate::detach::DetachKeys;

@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 /// Receives signals, such as Ctrl-C and SIGTERM, in place of their default action.
 pub(crate) struct Interrupts(Vec<(&'static str, Signal)>);

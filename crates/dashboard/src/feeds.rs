@@ -11,9 +11,9 @@ use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_access::Principal;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::Status;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 
 use crate::sse::{self, Update};
 use crate::view::View;

@@ -9,9 +9,9 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt, TryStreamExt};
 use maud::html;
-use wharfie_api::failure::Failure;
 use wharfie_api::percent_encode;
-use wharfie_api::status::Status;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 
 use crate::html::{Tone, form, notice, section, text};
 use crate::pages::{Rendered, stacks};

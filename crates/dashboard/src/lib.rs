@@ -33,9 +33,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
 use wharfie_access::{Caller, Principal};
-use wharfie_api::Client;
 use wharfie_api::access::Event;
-use wharfie_api::failure::Failure;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 pub use session::{Credentials, Peer};
 

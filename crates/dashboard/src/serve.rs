@@ -14,7 +14,7 @@ use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::{Html, IntoResponse, Redirect, Response};
 use wharfie_access::Caller;
 use wharfie_access::directory::digest;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::html::layout;
 use crate::pages::Liveness;

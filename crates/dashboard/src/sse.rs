@@ -8,7 +8,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use maud::Markup;
 use tokio::sync::mpsc;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::html;
 

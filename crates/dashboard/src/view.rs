@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 use wharfie_access::{Caller, Principal, Role};
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::unreachable;
-use wharfie_api::status::Status;
-use wharfie_api::{Client, Node, StackInfo};
+use wharfie_api::{Node, StackInfo};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::Engine;
 
@@ -89,7 +89,7 @@ impl View {
     /// The Engine of one node, behind the checks of the user's role.
     pub(crate) async fn engine(&self, node: &Node) -> Result<Engine, Failure> {
         if !node.me && !node.may_answer() {
-            return Err(unreachable(node.unreachable_reason()));
+            return Err(Failure::unreachable(node.unreachable_reason()));
         }
         self.api.connect_engine(node).await
     }

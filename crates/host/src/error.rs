@@ -96,6 +96,24 @@ pub enum Error {
 }
 
 impl Error {
+    /// The text in two parts: what is wrong, and how to fix it.
+    #[must_use]
+    pub fn message_and_advice(&self) -> (String, Option<String>) {
+        let text = self.to_string();
+        // Our own messages have their advice after the last semicolon.
+        let is_foreign = matches!(self, Self::Refused { .. } | Self::Build(_));
+        match text.rsplit_once("; ").filter(|_| !is_foreign) {
+            Some((what, help)) => (what.to_owned(), Some(help.to_owned())),
+            None => (text, None),
+        }
+    }
+
+    /// Whether the Engine is away, or the connection to it has broken.
+    #[must_use]
+    pub fn is_engine_lost(&self) -> bool {
+        matches!(self, Self::Gone { .. }) || self.is_engine_away()
+    }
+
     /// Converts an error of the client. `context` says what failed, as in "cannot start
     /// demo-web-1".
     pub(crate) fn from_engine(context: impl Into<String>, error: EngineError) -> Self {

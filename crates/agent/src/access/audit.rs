@@ -6,11 +6,11 @@ use axum::extract::{Query, State};
 use axum::response::Response;
 use futures_util::future::join_all;
 use wharfie_api::access::{AuditEntry, AuditQuery, AuditTrail, MAX_AUDIT_ENTRIES};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 
 use super::{AccessManager, Manager};
 use crate::context::keep_latest;
+use crate::error::AgentError;
 use crate::handler::reply;
 use crate::json::Json;
 
@@ -26,7 +26,7 @@ pub(super) async fn of_cluster(
         .limit
         .is_some_and(|limit| !(1..=MAX_AUDIT_ENTRIES).contains(&limit))
     {
-        let failure = Failure::usage(format!(
+        let failure = AgentError::invalid(format!(
             "the number of entries must be from 1 to {MAX_AUDIT_ENTRIES}"
         ));
         return reply::<()>(Err(failure.help("ask for earlier ones with `until`")));
@@ -56,10 +56,10 @@ pub(super) async fn of_cluster(
 }
 
 impl AccessManager {
-    async fn own_entries(&self, query: AuditQuery) -> Result<Vec<AuditEntry>, Failure> {
+    async fn own_entries(&self, query: AuditQuery) -> Result<Vec<AuditEntry>, AgentError> {
         let log = Arc::clone(&self.context.access.log);
         let read = tokio::task::spawn_blocking(move || log.read(&query)).await;
         let read = read.unwrap_or_else(|e| Err(e.into()));
-        read.map_err(|e| Failure::failed(format!("the audit trail cannot be read: {e}")))
+        read.map_err(|e| AgentError::internal(format!("the audit trail cannot be read: {e}")))
     }
 }

@@ -14,11 +14,11 @@ use wharfie_api::access::{
     CredentialInfo, IssuedCredential, MAX_CREDENTIAL_SECONDS, NewCredential, RevokeQuery,
     SocketInfo,
 };
-use wharfie_api::failure::Failure;
 
 use super::users::{check_stack_name, existing};
 use super::{AccessManager, Manager, not_found};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::handler::reply;
 use crate::json::Json;
 
@@ -95,7 +95,7 @@ pub(super) async fn put_socket(
     Json(rights): Json<Socket>,
 ) -> Response {
     let put = |directory: &Directory| {
-        check_name("socket", &name).map_err(Failure::usage)?;
+        check_name("socket", &name).map_err(AgentError::invalid)?;
         match &rights {
             Socket::User { user } => drop(existing(directory, user)?),
             Socket::Role { stacks, .. } => stacks.iter().try_for_each(|s| check_stack_name(s))?,
@@ -133,8 +133,8 @@ impl AccessManager {
     pub(super) async fn change_and_listen(
         &self,
         note: &'static str,
-        decide: impl FnOnce(&Directory) -> Result<crate::context::AccessChanges, Failure>,
-    ) -> Result<(), Failure> {
+        decide: impl FnOnce(&Directory) -> Result<crate::context::AccessChanges, AgentError>,
+    ) -> Result<(), AgentError> {
         let settled = self.settled.notified();
         self.context.change_access(note, decide).await?;
         // The change is stored. `status` says why a listener is missing.
@@ -145,9 +145,9 @@ impl AccessManager {
     async fn issue(
         &self,
         NewCredential { user, ttl, kind }: NewCredential,
-    ) -> Result<IssuedCredential, Failure> {
+    ) -> Result<IssuedCredential, AgentError> {
         if !(1..=MAX_CREDENTIAL_SECONDS).contains(&ttl) {
-            return Err(Failure::usage(
+            return Err(AgentError::invalid(
                 "a token must be valid for at least a second and at most five years",
             ));
         }
@@ -162,7 +162,7 @@ impl AccessManager {
             CredentialKind::Certificate => {
                 let issued = authority.issue_client(&user, Duration::from_secs(ttl));
                 let (certificate, key) = issued.map_err(|e| {
-                    Failure::failed(format!("the certificate cannot be issued: {e}"))
+                    AgentError::internal(format!("the certificate cannot be issued: {e}"))
                 })?;
                 (
                     key.serialize_pem(),

@@ -15,13 +15,13 @@ use tokio::task::JoinHandle;
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 use wharfie_access::directory::{CredentialKind, Proof};
-use wharfie_api::failure::Failure;
 use wharfie_edge::ConnectionLimiter;
 
 use super::AccessManager;
 use super::session::{Connection, Transport};
 use crate::accept::accept_next;
 use crate::context::now;
+use crate::error::AgentError;
 
 /// Pause before a listener that could not be opened is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -110,7 +110,7 @@ pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
     }
 }
 
-async fn bind_tcp(setting: &str, address: SocketAddr) -> Result<TcpListener, Failure> {
+async fn bind_tcp(setting: &str, address: SocketAddr) -> Result<TcpListener, AgentError> {
     let mut bound = TcpListener::bind(address).await;
     let is_in_use = |e: &std::io::Error| e.kind() == std::io::ErrorKind::AddrInUse;
     // The kernel may have no IPv6.
@@ -129,7 +129,7 @@ async fn bind_tcp(setting: &str, address: SocketAddr) -> Result<TcpListener, Fai
         Err(e) => e.to_string(),
     };
     Err(
-        Failure::failed(format!("cannot listen on {address}: {why}"))
+        AgentError::failed(format!("cannot listen on {address}: {why}"))
             .help(format!("set `{setting}` in the agent's settings")),
     )
 }
@@ -213,7 +213,11 @@ impl AccessManager {
         *known = faults;
     }
 
-    async fn open(self: &Arc<Self>, place: &Place, apis: &Apis) -> Result<JoinHandle<()>, Failure> {
+    async fn open(
+        self: &Arc<Self>,
+        place: &Place,
+        apis: &Apis,
+    ) -> Result<JoinHandle<()>, AgentError> {
         let manager = Arc::clone(self);
         Ok(match place {
             Place::Rest(address) => tokio::spawn(manager.accept_tls(
@@ -229,7 +233,7 @@ impl AccessManager {
             Place::Socket(name) => {
                 let path = self.socket_path(name);
                 let failed =
-                    |e| Failure::failed(format!("cannot listen on {}: {e}", path.display()));
+                    |e| AgentError::failed(format!("cannot listen on {}: {e}", path.display()));
                 tokio::spawn(manager.accept_local(
                     bind_socket(&path).map_err(failed)?,
                     name.clone(),
@@ -290,10 +294,10 @@ impl AccessManager {
         stream: TcpStream,
         allows_http: bool,
         guard: Box<dyn Send>,
-    ) -> Result<Connection, Failure> {
+    ) -> Result<Connection, AgentError> {
         stream.set_nodelay(true)?;
         // A client that has vanished must not hold a stream for ever.
-        rustix::net::sockopt::set_socket_keepalive(&stream, true)?;
+        rustix::net::sockopt::set_socket_keepalive(&stream, true).map_err(std::io::Error::from)?;
         let peer = stream.peer_addr()?.ip().to_canonical();
         let source = peer.to_string().into();
         let mut first = [0];

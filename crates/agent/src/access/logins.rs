@@ -13,7 +13,6 @@ use wharfie_access::session::{
     LINK_LIFETIME_MS, Password, SESSION_LIFETIME_MS, Session, check_password, end_session,
 };
 use wharfie_api::access::{IssuedLink, NewLink, SetPassword};
-use wharfie_api::failure::Failure;
 use wharfie_dashboard::Credentials;
 
 use super::attempts::Attempts;
@@ -21,6 +20,7 @@ use super::listeners::Place;
 use super::users::existing;
 use super::{AccessManager, Manager};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::handler::{Origin, reply};
 use crate::json::Json;
 
@@ -108,11 +108,11 @@ fn new_session(user: String, digest: String) -> Session {
 }
 
 impl AccessManager {
-    async fn set_password(&self, user: &str, password: Option<String>) -> Result<(), Failure> {
+    async fn set_password(&self, user: &str, password: Option<String>) -> Result<(), AgentError> {
         existing(&self.context.access.directory(), user)?;
         let mut stored = None;
         if let Some(password) = password {
-            check_password(&password).map_err(Failure::usage)?;
+            check_password(&password).map_err(AgentError::invalid)?;
             // The port opens to the network, with a certificate.
             self.certificates.ensure_authority().await?;
             let hash = self
@@ -120,7 +120,7 @@ impl AccessManager {
                 .compute(move || bcrypt::hash(password, PASSWORD_COST))
                 .await;
             stored = Some(Password {
-                hash: hash.ok_or_else(|| Failure::failed("the password cannot be hashed"))?,
+                hash: hash.ok_or_else(|| AgentError::internal("the password cannot be hashed"))?,
             });
         }
         let set = |directory: &Directory| {
@@ -133,10 +133,10 @@ impl AccessManager {
         &self,
         user: String,
         is_host_account: bool,
-    ) -> Result<IssuedLink, Failure> {
+    ) -> Result<IssuedLink, AgentError> {
         let api = self.context.settings.borrow().api.clone();
         let off = || {
-            Failure::failed("this node has no dashboard: api-listen is none")
+            AgentError::failed("this node has no dashboard: api-listen is none")
                 .help("remove it from the agent's settings, and run `wharfie reload`")
         };
         let listen = api.listen.ok_or_else(off)?;
@@ -161,7 +161,7 @@ impl AccessManager {
             .unwrap_or_else(PoisonError::into_inner)
             .get(&Place::Rest(address))
         {
-            return Err(Failure::failed(fault.clone()));
+            return Err(AgentError::failed(fault.clone()));
         }
         let with_port = |ip: IpAddr| SocketAddr::new(ip, address.port());
         let (ip, is_everywhere) = (address.ip(), address.ip().is_unspecified());
@@ -194,7 +194,7 @@ impl AccessManager {
         credentials: Credentials,
         cookie_digest: String,
         source: &Arc<str>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let started = self.start_session(credentials, cookie_digest, source).await;
         match &started {
             Ok(user) => self
@@ -213,8 +213,8 @@ impl AccessManager {
         credentials: Credentials,
         cookie_digest: String,
         source: &Arc<str>,
-    ) -> Result<String, Failure> {
-        let wrong_password = || Failure::failed("the name or the password is wrong");
+    ) -> Result<String, AgentError> {
+        let wrong_password = || AgentError::failed("the name or the password is wrong");
         let verified = match &credentials {
             Credentials::Password { user, password } => Some(
                 self.verify(user, password, source)
@@ -232,7 +232,7 @@ impl AccessManager {
                     let link = directory
                         .link(&digest(secret.as_bytes()), &self.context.nodes.id(), now())
                         .ok_or_else(|| {
-                            Failure::failed(
+                            AgentError::failed(
                                 "the link was used already, has expired, or is for another node",
                             )
                             .help("`wharfie dashboard` prints a new one")
@@ -247,7 +247,7 @@ impl AccessManager {
                     let login =
                         directory.login(&Proof::of(CredentialKind::Token, token.as_bytes()), now());
                     let login = login.ok_or_else(|| {
-                        Failure::failed("the token is wrong, has expired or was revoked")
+                        AgentError::failed("the token is wrong, has expired or was revoked")
                     })?;
                     let id = credential_id(&digest(token.as_bytes())).to_owned();
                     Session {
@@ -276,7 +276,7 @@ impl AccessManager {
         user: &str,
         password: &str,
         source: &Arc<str>,
-    ) -> Result<Option<Password>, Failure> {
+    ) -> Result<Option<Password>, AgentError> {
         // One host may have all addresses of an IPv6 network.
         let source = &source.parse().map_or_else(
             |_| Arc::clone(source),
@@ -284,7 +284,7 @@ impl AccessManager {
         );
         if !self.attempts.counts.begin(source, now()) {
             return Err(
-                Failure::failed("too many wrong passwords came from this address")
+                AgentError::failed("too many wrong passwords came from this address")
                     .help("try again in a minute"),
             );
         }

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use wharfie_api::routes;
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::ingress::CertificateManager;
 
@@ -87,7 +88,7 @@ type Manager = axum::extract::State<Arc<AccessManager>>;
 
 /// The answer for an object that does not exist. `what` is also the command that lists its kind.
 fn not_found(what: &str, name: &str) -> axum::response::Response {
-    let failure = wharfie_api::failure::Failure::failed(format!("there is no {what} {name}"));
+    let failure = AgentError::failed(format!("there is no {what} {name}"));
     let failure = failure.help(format!("`wharfie {what} ls` lists them"));
     crate::handler::error_response(axum::http::StatusCode::NOT_FOUND, failure)
 }

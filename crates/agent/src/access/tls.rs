@@ -9,10 +9,10 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::WebPkiClientVerifier;
 use rustls::{RootCertStore, ServerConfig};
-use wharfie_api::failure::Failure;
 
 use super::AccessManager;
 use crate::context::now;
+use crate::error::AgentError;
 use crate::ingress::Authority;
 
 /// A node certifies itself again after this time, a third of the certificate's lifetime.
@@ -33,7 +33,10 @@ pub(super) struct Configs(Mutex<(Inputs, BTreeMap<IpAddr, Arc<ServerConfig>>)>);
 
 impl AccessManager {
     /// The configuration for a connection to an address of this host.
-    pub(super) async fn tls_config(&self, address: IpAddr) -> Result<Arc<ServerConfig>, Failure> {
+    pub(super) async fn tls_config(
+        &self,
+        address: IpAddr,
+    ) -> Result<Arc<ServerConfig>, AgentError> {
         let authority = self.certificates.existing_authority().await?;
         let mut names = vec![self.context.nodes.me().name, "localhost".to_owned()];
         names.extend(self.context.settings.borrow().api.names.iter().cloned());
@@ -53,7 +56,7 @@ impl AccessManager {
         names.push(address.to_string());
         let config = server_config(&authority, names);
         let config = config.map_err(|e| {
-            Failure::failed(format!("cannot issue this node's TLS certificate: {e}"))
+            AgentError::internal(format!("cannot issue this node's TLS certificate: {e}"))
         })?;
         Ok(Arc::clone(
             cached.1.entry(address).or_insert(Arc::new(config)),

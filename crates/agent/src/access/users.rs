@@ -6,10 +6,10 @@ use axum::response::{IntoResponse, Response};
 use wharfie_access::directory::{Directory, OWNER, USER, User, check_name};
 use wharfie_access::{Caller, Ownership, Principal, confine};
 use wharfie_api::access::{ChangeOwner, ChangeUser, NewUser, OwnerInfo, RevokeQuery, UserInfo};
-use wharfie_api::failure::Failure;
 
 use super::{Manager, not_found};
 use crate::context::AccessChanges;
+use crate::error::AgentError;
 use crate::handler::reply;
 use crate::json::Json;
 
@@ -30,25 +30,26 @@ pub(super) async fn show(State(manager): Manager, Path(name): Path<String>) -> R
 }
 
 /// The user of a name.
-pub(super) fn existing<'a>(directory: &'a Directory, name: &str) -> Result<&'a User, Failure> {
+pub(super) fn existing<'a>(directory: &'a Directory, name: &str) -> Result<&'a User, AgentError> {
     let missing = || {
-        Failure::failed(format!("there is no user {name}")).help("`wharfie user add` creates one")
+        AgentError::failed(format!("there is no user {name}"))
+            .help("`wharfie user add` creates one")
     };
     directory.users.get(name).ok_or_else(missing)
 }
 
-pub(super) fn check_stack_name(stack: &str) -> Result<(), Failure> {
-    let invalid = || Failure::usage(format!("{stack:?} is not the name of a stack"));
+pub(super) fn check_stack_name(stack: &str) -> Result<(), AgentError> {
+    let invalid = || AgentError::invalid(format!("{stack:?} is not the name of a stack"));
     confine::is_plain_name(stack)
         .then_some(())
         .ok_or_else(invalid)
 }
 
-fn put_user(name: &str, user: &User) -> Result<AccessChanges, Failure> {
+fn put_user(name: &str, user: &User) -> Result<AccessChanges, AgentError> {
     let mut teams = user.teams.iter();
     let valid =
         check_name("user", name).and_then(|()| teams.try_for_each(|team| check_name("team", team)));
-    valid.map_err(Failure::usage)?;
+    valid.map_err(AgentError::invalid)?;
     Ok(vec![(
         format!("{USER}{name}"),
         serde_json::to_value(user).ok(),
@@ -60,7 +61,7 @@ pub(super) async fn add(
     Json(NewUser { name, role, teams }): Json<NewUser>,
 ) -> Response {
     let add = |directory: &Directory| match directory.users.contains_key(&name) {
-        true => Err(Failure::failed(format!("user {name} exists already"))
+        true => Err(AgentError::failed(format!("user {name} exists already"))
             .help("`wharfie user set` changes the role")),
         false => put_user(&name, &User { role, teams }),
     };
@@ -148,7 +149,7 @@ pub(super) async fn change_owner(
             .as_ref()
             .filter(|o| !o.is_empty() && !directory.has_owner(o))
         {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "{owner} is neither a user nor a team with members"
             ))
             .help("write a team as team:NAME"));

@@ -1,9 +1,9 @@
 //! Keeps the agent from starting an Engine that the administrator has stopped. The agent's connection may activate the
 //! Engine's socket only until the Engine has run once since the boot: some hosts start it in no other way.
 
-use wharfie_api::settings::Settings;
-use wharfie_api::settings::boot::ENGINE_MARKER;
 use wharfie_host::{Engine, Error, never_activate};
+use wharfie_settings::Settings;
+use wharfie_settings::boot::ENGINE_MARKER;
 
 use super::marker;
 

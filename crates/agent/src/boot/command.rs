@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Stdio;
 
 use tokio::process::Command;
-use wharfie_api::settings::Settings;
+use wharfie_settings::Settings;
 
 /// Longest reason of a failure in the node's report.
 const MAX_REASON_CHARS: usize = 400;

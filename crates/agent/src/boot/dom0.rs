@@ -7,13 +7,13 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::{Instant, timeout};
 use tracing::info;
-use wharfie_api::settings::Settings;
-use wharfie_api::settings::boot::DOM0_MARKER;
 use wharfie_core::State;
 use wharfie_core::boot::dom0::{Action, CONTAINER, Dom0, LABEL, Supervisor};
 use wharfie_core::heal::Millis;
 use wharfie_core::report::Report;
 use wharfie_host::{Engine, Error};
+use wharfie_settings::Settings;
+use wharfie_settings::boot::DOM0_MARKER;
 
 use super::{BootManager, marker, sleep_until};
 

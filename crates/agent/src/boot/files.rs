@@ -9,16 +9,16 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_all};
 use tokio::time::Instant;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::Settings;
 use wharfie_core::boot::ReportedFile;
 use wharfie_core::boot::files::{Fingerprint, Removal, needs_up, removal};
+use wharfie_settings::Settings;
 
 use super::records::{self, Attempt, LocalFile};
 use super::scan::{StackFile, scan};
 use super::watcher::DirectoryWatcher;
 use super::{BootManager, command, sleep_until};
 use crate::context::Context;
+use crate::error::AgentError;
 
 /// Time for which a file must be missing before its stack goes down. Some tools delete a file to replace it.
 const REMOVAL_GRACE: Duration = Duration::from_secs(5);
@@ -183,7 +183,7 @@ impl Follower {
         stack: &str,
         file: Option<&StackFile>,
         ready: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let goal = file.map(|file| file.loaded.clone()).transpose();
         if let (Ok(goal), Some(work)) = (&goal, self.work.get(stack))
             && *goal != work.goal
@@ -209,7 +209,7 @@ impl Follower {
     }
 
     /// Records the last `up` as applied if it took effect. Returns this node's record of the stack.
-    async fn settle_attempt(&mut self, stack: &str) -> Result<LocalFile, Failure> {
+    async fn settle_attempt(&mut self, stack: &str) -> Result<LocalFile, AgentError> {
         let mut record = self.records.get(stack).cloned().unwrap_or_default();
         let work = self.work.get(stack);
         let succeeded = work.is_some_and(|work| work.succeeded && work.goal.is_some());
@@ -235,7 +235,7 @@ impl Follower {
         goal: Fingerprint,
         mut record: LocalFile,
         ready: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let stack = &file.stack;
         let mut cluster = records::read_cluster(&self.context, stack)?;
         record.path.clone_from(&file.path);
@@ -263,7 +263,7 @@ impl Follower {
         stack: &str,
         record: &LocalFile,
         ready: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         if self.work_for(stack, None).not_before > Instant::now() || !ready {
             return Ok(());
         }
@@ -290,7 +290,7 @@ impl Follower {
         Ok(())
     }
 
-    fn decide_removal(&self, stack: &str, record: &LocalFile) -> Result<Removal, Failure> {
+    fn decide_removal(&self, stack: &str, record: &LocalFile) -> Result<Removal, AgentError> {
         let nodes = &self.context.nodes;
         let others = nodes.remaining().into_iter().filter(|node| !node.me);
         let others = others.map(|node| {
@@ -316,7 +316,7 @@ impl Follower {
         })
     }
 
-    async fn save(&mut self, stack: &str, record: LocalFile) -> Result<(), Failure> {
+    async fn save(&mut self, stack: &str, record: LocalFile) -> Result<(), AgentError> {
         if self.records.get(stack) != Some(&record) {
             records::write_local(&self.context, stack, Some(&record)).await?;
             self.records.insert(stack.to_owned(), record);

@@ -10,8 +10,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
 use tracing::info;
-use wharfie_api::settings::Settings;
-use wharfie_api::settings::boot::PREPARED_MARKER;
+use wharfie_settings::Settings;
+use wharfie_settings::boot::PREPARED_MARKER;
 
 use super::{BootManager, marker};
 

@@ -4,7 +4,7 @@
 use std::fs;
 
 use tracing::warn;
-use wharfie_api::settings::Settings;
+use wharfie_settings::Settings;
 
 fn boot_id() -> String {
     fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Stamp;
 use wharfie_core::boot::files::{ClusterFile, Fingerprint};
 
 use crate::context::{Context, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{STACK, STACK_FILE};
 
 /// Prefix of the keys under which this node stores a [`LocalFile`] for each stack.
@@ -41,7 +41,7 @@ impl Attempt {
 
     /// Whether the command stored the desired state, or a later `up` superseded it. Repairs then do the rest, and
     /// another attempt would undo later commands or a rollback.
-    pub(super) fn is_stored(&self, context: &Context, stack: &str) -> Result<bool, Failure> {
+    pub(super) fn is_stored(&self, context: &Context, stack: &str) -> Result<bool, AgentError> {
         if context.replica.newest(&STACK.key(stack)) == self.before {
             return Ok(false);
         }
@@ -52,7 +52,7 @@ impl Attempt {
 }
 
 /// Reads this node's records, by stack.
-pub(super) fn read_local(context: &Context) -> Result<BTreeMap<String, LocalFile>, Failure> {
+pub(super) fn read_local(context: &Context) -> Result<BTreeMap<String, LocalFile>, AgentError> {
     let all = context.replica.store().locals(LOCAL_PREFIX)?.into_iter();
     let all = all.filter_map(|(stack, bytes)| Some((stack, serde_json::from_slice(&bytes).ok()?)));
     Ok(all.collect())
@@ -63,10 +63,10 @@ pub(super) async fn write_local(
     context: &Context,
     stack: &str,
     file: Option<&LocalFile>,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let key = format!("{LOCAL_PREFIX}{stack}");
     let bytes = file.map(serde_json::to_vec).transpose();
-    let bytes = bytes.map_err(|e| Failure::failed(e.to_string()))?;
+    let bytes = bytes.map_err(|e| AgentError::internal(e.to_string()))?;
     with_replica(&context.replica, move |r| {
         r.store().set_local(&key, bytes.as_deref())
     })
@@ -74,7 +74,7 @@ pub(super) async fn write_local(
 }
 
 /// Reads the cluster's record of a stack. It is empty if there is none.
-pub(super) fn read_cluster(context: &Context, stack: &str) -> Result<ClusterFile, Failure> {
+pub(super) fn read_cluster(context: &Context, stack: &str) -> Result<ClusterFile, AgentError> {
     let file = STACK_FILE.get(&context.replica, stack)?;
     Ok(file.unwrap_or_default())
 }
@@ -84,7 +84,7 @@ pub(super) async fn write_cluster(
     context: &Context,
     stack: &str,
     file: Option<&ClusterFile>,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let put = STACK_FILE.put_or_delete(stack, file);
     let records = context.put_all(vec![put], "stack file").await?;
     context.nodes.send_records(records);

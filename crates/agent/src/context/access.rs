@@ -10,13 +10,13 @@ use tokio::sync::{Mutex, watch};
 use wharfie_access::directory::{Directory, OWNER};
 use wharfie_access::{Action, Caller, Denied, Object, Owners, Ownership, Principal, Role, confine};
 use wharfie_api::access::Revoked;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
 
 use super::Context;
 use super::audit::AuditLog;
+use crate::error::AgentError;
 use crate::kinds::{ACCESS, STACK};
 
 /// Longest wait until a change is on the disks of all nodes that are up.
@@ -112,8 +112,8 @@ impl Context {
     pub(crate) async fn change_access(
         &self,
         note: &'static str,
-        decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
-    ) -> Result<(), Failure> {
+        decide: impl FnOnce(&Directory) -> Result<AccessChanges, AgentError>,
+    ) -> Result<(), AgentError> {
         self.change_access_confirmed(note, decide).await.map(drop)
     }
 
@@ -121,8 +121,8 @@ impl Context {
     pub(crate) async fn change_access_confirmed(
         &self,
         note: &'static str,
-        decide: impl FnOnce(&Directory) -> Result<AccessChanges, Failure>,
-    ) -> Result<Revoked, Failure> {
+        decide: impl FnOnce(&Directory) -> Result<AccessChanges, AgentError>,
+    ) -> Result<Revoked, AgentError> {
         let writing = self.access.writing.lock().await;
         let changes = decide(&self.access.directory())?.into_iter();
         let puts = changes.map(|(name, value)| (ACCESS.key(name), value));
@@ -206,9 +206,9 @@ impl Context {
 
     /// Whether a stack of this name has left anything that its next owner would get: a history, secrets, containers or
     /// volumes.
-    async fn is_name_used(&self, stack: &str) -> Result<bool, Failure> {
+    async fn is_name_used(&self, stack: &str) -> Result<bool, AgentError> {
         if !confine::is_plain_name(stack) || stack.contains('.') {
-            return Err(Failure::usage("it is not the name of a stack"));
+            return Err(AgentError::invalid("it is not the name of a stack"));
         }
         let prefix = format!("{stack}/");
         let is_secret =
@@ -233,14 +233,14 @@ impl Context {
 
     /// The volumes of all nodes: name, and the stack or an empty text. Of nodes that are down, only those of stacks are
     /// known.
-    pub(crate) async fn volume_stacks(&self) -> Result<Vec<(String, String)>, Failure> {
+    pub(crate) async fn volume_stacks(&self) -> Result<Vec<(String, String)>, AgentError> {
         let nodes = self.nodes.remaining();
         let lists = nodes
             .iter()
             .filter(|n| n.me || n.may_answer())
             .map(|node| async {
                 let engine = self.engine_on(node).await?;
-                Ok::<_, Failure>(engine.volume_details("").await?)
+                Ok::<_, AgentError>(engine.volume_details("").await?)
             });
         let stack_of =
             |labels: &BTreeMap<String, String>| labels.get(PROJECT).cloned().unwrap_or_default();

@@ -24,15 +24,15 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::watch;
 use wharfie_api::Fault;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::Settings;
 use wharfie_cluster::{Key, Record, Replica};
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress;
 use wharfie_core::ingress::ambassador::{self, Ambassador};
 use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_host::Engine;
+use wharfie_settings::Settings;
 
+use crate::error::AgentError;
 use crate::executors::Executors;
 use crate::kinds::LEDGER;
 use crate::kinds::{Cache, Put, rules_of};
@@ -111,11 +111,11 @@ pub(crate) fn now() -> Millis {
 pub(crate) async fn with_replica<T: Send + 'static>(
     replica: &Arc<Replica>,
     f: impl FnOnce(&Replica) -> Result<T, wharfie_cluster::Error> + Send + 'static,
-) -> Result<T, Failure> {
+) -> Result<T, AgentError> {
     let replica = Arc::clone(replica);
     let done = tokio::task::spawn_blocking(move || f(&replica)).await;
-    let done = done.map_err(|e| Failure::failed(format!("the store cannot be used: {e}")))?;
-    done.map_err(Failure::from)
+    let done = done.map_err(|e| AgentError::internal(format!("the store cannot be used: {e}")))?;
+    done.map_err(AgentError::from)
 }
 
 impl Context {
@@ -125,7 +125,7 @@ impl Context {
         settings: Settings,
         nodes: Arc<Nodes>,
         executors: Arc<Executors>,
-    ) -> Result<Arc<Self>, Failure> {
+    ) -> Result<Arc<Self>, AgentError> {
         let log = audit::AuditLog::new(settings.state_dir.clone(), Arc::clone(&nodes));
         let context = Self {
             access: Access::new(log),
@@ -154,7 +154,7 @@ impl Context {
     }
 
     /// Parses the objects of nodes, volumes, networks, users and the director again.
-    pub(crate) fn reread(&self) -> Result<(), Failure> {
+    pub(crate) fn reread(&self) -> Result<(), AgentError> {
         // First, since a revocation must take effect even if the store cannot be read.
         self.access.reread(&self.replica)?;
         self.cache.reread(&self.replica)?;
@@ -166,7 +166,7 @@ impl Context {
 
     /// Parses the objects again after these have changed. Most changes concern networks alone, and the cost of those
     /// does not include the other objects.
-    pub(crate) fn reread_changed(&self, keys: &[Key]) -> Result<(), Failure> {
+    pub(crate) fn reread_changed(&self, keys: &[Key]) -> Result<(), AgentError> {
         if !keys
             .iter()
             .all(|key| rules_of(&key.kind).cache == Cache::Networks)
@@ -210,7 +210,7 @@ impl Context {
         &self,
         puts: Puts,
         note: &'static str,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         self.put_all_at(puts, note, now()).await
     }
 
@@ -220,7 +220,7 @@ impl Context {
         puts: Puts,
         note: &'static str,
         time: Millis,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         if puts.is_empty() {
             return Ok(Vec::new());
         }
@@ -277,9 +277,7 @@ impl Context {
     /// The Engine, or why it cannot be used.
     pub(crate) fn engine(&self) -> Result<Engine, Fault> {
         let unasked = || {
-            let words =
-                wharfie_api::failure::Message::new("the agent has not reached the Engine yet");
-            Err(Failure::NoEngine(words).into())
+            Err(AgentError::engine_unavailable("the agent has not reached the Engine yet").into())
         };
         self.engine.borrow().clone().unwrap_or_else(unasked)
     }

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_core::Stack;
 use wharfie_core::ingress::ambassador::{self, Ambassador};
@@ -11,18 +10,19 @@ use wharfie_core::ingress::{self, Settings};
 use wharfie_edge::forward::Port;
 
 use super::Context;
+use crate::error::AgentError;
 
 /// Time for a node's answer. Without one the request goes on, and that node reports a port in use as a fault.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Context {
     /// Refuses settings with a new port that a program has.
-    pub(crate) async fn check_proxy_ports(&self, new: &Settings) -> Result<(), Failure> {
+    pub(crate) async fn check_proxy_ports(&self, new: &Settings) -> Result<(), AgentError> {
         self.check_ports(self.new_proxy_ports(new)).await
     }
 
     /// Refuses an ambassador with a new port that a program has.
-    pub(crate) async fn check_ambassador_port(&self, new: &Ambassador) -> Result<(), Failure> {
+    pub(crate) async fn check_ambassador_port(&self, new: &Ambassador) -> Result<(), AgentError> {
         self.check_ports(self.new_forwarded_ports([new])).await
     }
 
@@ -31,7 +31,7 @@ impl Context {
         &self,
         stack: &Stack,
         before: Option<&Stack>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let mut ports = self.new_forwarded_ports(ambassador::defined(&stack.project).values());
         if ingress::is_on([stack], None) && self.ingress_settings().is_none() {
             ports.extend(self.new_proxy_ports(&Settings::default()));
@@ -57,7 +57,7 @@ impl Context {
         new.into_iter().map(port).filter(is_new).collect()
     }
 
-    async fn check_ports(&self, ports: Vec<Port>) -> Result<(), Failure> {
+    async fn check_ports(&self, ports: Vec<Port>) -> Result<(), AgentError> {
         if ports.is_empty() {
             return Ok(());
         }
@@ -72,7 +72,7 @@ impl Context {
         for (node, answer) in nodes.iter().zip(join_all(questions).await) {
             if let Ok(Ok(Some((port, owner)))) = answer {
                 let what = format!("{owner} has port {port} on node {}", node.name);
-                return Err(Failure::failed(what).help(
+                return Err(AgentError::failed(what).help(
                     "stop it, or choose another port; `wharfie ingress init --http PORT --https PORT` sets those for routes",
                 ));
             }

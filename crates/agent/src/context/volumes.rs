@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use wharfie_api::failure::Failure;
 use wharfie_api::{Node, bytes};
 use wharfie_compose::model::Project;
 use wharfie_core::labels::PROJECT;
@@ -15,6 +14,7 @@ use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
 use wharfie_host::{Engine, VolumeDetails};
 
 use super::{Context, now};
+use crate::error::AgentError;
 
 /// Time in which an Engine has to list its volumes.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -28,12 +28,12 @@ fn describe_age(seconds: i64) -> String {
         .into_iter()
         .find(|(l, _)| seconds >= *l)
         .unwrap_or((1, "second"));
-    wharfie_api::status::counted(usize::try_from(seconds / length).unwrap_or(0), unit)
+    wharfie_api::counted(usize::try_from(seconds / length).unwrap_or(0), unit)
 }
 
 impl Context {
     /// The Engine of this node or of another one.
-    pub(crate) async fn engine_on(&self, node: &Node) -> Result<Engine, Failure> {
+    pub(crate) async fn engine_on(&self, node: &Node) -> Result<Engine, AgentError> {
         match node.me {
             true => Ok(self.engine()?),
             false => Ok(self.nodes.engine_of(node).await?),
@@ -101,7 +101,7 @@ impl Context {
         &self,
         snapshot: &ClusterSnapshot,
         stack: &Stack,
-    ) -> Result<BTreeMap<String, String>, Failure> {
+    ) -> Result<BTreeMap<String, String>, AgentError> {
         let (name, project) = (&stack.project.name, &stack.project);
         let mut found = BTreeMap::new();
         if snapshot.is_alone() || project.volumes.is_empty() {
@@ -128,7 +128,7 @@ impl Context {
                 .find(|p| is_new && p.volumes.is_none())
             {
                 let node = &place.name;
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "stack {name} needs volume {volume}, which may be on node {node}: it does not answer, and its volumes are not known"
                 ))
                 .help(format!(
@@ -137,7 +137,7 @@ impl Context {
             }
             if nodes.len() > 1 {
                 let copies = join_all(nodes.iter().map(|id| self.describe_copy(&volume, id))).await;
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "stack {name} needs volume {volume}, and {} nodes have one: {}",
                     nodes.len(),
                     copies.join("; ")

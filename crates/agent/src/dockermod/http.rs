@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::sync::Semaphore;
 use wharfie_access::directory::TOKEN_PREFIX;
 use wharfie_access::{Caller, Principal, Role};
-use wharfie_api::settings::listen::Token;
+use wharfie_settings::listen::Token;
 
 use crate::access::bearer;
 use crate::json::Json;

@@ -8,13 +8,13 @@ use tokio::net::TcpListener;
 use tokio::sync::{Mutex, Notify};
 use tokio::task::JoinHandle;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::listen::Token;
 use wharfie_host::Engine;
+use wharfie_settings::listen::Token;
 
 use super::http::{HttpState, router};
 use super::service::Service;
 use crate::accept::{ConnectionLimits, LimitedServer};
+use crate::error::AgentError;
 
 /// Time that the previous listener has to release the port.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,7 +63,7 @@ impl DockermodListener {
         configured: Option<SocketAddr>,
         token: Option<Token>,
         engine: Option<&Engine>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let mut open = self.open.lock().await;
         let Some(configured) = configured else {
             if let Some(open) = open.take() {
@@ -134,7 +134,7 @@ impl DockermodListener {
         configured: SocketAddr,
         token: Option<Token>,
         engine: Option<&Engine>,
-    ) -> Result<BoundPort, Failure> {
+    ) -> Result<BoundPort, AgentError> {
         let listener = match TcpListener::bind(configured).await {
             Ok(listener) => listener,
             Err(e) => return Err(bind_failure(configured, &e, engine).await),
@@ -170,12 +170,12 @@ async fn bind_failure(
     configured: SocketAddr,
     error: &std::io::Error,
     engine: Option<&Engine>,
-) -> Failure {
+) -> AgentError {
     use std::io::ErrorKind;
     let help = match error.kind() {
         ErrorKind::AddrInUse => {
             let owner = wharfie_host::port_owner(configured.port(), engine).await;
-            return Failure::failed(format!(
+            return AgentError::failed(format!(
                 "dockermod-listen: port {} is already taken: {owner} has it",
                 configured.port()
             ))
@@ -187,7 +187,7 @@ async fn bind_failure(
         }
         _ => "set `dockermod-listen` to another address",
     };
-    Failure::failed(format!(
+    AgentError::failed(format!(
         "dockermod-listen: cannot listen on {configured}: {error}"
     ))
     .help(help)

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value};
 use wharfie_api::TemplateInfo;
-use wharfie_api::failure::Failure;
 use wharfie_api::template;
 use wharfie_cluster::{Record, Replica};
 
+use crate::error::AgentError;
 use crate::kinds::TEMPLATE;
 use crate::nodes::Nodes;
 
@@ -28,7 +28,7 @@ impl Templates {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub(crate) async fn list(&self) -> Result<Vec<TemplateInfo>, Failure> {
+    pub(crate) async fn list(&self) -> Result<Vec<TemplateInfo>, AgentError> {
         let list = self.with(|replica| replica.list(TEMPLATE.name)).await?;
         Ok(list.into_iter().map(|record| info(&record)).collect())
     }
@@ -37,7 +37,7 @@ impl Templates {
     ///
     /// # Errors
     /// The store cannot be read.
-    pub(crate) async fn get(&self, name: &str) -> Result<Option<Map<String, Value>>, Failure> {
+    pub(crate) async fn get(&self, name: &str) -> Result<Option<Map<String, Value>>, AgentError> {
         let name = name.to_owned();
         self.with(move |replica| TEMPLATE.get(replica, &name)).await
     }
@@ -50,11 +50,12 @@ impl Templates {
         &self,
         name: &str,
         body: Map<String, Value>,
-    ) -> Result<TemplateInfo, Failure> {
+    ) -> Result<TemplateInfo, AgentError> {
         if let Some(fault) = template::name_fault(name) {
-            return Err(Failure::usage(fault));
+            return Err(AgentError::invalid(fault));
         }
-        template::check(&body).map_err(|f| Failure::usage(f.of(&format!("template {name}"))))?;
+        template::check(&body)
+            .map_err(|f| AgentError::invalid(f.of(&format!("template {name}"))))?;
         let name = name.to_owned();
         let written = self.with(move |replica| {
             let value = Some(Value::Object(body));
@@ -71,7 +72,7 @@ impl Templates {
     ///
     /// # Errors
     /// The store cannot be written.
-    pub(crate) async fn remove(&self, name: &str) -> Result<bool, Failure> {
+    pub(crate) async fn remove(&self, name: &str) -> Result<bool, AgentError> {
         let name = name.to_owned();
         let removed = self.with(move |replica| {
             let current = replica.get(TEMPLATE.name, &name)?;
@@ -93,11 +94,12 @@ impl Templates {
     async fn with<T: Send + 'static>(
         &self,
         f: impl FnOnce(&Replica) -> Result<T, wharfie_cluster::Error> + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, AgentError> {
         let replica = Arc::clone(&self.replica);
         let done = tokio::task::spawn_blocking(move || f(&replica)).await;
-        let done = done.map_err(|e| Failure::failed(format!("the store cannot be used: {e}")))?;
-        done.map_err(Failure::from)
+        let done =
+            done.map_err(|e| AgentError::internal(format!("the store cannot be used: {e}")))?;
+        done.map_err(AgentError::from)
     }
 }
 

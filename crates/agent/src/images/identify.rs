@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::report::ReportedImage;
 use wharfie_core::{Image, Stack, builds, names};
@@ -12,6 +11,7 @@ use wharfie_core::{Image, Stack, builds, names};
 use super::ImageManager;
 use super::provide::unavailable;
 use crate::context::now;
+use crate::error::AgentError;
 
 impl ImageManager {
     /// The builds that a request names, by image name. `ids` are those of whichever Engines the client has asked. On a
@@ -94,7 +94,7 @@ impl ImageManager {
         &self,
         before: Option<&Stack>,
         stack: &Stack,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let project = &stack.project;
         for service in stack.services().filter_map(|s| project.any_service(s)) {
             let current = before.and_then(|b| b.project.builds.get(&service.name));

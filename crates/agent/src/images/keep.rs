@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use tracing::{debug, warn};
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::ImageBuild;
 use wharfie_core::builds::Needed;
 use wharfie_core::report::ReportedImage;
@@ -18,6 +17,7 @@ use wharfie_host::RemovedImages;
 
 use super::ImageManager;
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::kinds::STACK;
 
 /// Interval of the search for images that no version needs. An image is released if two searches in a row find it, so
@@ -91,7 +91,7 @@ impl ImageManager {
         &self,
         needed: &Needed,
         images: &[ReportedImage],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let Ok(engine) = self.context.engine() else {
             return Ok(());
         };
@@ -110,7 +110,7 @@ impl ImageManager {
     pub(super) async fn surplus(
         &self,
         images: &[ReportedImage],
-    ) -> Result<BTreeSet<String>, Failure> {
+    ) -> Result<BTreeSet<String>, AgentError> {
         let mut needed = self.needed_now();
         if needed.surplus(images).is_empty() {
             return Ok(BTreeSet::new());

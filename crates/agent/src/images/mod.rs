@@ -15,7 +15,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc::UnboundedSender;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
 use wharfie_core::report::Report;
@@ -25,6 +24,7 @@ use wharfie_host::{BoxedStream, Engine, RemovedImages};
 use crate::json::Json;
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
@@ -68,8 +68,8 @@ impl ImageManager {
     }
 
     /// The image transfer for the current Engine.
-    fn transfer(&self) -> Result<ImageTransfer, Failure> {
-        let engine = self.context.engine().map_err(Failure::from)?;
+    fn transfer(&self) -> Result<ImageTransfer, AgentError> {
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let mut transfer = self.transfer.lock().unwrap_or_else(PoisonError::into_inner);
         let same = |m: &&ImageTransfer| {
             m.engine.address() == engine.address() && m.engine.api() == engine.api()
@@ -131,7 +131,7 @@ impl Source for NodeSource {
 
 /// The nodes to fetch an image from: the requested ones, or those that report it. Reports may be slightly out
 /// of date. If no node reports the image, all nodes are asked.
-fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Source>>, Failure> {
+fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Source>>, AgentError> {
     let chosen = if request.from.is_empty() {
         let others = nodes.members().into_iter();
         let others = others.filter(|n| !n.me && n.may_answer());
@@ -143,7 +143,7 @@ fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Sourc
         if having.is_empty() { not } else { having }
     } else {
         let named = request.from.iter().map(|name| nodes.find(name));
-        let named = named.collect::<Result<Vec<Node>, Failure>>()?;
+        let named = named.collect::<Result<Vec<Node>, AgentError>>()?;
         named.into_iter().filter(|n| !n.me).collect()
     };
     let source = |node| {
@@ -193,7 +193,7 @@ async fn fetch_with_progress(
     manager: &ImageManager,
     request: &FetchImage,
     progress: &UnboundedSender<Fetching>,
-) -> Result<Fetching, Failure> {
+) -> Result<Fetching, AgentError> {
     let transfer = manager.transfer()?;
     let sources = sources(&manager.context.nodes, request)?;
     let mut noted = 0;
@@ -241,7 +241,7 @@ async fn refresh(
         let published = report.wait_for(|r| r.images == images);
         // The images may change again in the meantime.
         let _ = tokio::time::timeout(REPORT_TIMEOUT, published).await;
-        Ok::<_, Failure>(())
+        Ok::<_, AgentError>(())
     };
     match work.await {
         Ok(()) => Json(()).into_response(),
@@ -287,7 +287,7 @@ async fn prune(
     answer(work.await)
 }
 
-fn answer(removed: Result<RemovedImages, Failure>) -> Response {
+fn answer(removed: Result<RemovedImages, AgentError>) -> Response {
     match removed {
         Ok(removed) => Json(ImagesRemoved {
             untagged: removed.untagged,

@@ -6,12 +6,12 @@ use std::sync::PoisonError;
 use futures_util::future::join_all;
 use tracing::warn;
 use wharfie_api::FetchImage;
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::{Image, Observed, builds, names};
 use wharfie_host::Engine;
 
 use super::{ImageManager, sources};
+use crate::error::AgentError;
 
 /// A build that a service needs on this node.
 #[derive(Clone, Copy)]
@@ -32,7 +32,7 @@ impl ImageManager {
         project: &Project,
         services: &[&str],
         seen: &Observed,
-    ) -> BTreeMap<String, Failure> {
+    ) -> BTreeMap<String, AgentError> {
         let mut users: BTreeMap<(String, &str), Vec<&Service>> = BTreeMap::new();
         for service in services.iter().filter_map(|name| project.any_service(name)) {
             let Some(build) = project.builds.get(&service.name) else {
@@ -67,7 +67,7 @@ impl ImageManager {
         for (services, failure) in users.values().zip(join_all(work).await) {
             if let Some(failure) = failure {
                 let each = services.iter();
-                unavailable.extend(each.map(|s| (s.name.clone(), failure.copy_for_report())));
+                unavailable.extend(each.map(|s| (s.name.clone(), failure.clone())));
             }
         }
         unavailable
@@ -96,9 +96,9 @@ impl ImageManager {
         }
     }
 
-    async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), Failure> {
+    async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), AgentError> {
         let Wanted { name, build, .. } = wanted;
-        let engine = self.context.engine().map_err(Failure::from)?;
+        let engine = self.context.engine().map_err(AgentError::from)?;
         if let Some(image) = self.find_here(&engine, name, build).await? {
             return Ok(engine.keep_image(&image.id, &image.fingerprint).await?);
         }
@@ -130,7 +130,7 @@ impl ImageManager {
         engine: &Engine,
         name: &str,
         build: &ImageBuild,
-    ) -> Result<Option<Image>, Failure> {
+    ) -> Result<Option<Image>, AgentError> {
         if let Some((_, image)) = engine.find_build(name, build).await? {
             return Ok(Some(image));
         }
@@ -144,7 +144,7 @@ impl ImageManager {
         engine: &Engine,
         Wanted { name, build, .. }: Wanted<'_>,
         reasons: &mut Vec<String>,
-    ) -> Result<Option<Image>, Failure> {
+    ) -> Result<Option<Image>, AgentError> {
         let mut references = builds::references(build);
         let copies = self.copies_elsewhere(build);
         for copy in &copies {
@@ -169,7 +169,7 @@ impl ImageManager {
     }
 
     /// Copies a build that an older agent stored without a fingerprint, and gives it the name.
-    async fn fetch_by_id(&self, name: &str, id: &str) -> Result<(), Failure> {
+    async fn fetch_by_id(&self, name: &str, id: &str) -> Result<(), AgentError> {
         let fetched = || {
             self.fetched_ids
                 .lock()
@@ -191,7 +191,7 @@ impl ImageManager {
     }
 
     /// Makes sure that some image has the name.
-    async fn provide_by_name(&self, engine: &Engine, wanted: Wanted<'_>) -> Result<(), Failure> {
+    async fn provide_by_name(&self, engine: &Engine, wanted: Wanted<'_>) -> Result<(), AgentError> {
         let Wanted { name, service, .. } = wanted;
         if engine.image(name).await?.is_some() {
             return Ok(());
@@ -207,7 +207,7 @@ impl ImageManager {
     }
 
     /// Copies the image with a name or id from other nodes, and gives it `name`. Returns false if no node has it.
-    async fn fetch_as(&self, name: &str, reference: &str) -> Result<bool, Failure> {
+    async fn fetch_as(&self, name: &str, reference: &str) -> Result<bool, AgentError> {
         let request = FetchImage {
             image: reference.to_owned(),
             from: Vec::new(),
@@ -234,7 +234,7 @@ impl ImageManager {
         project: &Project,
         services: &[&str],
         seen: &Observed,
-    ) -> Result<bool, Failure> {
+    ) -> Result<bool, AgentError> {
         let mut missing: BTreeMap<String, bool> = BTreeMap::new();
         for service in services.iter().filter_map(|name| project.any_service(name)) {
             let name = names::image(project, service);
@@ -266,7 +266,7 @@ async fn pull_build(
     engine: &Engine,
     wanted: Wanted<'_>,
     reasons: &mut Vec<String>,
-) -> Result<Option<Image>, Failure> {
+) -> Result<Option<Image>, AgentError> {
     let Wanted { name, build, .. } = wanted;
     let by_digest = Some(build.repo_digest.as_str()).filter(|d| !d.is_empty() && *d != name);
     let by_name = engine.image(name).await?.is_none().then_some(name);
@@ -285,12 +285,12 @@ async fn pull_build(
 }
 
 /// The error for a build that this node cannot get. It reports the last of the `reasons`.
-pub(super) fn unavailable(name: &str, build: &ImageBuild, reasons: &[String]) -> Failure {
+pub(super) fn unavailable(name: &str, build: &ImageBuild, reasons: &[String]) -> AgentError {
     let reason = reasons
         .last()
         .map(|r| format!(" ({r})"))
         .unwrap_or_default();
-    Failure::failed(format!("{}{reason}", builds::describe_missing(name, build))).help(
+    AgentError::failed(format!("{}{reason}", builds::describe_missing(name, build))).help(
         "start a node that has it, or deploy a new build with `wharfie up --build` or `wharfie up --pull always`",
     )
 }

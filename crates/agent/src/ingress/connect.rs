@@ -8,13 +8,13 @@ use axum::http::StatusCode;
 use axum::http::header::UPGRADE;
 use axum::response::Response;
 use tokio::net::TcpStream;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ConnectTo;
 use wharfie_core::ingress::Target;
 use wharfie_core::ingress::ambassador::read_target;
 use wharfie_core::ingress::sleep::WAKE_TIMEOUT;
 
 use super::IngressManager;
+use crate::error::AgentError;
 use crate::handler::{ActiveRequest, error_response, reply};
 use crate::nodes::proxy::switch_to;
 
@@ -47,7 +47,8 @@ pub(super) async fn connect(
     match connected {
         Ok(stream) => switch_to(Box::new(stream), request, (active_request, in_use)),
         Err(_) => {
-            let failure = Failure::failed(format!("no task of {} answers at its port", wanted.to));
+            let failure =
+                AgentError::failed(format!("no task of {} answers at its port", wanted.to));
             error_response(
                 StatusCode::BAD_GATEWAY,
                 failure.help("`wharfie ps` shows the tasks"),
@@ -57,18 +58,18 @@ pub(super) async fn connect(
 }
 
 impl IngressManager {
-    fn find_service(&self, to: &str) -> Result<(Target, String, String), Failure> {
-        let target = read_target(to).map_err(Failure::usage)?;
+    fn find_service(&self, to: &str) -> Result<(Target, String, String), AgentError> {
+        let target = read_target(to).map_err(AgentError::invalid)?;
         let (stack, service) = target
             .service
             .split_once('/')
-            .ok_or_else(|| Failure::usage(format!("{to:?} is not a service with a port")))?;
+            .ok_or_else(|| AgentError::invalid(format!("{to:?} is not a service with a port")))?;
         let known = self.context.cache.stack(stack);
         if known.is_none_or(|entry| !entry.stack.active.contains(service)) {
             return Err(
-                Failure::failed(format!("stack {stack} has no service {service}")).help(format!(
-                    "`wharfie -p {stack} ps` shows its running services"
-                )),
+                AgentError::failed(format!("stack {stack} has no service {service}")).help(
+                    format!("`wharfie -p {stack} ps` shows its running services"),
+                ),
             );
         }
         let (stack, service) = (stack.to_owned(), service.to_owned());

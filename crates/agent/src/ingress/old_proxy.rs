@@ -1,7 +1,6 @@
 //! Reads the protection of the proxy that Wharfie replaces from its containers.
 
 use serde_json::Value;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::OldProxyChoice;
 use wharfie_core::Stack;
 use wharfie_core::ingress::old_proxy::{Candidate, HTPASSWD, OldProxy, Unread, tool_of};
@@ -10,6 +9,7 @@ use wharfie_core::report::ReportedContainer;
 use wharfie_host::Engine;
 
 use super::IngressManager;
+use crate::error::AgentError;
 
 fn texts(list: &Value) -> impl Iterator<Item = &str> {
     list.as_array()
@@ -50,7 +50,7 @@ fn may_be_proxy(container: &ReportedContainer) -> bool {
             .any(|name| name.contains("traefik") || name.contains("proxy"))
 }
 
-async fn read_container(engine: &Engine, id: &str, old: &mut OldProxy) -> Result<(), Failure> {
+async fn read_container(engine: &Engine, id: &str, old: &mut OldProxy) -> Result<(), AgentError> {
     let described = match engine.inspect_raw(id, false).await {
         Err(e) if e.is_not_found() => return Ok(()),
         described => described?,
@@ -81,7 +81,7 @@ impl IngressManager {
         &self,
         new: &Settings,
         choice: Option<OldProxyChoice>,
-    ) -> Result<Option<OldProxy>, Failure> {
+    ) -> Result<Option<OldProxy>, AgentError> {
         let mut surroundings = self.context.route_surroundings();
         let before = self.context.ingress_settings().unwrap_or_default();
         let adds_labels =
@@ -126,7 +126,7 @@ impl IngressManager {
             let each = open
                 .iter()
                 .map(|u| format!("{} has {}", u.tool.word(), u.what));
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "the old proxy may protect sites in a way that Wharfie cannot take over: {}",
                 each.collect::<Vec<_>>().join("; ")
             ))

@@ -10,7 +10,6 @@ use std::time::Duration;
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 use tokio::sync::Semaphore;
 use tracing::debug;
-use wharfie_api::failure::Failure;
 use wharfie_core::ingress::ambassador::{Ambassador, far_end, read_remote};
 use wharfie_core::ingress::sleep::SLEEP_LEVEL;
 use wharfie_edge::relay::{self, Relay};
@@ -18,6 +17,7 @@ use wharfie_host::BoxedStream;
 
 use super::IngressManager;
 use crate::context::{Context, ServiceName};
+use crate::error::AgentError;
 use crate::nodes::ConnectionHandler;
 
 /// The service that nodes offer each other.
@@ -58,13 +58,13 @@ impl IngressManager {
     }
 
     /// Checks that the targets `NAME@node` of an ambassador name nodes that can serve them.
-    pub(super) fn check_remote_nodes(&self, ambassador: &Ambassador) -> Result<(), Failure> {
+    pub(super) fn check_remote_nodes(&self, ambassador: &Ambassador) -> Result<(), AgentError> {
         for (_, node) in ambassador.to.iter().filter_map(|to| read_remote(to)) {
             let node = self.context.nodes.find(node)?;
             let report = self.context.nodes.report_of(&node);
             if !node.me && report.is_some_and(|r| r.level < SLEEP_LEVEL) {
                 let text = format!("node {} runs an older version of wharfie", node.name);
-                return Err(Failure::failed(text).help("upgrade it, or choose another node"));
+                return Err(AgentError::failed(text).help("upgrade it, or choose another node"));
             }
         }
         Ok(())
@@ -130,7 +130,7 @@ async fn serve_proxy(
     }
     let _permit = streams.try_acquire().map_err(io::Error::other)?;
     let (name, node) = read_remote(&target).ok_or(io::ErrorKind::InvalidData)?;
-    let failed = |failure: Failure| io::Error::other(failure.text());
+    let failed = |failure: AgentError| io::Error::other(failure.text());
     let node = context.nodes.find(node).map_err(failed)?;
     let mut link = context.nodes.open(&node, SERVICE).await.map_err(failed)?;
     relay::request(&mut link, &format!("{verb} {name}")).await?;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{
     AllowHost, CertifiedName, ExplainUrl, Explained, ImportedCertificate, IngressLine,
     IngressStatus, LabelNote, SetIngress,
@@ -24,6 +23,7 @@ use wharfie_core::{Stack, desired::Definition};
 use super::certificates::Wanted;
 use super::{IngressManager, check, connect, ports, sleep};
 use crate::context::Puts;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::reply;
 use crate::json::Json;
@@ -169,9 +169,9 @@ impl IngressManager {
         name: &str,
         value: Option<&impl serde::Serialize>,
         note: &'static str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let value = value.map(serde_json::to_value).transpose();
-        let value = value.map_err(|e| Failure::failed(e.to_string()))?;
+        let value = value.map_err(|e| AgentError::internal(e.to_string()))?;
         let puts: Puts = vec![(INGRESS.key(name), value)];
         let records = self.networks.put_networks(puts, note).await?;
         let nodes = &self.context.nodes;
@@ -181,16 +181,16 @@ impl IngressManager {
     }
 
     /// Checks and stores new settings.
-    async fn set(&self, mut request: SetIngress) -> Result<(), Failure> {
+    async fn set(&self, mut request: SetIngress) -> Result<(), AgentError> {
         let new = &mut request.settings;
-        new.limits.check().map_err(Failure::usage)?;
+        new.limits.check().map_err(AgentError::invalid)?;
         if new.http == new.https {
-            return Err(Failure::usage("HTTP and HTTPS need different ports"));
+            return Err(AgentError::invalid("HTTP and HTTPS need different ports"));
         }
         let stacks = self.context.cache.stacks();
         let mut stacks = stacks.values();
         if let Some((owner, port)) = stacks.find_map(|e| port_owner(&e.stack, new)) {
-            return Err(Failure::failed(format!("{owner} publishes port {port}"))
+            return Err(AgentError::failed(format!("{owner} publishes port {port}"))
                 .help("remove it from `ports` of the service, or choose another port with --http or --https"));
         }
         let ambassadors = self.context.ambassadors();
@@ -198,7 +198,7 @@ impl IngressManager {
         if let Some((name, a)) = ambassadors.find(|(_, a)| [new.http, new.https].contains(&a.port))
         {
             return Err(
-                Failure::failed(format!("ambassador {name} has port {}", a.port))
+                AgentError::failed(format!("ambassador {name} has port {}", a.port))
                     .help("remove it, or choose another port with --http or --https"),
             );
         }
@@ -220,13 +220,13 @@ impl IngressManager {
         Ok(())
     }
 
-    async fn release(&self) -> Result<(), Failure> {
+    async fn release(&self) -> Result<(), AgentError> {
         self.write(SETTINGS, None::<&Settings>, "ingress release")
             .await?;
         self.certificates.remove_files_from(0).await
     }
 
-    async fn add(&self, name: &str, route: Route) -> Result<(), Failure> {
+    async fn add(&self, name: &str, route: Route) -> Result<(), AgentError> {
         let settings = self.context.ingress_settings().unwrap_or_default();
         let route = Route {
             name: name.to_owned(),
@@ -240,7 +240,7 @@ impl IngressManager {
         let table = ingress::table(&stacks, &surroundings, &settings);
         let own = |c: &&ingress::table::Clash| c.route == name || c.holder == name;
         if let Some(clash) = table.clashes.iter().find(own) {
-            return Err(Failure::failed(clash.to_string()));
+            return Err(AgentError::failed(clash.to_string()));
         }
         self.context.check_proxy_ports(&settings).await?;
         self.write(&format!("{ADDED}{name}"), Some(&route), "ingress add")
@@ -248,7 +248,7 @@ impl IngressManager {
     }
 
     /// Lets a stack have routes for a host name of another owner, or ends that.
-    async fn allow(&self, request: AllowHost) -> Result<(), Failure> {
+    async fn allow(&self, request: AllowHost) -> Result<(), AgentError> {
         let AllowHost {
             host,
             stack,
@@ -256,7 +256,7 @@ impl IngressManager {
         } = request;
         let host = host.to_ascii_lowercase();
         if !wharfie_access::confine::is_plain_name(&stack) {
-            return Err(Failure::usage(format!(
+            return Err(AgentError::invalid(format!(
                 "{stack:?} is not the name of a stack"
             )));
         }
@@ -265,7 +265,7 @@ impl IngressManager {
         let claim = hosts.claims.get(&host).cloned();
         let claim = claim.or_else(|| hosts.existing_claims(&table.routes).remove(&host));
         let mut claim = claim.ok_or_else(|| {
-            Failure::failed(format!(
+            AgentError::failed(format!(
                 "no stack has used the host name {host}, so any may"
             ))
             .help("`wharfie ingress ls` lists the routes")
@@ -275,7 +275,7 @@ impl IngressManager {
         let is_released = !allowed && claim.stack == stack;
         if is_released && routes.any(|route| route.stack() == stack && uses(route)) {
             return Err(
-                Failure::failed(format!("stack {stack} has a route for {host}"))
+                AgentError::failed(format!("stack {stack} has a route for {host}"))
                     .help("remove that route first"),
             );
         }
@@ -283,7 +283,7 @@ impl IngressManager {
             claim.allowed.insert(stack);
         } else if !(claim.allowed.remove(&stack) | claim.broad.remove(&stack) | is_released) {
             let owner = hosts.describe_owner(&claim.stack);
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "stack {stack} has no permission for {host}, which belongs to stack {} of {owner}",
                 claim.stack
             )));
@@ -293,9 +293,9 @@ impl IngressManager {
             .await
     }
 
-    async fn remove(&self, name: &str) -> Result<(), Failure> {
+    async fn remove(&self, name: &str) -> Result<(), AgentError> {
         if !self.context.cache.ingress().added.contains_key(name) {
-            return Err(Failure::failed(format!("no route {name} was added"))
+            return Err(AgentError::failed(format!("no route {name} was added"))
                 .help("`wharfie ingress ls` lists the routes; those of services are in their compose files"));
         }
         self.write(&format!("{ADDED}{name}"), None::<&Route>, "ingress rm")
@@ -303,21 +303,23 @@ impl IngressManager {
     }
 
     /// Adds an ambassador, or leads it somewhere else.
-    async fn set_ambassador(&self, name: &str, new: &Ambassador) -> Result<(), Failure> {
+    async fn set_ambassador(&self, name: &str, new: &Ambassador) -> Result<(), AgentError> {
         if new.to.is_empty() || new.port == 0 {
-            return Err(Failure::usage("an ambassador needs a port and a target"));
+            return Err(AgentError::invalid(
+                "an ambassador needs a port and a target",
+            ));
         }
         for to in &new.to {
-            check_target(to).map_err(Failure::usage)?;
+            check_target(to).map_err(AgentError::invalid)?;
         }
         self.check_remote_nodes(new)?;
         let all = self.context.ambassadors();
         let mut after = all.clone();
         after.insert(name.to_owned(), new.clone());
-        check_remote(&after, name).map_err(Failure::failed)?;
+        check_remote(&after, name).map_err(AgentError::failed)?;
         let mut others = all.iter().filter(|(n, _)| *n != name);
         if let Some((other, _)) = others.find(|(_, a)| (a.port, a.udp) == (new.port, new.udp)) {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "ambassador {other} has port {}",
                 new.port
             )));
@@ -330,16 +332,16 @@ impl IngressManager {
             own.then(|| "the HTTP proxy".to_owned())
         });
         if let Some(owner) = owner {
-            return Err(Failure::failed(format!("{owner} has port {}", new.port)));
+            return Err(AgentError::failed(format!("{owner} has port {}", new.port)));
         }
         self.context.check_ambassador_port(new).await?;
         self.write(&format!("{AMBASSADOR}{name}"), Some(new), "ambassador")
             .await
     }
 
-    async fn remove_ambassador(&self, name: &str) -> Result<(), Failure> {
+    async fn remove_ambassador(&self, name: &str) -> Result<(), AgentError> {
         if !self.context.cache.ingress().ambassadors.contains_key(name) {
-            return Err(Failure::failed(format!("there is no ambassador {name}"))
+            return Err(AgentError::failed(format!("there is no ambassador {name}"))
                 .help("`wharfie ambassador ls` lists them"));
         }
         self.write(
@@ -401,14 +403,14 @@ impl IngressManager {
         }
     }
 
-    async fn explain(&self, url: &str) -> Result<Explained, Failure> {
+    async fn explain(&self, url: &str) -> Result<Explained, AgentError> {
         let settings = self.context.ingress_settings().ok_or_else(|| {
-            Failure::failed("the HTTP proxy is not enabled").help(
+            AgentError::failed("the HTTP proxy is not enabled").help(
                 "enable it with `wharfie ingress init`, or give a service `x-wharfie.ingress`",
             )
         })?;
         let table = self.table(&settings);
-        let explained = explain(&table, url).map_err(Failure::usage)?;
+        let explained = explain(&table, url).map_err(AgentError::invalid)?;
         let services = self.known_services(&table);
         let route = explained.route;
         let targets = route.iter().flat_map(|r| &r.targets);

@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_compose::job::format_instant;
 use wharfie_compose::units::format_duration;
 use wharfie_core::jobs::{self, Attempt, Job, Outcome, RunState};
@@ -16,6 +15,7 @@ use wharfie_host::{Engine, Error, ExecOptions, LogOptions, Output, ProcessState,
 use super::JobManager;
 use super::journal::task_key;
 use crate::context::now;
+use crate::error::AgentError;
 use crate::stacks::RunSite;
 
 /// Number of lines of output that are kept.
@@ -42,7 +42,7 @@ pub(super) struct TaskRunner {
 /// The end of an attempt whose process did not start.
 struct NotStarted(Outcome);
 
-impl<E: Into<Failure>> From<E> for NotStarted {
+impl<E: Into<AgentError>> From<E> for NotStarted {
     fn from(error: E) -> Self {
         Self(Outcome::new(RunState::Failed, error.into().text()))
     }
@@ -238,8 +238,9 @@ impl TaskRunner {
             let mut containers = engine.containers(&project.name, false).await?.into_iter();
             let container = containers
                 .find(|c| c.service == job.service && !c.oneoff && c.state == State::Running);
-            let container = container
-                .ok_or_else(|| Failure::failed(format!("no container of {} runs", job.service)))?;
+            let container = container.ok_or_else(|| {
+                AgentError::failed(format!("no container of {} runs", job.service))
+            })?;
             let options = ExecOptions {
                 command: command.iter().chain(&self.arguments).cloned().collect(),
                 environment: variables
@@ -256,7 +257,7 @@ impl TaskRunner {
                 .await?);
         }
         let service = project.any_service(&job.service).map(jobs::as_task);
-        let mut service = service.ok_or_else(|| Failure::failed("the job was removed"))?;
+        let mut service = service.ok_or_else(|| AgentError::failed("the job was removed"))?;
         service
             .labels
             .insert(labels::RUN.to_owned(), task_key(&job.key, task));
@@ -273,7 +274,7 @@ impl TaskRunner {
             prepared = Box::pin(manager.stacks.prepare_run(&self.site, service.clone())) => prepared?,
             cancelled = self.cancellation() => return Err(NotStarted(cancelled)),
             () = tokio::time::sleep(PREPARATION_TIMEOUT) => {
-                return Err(Failure::failed("its image, or a mount, device or address that it needs, was not there within 15 minutes").into());
+                return Err(AgentError::failed("its image, or a mount, device or address that it needs, was not there within 15 minutes").into());
             }
         };
         let name = self.container();

@@ -5,20 +5,20 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_core::jobs::vote::{Answer, Ballot, Tally};
 
 use super::JobManager;
 use super::journal::{GRANTS, local_value};
 use crate::context::now;
+use crate::error::AgentError;
 
 /// Time in which the nodes have to answer. The ballot is repeated if too few do.
 const BALLOT_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl JobManager {
     /// Asks the nodes, until a majority agrees or all have answered.
-    pub(super) async fn hold_ballot(&self, ballot: &Ballot) -> Result<Tally, Failure> {
+    pub(super) async fn hold_ballot(&self, ballot: &Ballot) -> Result<Tally, AgentError> {
         let members = self.context.nodes.remaining();
         let mut tally = Tally {
             members: members
@@ -57,7 +57,7 @@ impl JobManager {
     }
 
     /// Answers a ballot, once the grants are on disk.
-    pub(super) async fn vote(&self, ballot: &Ballot) -> Result<Answer, Failure> {
+    pub(super) async fn vote(&self, ballot: &Ballot) -> Result<Answer, AgentError> {
         let mut grants = self.grants.lock().await;
         let answer = ballot.answer(&mut grants, &self.state().ledgers, now());
         let granted = answer.granted.iter().filter(|(_, granted)| **granted);

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Record;
 use wharfie_core::director::Confidence;
 use wharfie_core::heal::Millis;
@@ -12,6 +11,7 @@ use wharfie_core::jobs::{Ledger, Ledgers, SnapshotSurroundings, Step, alarm};
 
 use super::{JobManager, MAX_SLEEP_MS, RETRY_MS, notify};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::kinds::{LEDGER, VolumePlace, stack_of};
 
 /// The changes that this node proposes, for all of its stacks.
@@ -25,7 +25,7 @@ struct Proposal {
 
 impl JobManager {
     /// Takes one step for the stacks that this node coordinates. Returns the time of the next one.
-    pub(super) async fn coordinate(&self) -> Result<Option<Millis>, Failure> {
+    pub(super) async fn coordinate(&self) -> Result<Option<Millis>, AgentError> {
         if self.state().stacks.is_empty() {
             return Ok(None);
         }
@@ -141,7 +141,7 @@ impl JobManager {
         &self,
         ledgers: Ledgers,
         time: Millis,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         let puts = ledgers.iter().map(|(key, ledger)| LEDGER.put(key, ledger));
         let records = self.context.put_all_at(puts.collect(), "job", time).await?;
         let mut state = self.state();

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use wharfie_api::failure::Failure;
 use wharfie_core::jobs::{Attempt, TaskId};
 
 use super::JobManager;
 use crate::context::{Context, with_replica};
+use crate::error::AgentError;
 
 /// Prefix of the keys of journals.
 pub(super) const JOURNAL: &str = "job-journal/";
@@ -38,7 +38,7 @@ pub(super) fn output_key(job: &str, task: &TaskId) -> String {
 pub(super) fn read_all<T: DeserializeOwned>(
     context: &Context,
     prefix: &str,
-) -> Result<BTreeMap<String, T>, Failure> {
+) -> Result<BTreeMap<String, T>, AgentError> {
     let values = context.replica.store().locals(prefix)?.into_iter();
     let read = values.filter_map(|(job, bytes)| {
         let value = serde_json::from_slice(&bytes)
@@ -49,7 +49,7 @@ pub(super) fn read_all<T: DeserializeOwned>(
 }
 
 impl JobManager {
-    pub(super) async fn store_locally(&self, values: Vec<LocalValue>) -> Result<(), Failure> {
+    pub(super) async fn store_locally(&self, values: Vec<LocalValue>) -> Result<(), AgentError> {
         if values.is_empty() {
             return Ok(());
         }
@@ -65,10 +65,10 @@ impl JobManager {
         job: &str,
         attempt: Attempt,
         output: Option<Vec<u8>>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let _journaling = self.journaling.lock().await;
         if self.state().job(job).is_none() {
-            return Err(Failure::failed("the job was removed"));
+            return Err(AgentError::failed("the job was removed"));
         }
         let mut journal = self.state().journals.get(job).cloned().unwrap_or_default();
         let mut values = vec![(output_key(job, &attempt.task), output)];
@@ -87,7 +87,7 @@ impl JobManager {
     }
 
     /// Deletes all that this node has stored about removed jobs.
-    pub(super) async fn forget(&self, jobs: &[String]) -> Result<(), Failure> {
+    pub(super) async fn forget(&self, jobs: &[String]) -> Result<(), AgentError> {
         let (_journaling, mut grants) = (self.journaling.lock().await, self.grants.lock().await);
         let mut keys = Vec::new();
         for job in jobs {

@@ -15,13 +15,13 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
-use wharfie_api::failure::Failure;
 use wharfie_core::Stack;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Grants;
 use wharfie_core::jobs::{self, Job, Journal, Ledger, Ledgers, Outcome, Scheduler, TaskId};
 
 use crate::context::{Context, now, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{LEDGER, stack_of};
 use crate::stacks::StackManager;
 
@@ -91,7 +91,7 @@ impl State {
 
 impl JobManager {
     /// Reads this node's votes and journals.
-    pub(crate) fn open(stacks: Arc<StackManager>) -> Result<Arc<Self>, Failure> {
+    pub(crate) fn open(stacks: Arc<StackManager>) -> Result<Arc<Self>, AgentError> {
         let context = Arc::clone(&stacks.context);
         context.announce_all_ledgers();
         let journals: BTreeMap<String, Journal> = journal::read_all(&context, journal::JOURNAL)?;
@@ -141,7 +141,7 @@ impl JobManager {
     }
 
     /// Takes over changed stacks and ledgers. The caller holds `deciding`.
-    async fn refresh(&self) -> Result<(), Failure> {
+    async fn refresh(&self) -> Result<(), AgentError> {
         let removed = self.refresh_stacks();
         let changed = self.context.notify.take_ledgers();
         if !changed.is_empty() {

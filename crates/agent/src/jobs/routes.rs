@@ -7,7 +7,6 @@ use axum::extract::{Path, Query, Request, State};
 use axum::response::Response;
 use futures_util::future::join_all;
 use serde::Deserialize;
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
 use wharfie_api::routes;
 use wharfie_compose::job::format_instant;
@@ -20,6 +19,7 @@ use super::JobManager;
 use super::attempt::{container_name, read_log};
 use super::journal::output_key;
 use crate::context::{now, with_replica};
+use crate::error::AgentError;
 use crate::forward::forward_counted;
 use crate::handler::Serve;
 use crate::handler::{read_json, reply};
@@ -47,11 +47,11 @@ pub(crate) fn routes(manager: &Arc<JobManager>) -> Router {
 
 impl JobManager {
     /// A job with its ledger. The caller holds `deciding`.
-    async fn find(&self, key: &str) -> Result<(Arc<Job>, Ledger), Failure> {
+    async fn find(&self, key: &str) -> Result<(Arc<Job>, Ledger), AgentError> {
         self.refresh().await?;
         let state = self.state();
         let unknown = || {
-            Failure::usage(format!("there is no job {key}")).help(
+            AgentError::invalid(format!("there is no job {key}")).help(
                 "`wharfie job ls` lists the jobs, and `wharfie up` adds those of a compose file",
             )
         };
@@ -59,7 +59,7 @@ impl JobManager {
         Ok((Arc::clone(job), Ledger::of(&state.ledgers, key).clone()))
     }
 
-    async fn ledger(&self, key: &str) -> Result<Ledger, Failure> {
+    async fn ledger(&self, key: &str) -> Result<Ledger, AgentError> {
         let _deciding = self.deciding.lock().await;
         Ok(self.find(key).await?.1)
     }
@@ -83,7 +83,7 @@ impl JobManager {
         }
     }
 
-    async fn list(&self) -> Result<Vec<JobInfo>, Failure> {
+    async fn list(&self) -> Result<Vec<JobInfo>, AgentError> {
         let _deciding = self.deciding.lock().await;
         self.refresh().await?;
         let (snapshot, state, mut all) = (self.context.snapshot(), self.state(), Vec::new());
@@ -130,7 +130,7 @@ impl JobManager {
         self: Arc<Self>,
         key: String,
         request: JobRequest,
-    ) -> Result<Vec<String>, Failure> {
+    ) -> Result<Vec<String>, AgentError> {
         let deciding = self.deciding.lock().await;
         let (job, mut ledger) = self.find(&key).await?;
         let ballot = Ballot {
@@ -138,28 +138,28 @@ impl JobManager {
             ..Ballot::default()
         };
         if !self.hold_ballot(&ballot).await?.is_current() {
-            return Err(Failure::failed("the clocks of the nodes differ")
+            return Err(AgentError::failed("the clocks of the nodes differ")
                 .help("`wharfie status` shows which one is wrong"));
         }
         let runs = match request {
             JobRequest::Run { arguments }
                 if arguments.iter().map(|a| a.len() + 1).sum::<usize>() > MAX_ARGUMENT_BYTES =>
             {
-                return Err(Failure::usage(format!(
+                return Err(AgentError::invalid(format!(
                     "the arguments of a run may have at most {MAX_ARGUMENT_BYTES} bytes"
                 )));
             }
             JobRequest::Run { .. }
                 if !job.repeats() && self.context.snapshot().partition != Partition::Majority =>
             {
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "job {key} is not started: no majority of the nodes answers"
                 ))
                 .help("`wharfie run` starts a container of its service, and needs no majority"));
             }
             JobRequest::Run { arguments } => {
                 let refuse = |why| {
-                    Failure::failed(format!("job {key} is not started: {why}"))
+                    AgentError::failed(format!("job {key} is not started: {why}"))
                         .help(format!("wait, or run `wharfie job cancel {key}`"))
                 };
                 vec![
@@ -185,7 +185,7 @@ impl JobManager {
         Ok(runs.into_iter().map(format_instant).collect())
     }
 
-    async fn logs(&self, key: &str, wanted: Option<String>) -> Result<Vec<TaskOutput>, Failure> {
+    async fn logs(&self, key: &str, wanted: Option<String>) -> Result<Vec<TaskOutput>, AgentError> {
         let ledger = self.ledger(key).await?;
         let is_meant = |(at, run): &(&Millis, &Run)| {
             wanted
@@ -194,7 +194,7 @@ impl JobManager {
         };
         let Some((_, run)) = ledger.runs.iter().rfind(is_meant) else {
             let which = wanted.as_deref().unwrap_or("with output");
-            return Err(Failure::failed(format!("job {key} has no run {which}"))
+            return Err(AgentError::failed(format!("job {key} has no run {which}"))
                 .help(format!("`wharfie job history {key}` lists its runs")));
         };
         Ok(join_all(
@@ -218,19 +218,19 @@ impl JobManager {
         };
         TaskOutput {
             node: self.context.name_of(&task.node),
-            missing: text.as_ref().err().map(Failure::text),
+            missing: text.as_ref().err().map(AgentError::text),
             text: text.unwrap_or_default(),
         }
     }
 
-    async fn own_output(&self, job: &str, task: &TaskId) -> Result<String, Failure> {
+    async fn own_output(&self, job: &str, task: &TaskId) -> Result<String, AgentError> {
         let attempt = self
             .state()
             .journals
             .get(job)
             .and_then(|journal| journal.find(task).cloned());
         let attempt =
-            attempt.ok_or_else(|| Failure::failed("the node has no output of this run"))?;
+            attempt.ok_or_else(|| AgentError::failed("the node has no output of this run"))?;
         let key = output_key(job, task);
         let bytes =
             match with_replica(&self.context.replica, move |r| r.store().local(&key)).await? {
@@ -243,12 +243,12 @@ impl JobManager {
 
 /// Finishes work even if the client disconnects: the store and the memory have to change together.
 async fn finish<T: serde::Serialize + Send + 'static>(
-    work: impl Future<Output = Result<T, Failure>> + Send + 'static,
+    work: impl Future<Output = Result<T, AgentError>> + Send + 'static,
 ) -> Response {
     reply(
         tokio::spawn(work)
             .await
-            .unwrap_or_else(|e| Err(Failure::failed(e.to_string()))),
+            .unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))),
     )
 }
 

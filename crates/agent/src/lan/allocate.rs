@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use tracing::debug;
-use wharfie_api::failure::Failure;
 use wharfie_api::host_of;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
@@ -16,6 +15,7 @@ use wharfie_core::director::{
 use wharfie_core::schedule::Readiness;
 
 use crate::context::{Puts, now};
+use crate::error::AgentError;
 use crate::kinds::ADDRESS;
 use crate::lan::LanManager;
 use crate::network;
@@ -37,11 +37,11 @@ impl LanManager {
         &self,
         stack: &Stack,
         assignments: &Assignments,
-    ) -> Result<Puts, Failure> {
+    ) -> Result<Puts, AgentError> {
         let changes = self.plan_stack_addresses(stack, assignments);
         match changes.refused.is_empty() {
             true => Ok(puts(&changes)),
-            false => Err(Failure::failed(changes.refused.join("\n"))
+            false => Err(AgentError::failed(changes.refused.join("\n"))
                 .help("`wharfie director status` shows the addresses and their owners")),
         }
     }

@@ -7,13 +7,13 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::director::{DirectorSettings, SetDirector};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_core::director::{Director, Owner, Range, SETTINGS, unpublished_services};
 use wharfie_edge::zone::{Key as TsigKey, Name};
 use wharfie_hostnet::{self as net, Namespace};
 
 use crate::context::Puts;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
@@ -63,7 +63,7 @@ async fn release(State(manager): State<Arc<LanManager>>) -> Response {
 
 impl LanManager {
     /// Checks and stores new settings. Returns warnings.
-    async fn set_director(&self, request: SetDirector) -> Result<Vec<String>, Failure> {
+    async fn set_director(&self, request: SetDirector) -> Result<Vec<String>, AgentError> {
         let mut warnings = self.check_director(&request.director)?;
         let records = request.records.unwrap_or_default();
         let before = self.context.cache.director();
@@ -80,9 +80,9 @@ impl LanManager {
         Ok(warnings)
     }
 
-    fn check_director(&self, settings: &Director) -> Result<Vec<String>, Failure> {
-        check_zone(settings).map_err(Failure::usage)?;
-        let usage = |text: String| Err(Failure::usage(text));
+    fn check_director(&self, settings: &Director) -> Result<Vec<String>, AgentError> {
+        check_zone(settings).map_err(AgentError::invalid)?;
+        let usage = |text: String| Err(AgentError::invalid(text));
         let members = self.context.nodes.members();
         let named = settings.ranges.iter().map(|r| r.node.as_str());
         let named = named.chain(settings.devices.keys().map(String::as_str));
@@ -122,15 +122,16 @@ impl LanManager {
     }
 
     /// Checks that this host has the configured device and is on the network of the ranges. Returns warnings.
-    fn check_devices(&self, settings: &Director) -> Result<Vec<String>, Failure> {
-        let host = Namespace::here().map_err(|e| Failure::failed(e.to_string()))?;
+    fn check_devices(&self, settings: &Director) -> Result<Vec<String>, AgentError> {
+        let host = Namespace::here().map_err(|e| AgentError::internal(e.to_string()))?;
         let me = self.context.nodes.me().name;
         let mut warnings = Vec::new();
         if let Some(name) = settings.device_of(&me) {
-            let device = net::device(&host, name).map_err(|e| Failure::failed(e.to_string()))?;
+            let device =
+                net::device(&host, name).map_err(|e| AgentError::internal(e.to_string()))?;
             match device {
                 None => {
-                    return Err(Failure::usage(format!("device: this host has no {name}"))
+                    return Err(AgentError::invalid(format!("device: this host has no {name}"))
                         .help("`ip link` lists the devices; `--device NAME@NODE` sets the device of a single node"));
                 }
                 Some(device) if !device.is_up => {
@@ -146,9 +147,9 @@ impl LanManager {
         {
             for end in [one.range.first(), one.range.last()] {
                 let found =
-                    net::device_of(&host, end).map_err(|e| Failure::failed(e.to_string()))?;
+                    net::device_of(&host, end).map_err(|e| AgentError::internal(e.to_string()))?;
                 if found.is_none() && settings.device_of(&me).is_none() {
-                    return Err(Failure::usage(format!(
+                    return Err(AgentError::invalid(format!(
                         "ranges: no device of this host is on the network of {end}"
                     ))
                     .help("choose addresses on the network of the hosts, or set the device with `--device`"));
@@ -164,7 +165,7 @@ impl LanManager {
     }
 
     /// Deletes the settings, the addresses and the added DNS records. Returns the number of addresses.
-    async fn release_director(&self) -> Result<usize, Failure> {
+    async fn release_director(&self) -> Result<usize, AgentError> {
         let objects = self.context.cache.director();
         let address = |owner: &Owner| ADDRESS.delete(owner.to_string());
         let mut puts: Puts = objects.addresses.keys().map(address).collect();

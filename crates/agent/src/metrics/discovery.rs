@@ -10,7 +10,6 @@ use axum::http::request::Parts;
 use axum::http::uri::Authority;
 use axum::response::Response;
 use serde_json::Value;
-use wharfie_api::failure::Failure;
 use wharfie_api::usage::{Discover, Targets};
 use wharfie_api::{Node, host_of};
 use wharfie_core::report::ReportedContainer;
@@ -20,6 +19,7 @@ use wharfie_metrics::discovery::{Candidate, node_target};
 use super::MetricsManager;
 use super::view::View;
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::handler::reply;
 
 /// Port of a URL with `https` that names none.
@@ -39,7 +39,7 @@ pub(super) async fn targets(
             Ok(containers(context, &view, asked.as_ref(), network))
         }
         (kind, Some(asked)) => Ok(nodes(context, &asked, kind == Targets::NodesRelayed)),
-        (_, None) => Err(Failure::usage("the request needs the header `Host`")),
+        (_, None) => Err(AgentError::invalid("the request needs the header `Host`")),
     })
 }
 

@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::usage::{
     Counters, HISTORY_SAMPLES, HistoryQuery, MAX_HISTORY_MINUTES, NodeHistory, NodeUsage, Rates,
@@ -20,6 +19,7 @@ use wharfie_metrics::series::{KEPT_MS, Series, Totals};
 
 use super::MetricsManager;
 use super::view::View;
+use crate::error::AgentError;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
@@ -181,7 +181,7 @@ pub(super) async fn history(
         .minutes
         .is_some_and(|minutes| !(1..=MAX_HISTORY_MINUTES).contains(&minutes))
     {
-        let failure = Failure::usage(format!(
+        let failure = AgentError::invalid(format!(
             "minutes: the value must be from 1 to {MAX_HISTORY_MINUTES}"
         ));
         return error_response(StatusCode::BAD_REQUEST, failure);
@@ -231,7 +231,7 @@ impl MetricsManager {
         };
         NodeHistory {
             name: node.name.clone(),
-            error: samples.as_ref().err().map(Failure::text),
+            error: samples.as_ref().err().map(AgentError::text),
             samples: samples.unwrap_or_default(),
         }
     }

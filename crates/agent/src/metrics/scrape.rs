@@ -12,7 +12,6 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use wharfie_access::Object;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::usage::OfNode;
 use wharfie_metrics::cadvisor;
 use wharfie_metrics::gzip;
@@ -21,6 +20,7 @@ use wharfie_metrics::text::{Format, Text, Value, weight};
 use super::MetricsManager;
 use super::containers::NodeReading;
 use super::view::View;
+use crate::error::AgentError;
 use crate::forward::forward_counted;
 use crate::handler::error_response;
 use crate::nodes::proxy::FORWARDED_BY;
@@ -38,8 +38,8 @@ const LOADS: [(&str, &str); 3] = [
 ];
 
 /// The failure of a node that answers 404.
-pub(super) fn too_old(node: &Node) -> Failure {
-    Failure::failed(format!("the agent of {} has no metrics", node.name)).help("upgrade it")
+pub(super) fn too_old(node: &Node) -> AgentError {
+    AgentError::failed(format!("the agent of {} has no metrics", node.name)).help("upgrade it")
 }
 
 pub(super) async fn metrics(

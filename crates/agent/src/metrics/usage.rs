@@ -11,7 +11,6 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_access::OWNER_LABEL;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
 use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
@@ -21,6 +20,7 @@ use wharfie_metrics::Sample;
 use super::MetricsManager;
 use super::scrape::too_old;
 use super::view::View;
+use crate::error::AgentError;
 use crate::handler::{MAX_BODY_BYTES, error_response};
 use crate::json::Json;
 use crate::nodes::proxy::{FORWARDED_BY, forward_request};
@@ -120,11 +120,11 @@ impl MetricsManager {
         path: &str,
         view: &View,
         timeout: Duration,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, AgentError> {
         let ask = async {
             let mut request = Request::get(path)
                 .body(Body::empty())
-                .map_err(|e| Failure::failed(e.to_string()))?;
+                .map_err(|e| AgentError::internal(e.to_string()))?;
             view.pass_on(request.headers_mut());
             let answer = forward_request(&self.context.nodes, node, request).await?;
             if answer.status() == StatusCode::NOT_FOUND {
@@ -134,10 +134,10 @@ impl MetricsManager {
             let entry = body
                 .ok()
                 .and_then(|body| serde_json::from_slice::<Vec<T>>(&body).ok()?.pop());
-            entry.ok_or_else(|| Failure::failed("its answer cannot be read"))
+            entry.ok_or_else(|| AgentError::failed("its answer cannot be read"))
         };
         tokio::time::timeout(timeout, ask)
             .await
-            .unwrap_or_else(|_| Err(Failure::failed("it does not answer")))
+            .unwrap_or_else(|_| Err(AgentError::failed("it does not answer")))
     }
 }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use tracing::warn;
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::Network;
 use wharfie_core::Stack;
 use wharfie_core::network::encrypt::Demand;
@@ -16,6 +15,7 @@ use wharfie_core::report::Report;
 use super::inspect::stacks_using;
 use super::{AddressesByNetwork, active_networks};
 use crate::context::{NetworkObjects, Puts, now};
+use crate::error::AgentError;
 use crate::kinds::{NETWORK, SLICE, VIP};
 use crate::network::NetworkManager;
 
@@ -36,14 +36,14 @@ impl NetworkManager {
     ///
     /// # Errors
     /// A network or a published port conflicts with another one. Then nothing may be written.
-    pub(crate) fn allocate_networks(&self, stack: &Stack) -> Result<Puts, Failure> {
+    pub(crate) fn allocate_networks(&self, stack: &Stack) -> Result<Puts, AgentError> {
         if self.context.is_alone() {
             return Ok(Puts::new());
         }
         let stacks = self.context.cache.stacks();
         let others = stacks.values().map(|e| &*e.stack);
         let others = others.filter(|s| s.project.name != stack.project.name);
-        publish::check(stack, others).map_err(|taken| Failure::failed(taken.to_string()))?;
+        publish::check(stack, others).map_err(|taken| AgentError::failed(taken.to_string()))?;
         let objects = self.context.cache.networks();
         let (networks, mut puts) = self.allocate_stack_networks(stack, &objects)?;
         puts.extend(self.service_address_changes(stack, &networks, &objects));
@@ -117,7 +117,7 @@ impl NetworkManager {
         &self,
         stack: &Stack,
         objects: &NetworkObjects,
-    ) -> Result<(Networks, Puts), Failure> {
+    ) -> Result<(Networks, Puts), AgentError> {
         let settings = self.allocation_settings();
         let routes = self.cluster_routes();
         let mut networks = objects.networks.clone();
@@ -144,14 +144,14 @@ impl NetworkManager {
                     "" => "already exists and belongs to no stack".to_owned(),
                     owner => format!("belongs to stack {owner}"),
                 };
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "networks.{key}: network {} {owner}: declare it `external: true` to use it, or set another `name`",
                     definition.name
                 )));
             }
             let allocated =
                 network::allocate_network(request, &networks, &routes, &settings, now());
-            let allocated = allocated.map_err(|refusal| Failure::failed(refusal.to_string()))?;
+            let allocated = allocated.map_err(|refusal| AgentError::failed(refusal.to_string()))?;
             if networks.get(&definition.name) != Some(&allocated) {
                 puts.push(NETWORK.put(&definition.name, &allocated));
                 networks.insert(definition.name.clone(), allocated);
@@ -162,7 +162,7 @@ impl NetworkManager {
 
     /// Fails if a network asks for encryption (Swarm's option `encrypted`), but this node's settings allow
     /// packets in clear text.
-    fn check_encryption_option(&self, key: &str, network: &Network) -> Result<(), Failure> {
+    fn check_encryption_option(&self, key: &str, network: &Network) -> Result<(), AgentError> {
         let option = network.driver_opts.get("encrypted");
         if option.is_none_or(|value| value == "false") {
             return Ok(());
@@ -173,7 +173,7 @@ impl NetworkManager {
             Demand::Auto if settings.network.private.is_empty() => return Ok(()),
             _ => {}
         }
-        Err(Failure::failed(format!(
+        Err(AgentError::failed(format!(
             "networks.{key}: `driver_opts.encrypted` asks for encryption, but the settings of this node allow packets \
              between nodes in clear text"
         ))

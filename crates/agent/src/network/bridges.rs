@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::{Network as Definition, Project};
 use wharfie_core::network::overlay::networks_here;
 use wharfie_core::network::{self, BRIDGE_PREFIX, bridge_name};
 
 use super::state::NetworkState;
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 
 impl NetworkManager {
@@ -57,7 +57,7 @@ impl NetworkManager {
     ///
     /// # Errors
     /// All slices of the network are taken, or the Engine refuses.
-    pub(super) async fn ensure_bridge(&self, name: &str) -> Result<bool, Failure> {
+    pub(super) async fn ensure_bridge(&self, name: &str) -> Result<bool, AgentError> {
         // Without the lock, two calls could create two networks of the same name.
         let _lock = self.addressing.bridge_lock.lock().await;
         let objects = self.context.cache.networks();

@@ -2,11 +2,11 @@
 //! agent created.
 
 use tracing::{debug, info};
-use wharfie_api::failure::Failure;
 use wharfie_host::LocalNetwork;
 use wharfie_host::sweep::{CleanupScope, sweep};
 
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 
 /// The local key of the store that exists while the kernel may contain something of ours.
@@ -30,14 +30,14 @@ impl NetworkManager {
         removed.inspect_err(|e| debug!("{}", e.text())).is_ok()
     }
 
-    async fn try_remove_kernel_state(&self) -> Result<(), Failure> {
+    async fn try_remove_kernel_state(&self) -> Result<(), AgentError> {
         let recorded =
             with_replica(&self.context.replica, |r| r.store().local(KERNEL_STATE_KEY)).await?;
         if recorded.is_none() {
             return Ok(());
         }
         self.quarantine.forget_kernel_rules();
-        let engine = self.context.engine().map_err(Failure::from)?;
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let all = |_: &LocalNetwork| true;
         let scope = CleanupScope {
             wanted: &all,

@@ -8,7 +8,6 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::info;
-use wharfie_api::settings::Settings;
 use wharfie_core::network::encrypt::{
     self, Demand, Encryption, Plan, Postponement, Reason, RotationStep,
 };
@@ -17,6 +16,7 @@ use wharfie_hostnet::{
     self as net, ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Namespace,
     VXLAN_PORT,
 };
+use wharfie_settings::Settings;
 use wharfie_tunnel::{PrivateKey, PublicKey};
 
 use super::state::NetworkState;

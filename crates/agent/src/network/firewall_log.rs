@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::broadcast;
 use tracing::{debug, info};
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{DroppedPacket, FirewallLogRequest, RuleHits};
 use wharfie_core::State;
 use wharfie_core::network::NodeContainer;
@@ -20,6 +19,7 @@ use wharfie_hostnet::{
 use super::firewall::{Firewalls, compile_firewalls, rule_origins};
 use super::reconciler::{container_resolvers, dns_listen_addresses, service_of};
 use super::state::NetworkState;
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 
 /// Number of packets that a client of `wharfie network drops --follow` can lag behind.
@@ -236,11 +236,11 @@ impl NetworkManager {
     pub(super) async fn rule_hits(
         &self,
         request: &FirewallLogRequest,
-    ) -> Result<Vec<RuleHits>, Failure> {
+    ) -> Result<Vec<RuleHits>, AgentError> {
         let state = self.state();
         let resolvers = container_resolvers(&dns_listen_addresses(&state));
         let firewalls = state.with_snapshot(|snapshot| compile_firewalls(snapshot, &resolvers));
-        let engine = self.context.engine().map_err(Failure::from)?;
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let node = self.context.nodes.me().name;
         let mut all = Vec::new();
         let containers = state.this_node().map(|n| n.containers.as_slice());
@@ -263,8 +263,8 @@ impl NetworkManager {
             let hits = match read.await {
                 Ok(Ok(hits)) => hits,
                 Ok(Err(e)) if e.is_gone() => continue,
-                Ok(Err(e)) => return Err(Failure::failed(format!("{}: {e}", container.name))),
-                Err(e) => return Err(Failure::failed(e.to_string())),
+                Ok(Err(e)) => return Err(AgentError::internal(format!("{}: {e}", container.name))),
+                Err(e) => return Err(AgentError::internal(e.to_string())),
             };
             let hits = sum_hits(&hits, rules).into_iter();
             all.extend(hits.map(|hits| RuleHits {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use tracing::{debug, warn};
-use wharfie_api::failure::Failure;
 use wharfie_api::network::StartFirewalled;
 use wharfie_compose::model::Project;
 use wharfie_core::network::Attachment;
@@ -19,6 +18,7 @@ use super::quarantine::Quarantine;
 use super::reconciler::service_of;
 use super::state::NetworkState;
 use crate::context::now;
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 
 /// Names of a project's services that have a firewall.
@@ -127,7 +127,7 @@ impl NetworkManager {
     pub(super) async fn start_firewalled(
         self: &Arc<Self>,
         request: &StartFirewalled,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let StartFirewalled {
             stack,
             service,
@@ -137,16 +137,16 @@ impl NetworkManager {
         let project = stacks.get(stack).map(|entry| &entry.stack.project);
         let known = project.and_then(|p| Some(has_firewall(p, p.any_service(service)?)));
         if known != Some(true) {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "{service} has a firewall, but the agent does not know it yet"
             ))
             .help(format!(
                 "`wharfie create {service}` tells the agent about the service and does not start it"
             )));
         }
-        let engine = self.context.engine().map_err(Failure::from)?;
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let started = self.start_quarantined(&engine, service, container).await;
-        started.map_err(Failure::from)
+        started.map_err(AgentError::from)
     }
 
     async fn start_quarantined(

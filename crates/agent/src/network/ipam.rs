@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::LocalTasks;
@@ -17,6 +16,7 @@ use super::firewalled_start::firewalled_services;
 use super::resolver;
 use super::state::node_container;
 use crate::context::{NetworkObjects, Puts, addressed, now};
+use crate::error::AgentError;
 use crate::kinds::SLICE;
 use crate::network::NetworkManager;
 
@@ -68,7 +68,7 @@ impl NetworkManager {
         &self,
         mut project: Project,
         local: Option<&LocalTasks>,
-    ) -> Result<Project, Failure> {
+    ) -> Result<Project, AgentError> {
         if self.context.is_alone() || self.context.cache.networks().networks.is_empty() {
             return Ok(project);
         }
@@ -140,7 +140,7 @@ impl NetworkManager {
         &self,
         puts: Puts,
         note: &'static str,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         let records = self.context.put_all(puts, note).await?;
         if !records.is_empty() {
             self.context.reread()?;
@@ -153,7 +153,7 @@ impl NetworkManager {
         &self,
         name: &str,
         static_addresses: &StaticAddresses,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let objects = self.context.cache.networks();
         let Some(object) = objects.networks.get(name) else {
             return Ok(());
@@ -169,7 +169,7 @@ impl NetworkManager {
         }
         let index = network::claim_slice(name, object, claims, &me, |id| self.context.name_of(id));
         self.report_slice_fault(name, index.as_ref().err());
-        let index = index.map_err(|e| Failure::failed(e.to_string()))?;
+        let index = index.map_err(|e| AgentError::failed(e.to_string()))?;
         let slice = Slice {
             node: me,
             since: now(),

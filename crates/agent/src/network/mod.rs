@@ -39,12 +39,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use wharfie_api::failure::Failure;
 use wharfie_core::Stack;
 use wharfie_core::network::NodeAddresses;
 use wharfie_edge::dns;
 
 use crate::context::Context;
+use crate::error::AgentError;
 
 use encryption::Keys;
 use faults::Faults;
@@ -87,7 +87,7 @@ pub(crate) struct NetworkManager {
 
 impl NetworkManager {
     /// Opens the networks, with the underlay address that the store remembers.
-    pub(crate) fn open(context: Arc<Context>) -> Result<Arc<Self>, Failure> {
+    pub(crate) fn open(context: Arc<Context>) -> Result<Arc<Self>, AgentError> {
         Ok(Arc::new(Self {
             underlay: UnderlayLink::read(&context.replica)?,
             quarantine: Quarantine::default(),

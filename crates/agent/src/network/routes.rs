@@ -9,7 +9,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{
     CreateNetwork, DroppedPacket, FirewallLogRequest, ListenerQuery, Listening, NetworkInfo,
     PruneNetworks, RemoveNetwork, StartFirewalled, TraceNetwork,
@@ -30,6 +29,7 @@ use super::firewall_log::is_selected;
 use super::probes::{ProbeOutcome, ProbeRequest};
 use super::reconciler::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
+use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response, stream_lines};
@@ -53,7 +53,7 @@ pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
         .with_state(Arc::clone(manager))
 }
 
-fn answer<T: Serialize>(result: Result<T, Failure>) -> Response {
+fn answer<T: Serialize>(result: Result<T, AgentError>) -> Response {
     match result {
         Ok(value) => Json(value).into_response(),
         Err(failure) => error_response(StatusCode::CONFLICT, failure),
@@ -77,18 +77,18 @@ async fn call_node<T: DeserializeOwned>(
     node: &Node,
     route: Route<Opaque>,
     body: &impl Serialize,
-) -> Result<T, Failure> {
-    let body = serde_json::to_vec(body).map_err(|e| Failure::failed(e.to_string()))?;
+) -> Result<T, AgentError> {
+    let body = serde_json::to_vec(body).map_err(|e| AgentError::internal(e.to_string()))?;
     let request = axum::http::Request::post(route.target())
         .header("content-type", "application/json")
         .body(axum::body::Body::from(body))
-        .map_err(|e| Failure::failed(e.to_string()))?;
+        .map_err(|e| AgentError::internal(e.to_string()))?;
     let response = forward_request(&manager.context.nodes, node, request).await?;
     let is_success = response.status().is_success();
     let bytes = axum::body::to_bytes(response.into_body(), MAX_BODY_BYTES).await;
-    let bytes = bytes.map_err(|e| Failure::failed(e.to_string()))?;
+    let bytes = bytes.map_err(|e| AgentError::failed(e.to_string()))?;
     let invalid = |_| {
-        Failure::failed(format!(
+        AgentError::failed(format!(
             "the {AGENT} of node {} sent an invalid answer",
             node.name
         ))
@@ -96,7 +96,9 @@ async fn call_node<T: DeserializeOwned>(
     };
     match is_success {
         true => serde_json::from_slice(&bytes).map_err(invalid),
-        false => Err(serde_json::from_slice::<Fault>(&bytes).map_or_else(invalid, Failure::from)),
+        false => {
+            Err(serde_json::from_slice::<Fault>(&bytes).map_or_else(invalid, AgentError::from))
+        }
     }
 }
 
@@ -173,7 +175,7 @@ async fn trace(
         },
     };
     // A failed check does not count as a missing listener.
-    let listening = listening.map(|checked: Result<Listening, Failure>| {
+    let listening = listening.map(|checked: Result<Listening, AgentError>| {
         checked.unwrap_or_else(|failure| Listening {
             yes: true,
             why: format!("cannot check whether a process listens: {}", failure.text()),
@@ -244,8 +246,8 @@ async fn prune(
 impl NetworkManager {
     /// Removes what this node no longer needs: networks from its Engine, and kernel state of containers. The
     /// reconciler itself cleans up after networks that still exist.
-    async fn prune_networks(&self, dry_run: bool) -> Result<CleanupReport, Failure> {
-        let engine = self.context.engine().map_err(Failure::from)?;
+    async fn prune_networks(&self, dry_run: bool) -> Result<CleanupReport, AgentError> {
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let objects = self.context.cache.networks();
         let state = self.state();
         let resolvers = container_resolvers(&dns_listen_addresses(&state));

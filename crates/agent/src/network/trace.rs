@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{ListenerQuery, Listening, TraceNetwork, Traced};
 use wharfie_core::director::Owner;
 use wharfie_core::network::firewall::{Protocol, Ruleset};
@@ -18,6 +17,7 @@ use super::encryption::plan_between;
 use super::firewall::compile_firewalls;
 use super::reconciler::{container_resolvers, dns_listen_addresses, service_of};
 use super::state::NetworkState;
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 
 /// The port of a traced connection if the request names none.
@@ -26,9 +26,9 @@ const DEFAULT_PORT: u16 = 80;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Parses the name of a protocol.
-pub(super) fn parse_protocol(name: &str) -> Result<Protocol, Failure> {
+pub(super) fn parse_protocol(name: &str) -> Result<Protocol, AgentError> {
     Protocol::of(name).ok_or_else(|| {
-        Failure::usage(format!("{name:?} is not a protocol"))
+        AgentError::invalid(format!("{name:?} is not a protocol"))
             .help("the protocols are tcp, udp, sctp and icmp")
     })
 }
@@ -53,7 +53,7 @@ impl NetworkManager {
     pub(super) async fn trace_connection(
         &self,
         request: &TraceNetwork,
-    ) -> Result<PacketPath, Failure> {
+    ) -> Result<PacketPath, AgentError> {
         let protocol = parse_protocol(&request.protocol)?;
         let has_port = request.port.is_some() || protocol == Protocol::Icmp;
         let port = has_port.then(|| (protocol, request.port.unwrap_or(0)));
@@ -104,13 +104,16 @@ impl NetworkManager {
     }
 
     /// Checks whether a process listens at an address, in a container of this node or on its host.
-    pub(super) async fn find_listener(&self, query: &ListenerQuery) -> Result<Listening, Failure> {
+    pub(super) async fn find_listener(
+        &self,
+        query: &ListenerQuery,
+    ) -> Result<Listening, AgentError> {
         let pid = match query.container.as_str() {
             "" => None,
             id => {
-                let engine = self.context.engine().map_err(Failure::from)?;
+                let engine = self.context.engine().map_err(AgentError::from)?;
                 let pid = engine.first_process(id).await?;
-                let ended = || Failure::failed(format!("container {id} has just ended"));
+                let ended = || AgentError::failed(format!("container {id} has just ended"));
                 Some(pid.ok_or_else(ended)?)
             }
         };

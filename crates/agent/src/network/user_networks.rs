@@ -1,11 +1,11 @@
 //! Networks that users create and remove themselves (`wharfie network create` and `rm`).
 
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{CreateNetwork, NetworkInfo, NetworkRemoved};
 use wharfie_core::network::{self, NetworkRequest, slice_name, vip_name};
 
 use super::inspect::stacks_using;
 use crate::context::{Puts, now};
+use crate::error::AgentError;
 use crate::kinds::{NETWORK, SLICE, VIP};
 use crate::network::NetworkManager;
 
@@ -14,17 +14,17 @@ impl NetworkManager {
     pub(super) async fn create_network(
         &self,
         request: CreateNetwork,
-    ) -> Result<NetworkInfo, Failure> {
+    ) -> Result<NetworkInfo, AgentError> {
         let name = request.network.name.clone();
         if self.context.is_alone() {
-            return Err(Failure::failed(
+            return Err(AgentError::failed(
                 "there is only one node, and its Engine manages its networks",
             )
             .help(format!("`docker network create {name}` creates one there")));
         }
         let objects = self.context.cache.networks();
         if objects.networks.contains_key(&name) {
-            return Err(Failure::failed(format!("network {name} already exists")));
+            return Err(AgentError::failed(format!("network {name} already exists")));
         }
         let requested = NetworkRequest {
             stack: "",
@@ -38,13 +38,13 @@ impl NetworkManager {
             &self.allocation_settings(),
             now(),
         );
-        let allocated = allocated.map_err(|refusal| Failure::failed(refusal.to_string()))?;
+        let allocated = allocated.map_err(|refusal| AgentError::failed(refusal.to_string()))?;
         let put = NETWORK.put(&name, &allocated);
         let records = self.put_networks(vec![put], "network create").await?;
         self.context.nodes.send_records(records);
         let created = self.network_infos().into_iter().find(|n| n.name == name);
         created.ok_or_else(|| {
-            Failure::failed(format!(
+            AgentError::failed(format!(
                 "network {name} was removed right after it was created"
             ))
         })
@@ -52,7 +52,7 @@ impl NetworkManager {
 
     /// Fails if a stack or a container uses a network. For a cluster network, the containers of all nodes
     /// count.
-    pub(super) fn check_network_unused(&self, name: &str) -> Result<(), Failure> {
+    pub(super) fn check_network_unused(&self, name: &str) -> Result<(), AgentError> {
         let stacks = self.context.cache.stacks();
         let stacks = stacks_using(stacks.values().map(|e| &*e.stack), name);
         if !stacks.is_empty() {
@@ -61,7 +61,7 @@ impl NetworkManager {
                 several => format!("stacks {}", several.join(", ")),
             };
             return Err(
-                Failure::failed(format!("network {name} is still used by {users}"))
+                AgentError::failed(format!("network {name} is still used by {users}"))
                     .help("`wharfie down` removes a stack and its networks"),
             );
         }
@@ -82,7 +82,7 @@ impl NetworkManager {
         }
         match users.is_empty() {
             true => Ok(()),
-            false => Err(Failure::failed(format!(
+            false => Err(AgentError::failed(format!(
                 "network {name} is still used by containers: {}",
                 users.join(", ")
             ))
@@ -92,7 +92,7 @@ impl NetworkManager {
 
     /// Deletes the objects of a cluster network: its definition, the slices of the nodes, and the addresses
     /// of services.
-    pub(super) async fn delete_network_objects(&self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn delete_network_objects(&self, name: &str) -> Result<(), AgentError> {
         let objects = self.context.cache.networks();
         let mut puts: Puts = vec![NETWORK.delete(name)];
         let slices = objects.slices.get(name).into_iter().flatten();
@@ -106,12 +106,12 @@ impl NetworkManager {
     }
 
     /// Removes a network from this node's Engine. Returns whether the Engine had it.
-    pub(super) async fn remove_engine_network(&self, name: &str) -> Result<bool, Failure> {
-        let engine = self.context.engine().map_err(Failure::from)?;
+    pub(super) async fn remove_engine_network(&self, name: &str) -> Result<bool, AgentError> {
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let removed = engine.remove_local_network(name).await;
         removed.map_err(|e| {
             let node = self.context.nodes.me().name;
-            Failure::failed(format!("node {node}: {}", Failure::from(e).text()))
+            AgentError::failed(format!("node {node}: {}", AgentError::from(e).text()))
         })
     }
 
@@ -122,12 +122,12 @@ impl NetworkManager {
         &self,
         name: &str,
         remove_on: impl Fn(wharfie_api::Node) -> F,
-    ) -> Result<NetworkRemoved, Failure>
+    ) -> Result<NetworkRemoved, AgentError>
     where
-        F: Future<Output = Result<bool, Failure>>,
+        F: Future<Output = Result<bool, AgentError>>,
     {
         if !self.context.cache.networks().networks.contains_key(name) {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "the cluster has no network {name}"
             )));
         }
@@ -151,7 +151,7 @@ impl NetworkManager {
                 Ok(true) => removed.nodes.push(node),
                 Ok(false) => {}
                 // The node became unreachable in the meantime.
-                Err(Failure::NoEngine(_)) => removed.away.push(node),
+                Err(error) if error.is_unavailable() => removed.away.push(node),
                 Err(failure) => return Err(failure),
             }
         }

@@ -13,12 +13,13 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::{AGENT, NODE_RESPONSE_TIMEOUT, find, unreachable};
+use wharfie_api::nodes::{AGENT, NODE_RESPONSE_TIMEOUT, find};
 use wharfie_api::{Node, NodeState};
 use wharfie_cluster::{Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
+
+use crate::error::AgentError;
 
 /// Buffer size of a connection within this process, in bytes.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
@@ -46,7 +47,7 @@ pub(crate) trait Peers: Send + Sync + 'static {
         &'a self,
         id: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, Result<BoxedStream, Failure>>;
+    ) -> BoxFuture<'a, Result<BoxedStream, AgentError>>;
 
     /// Sends records that were written here to the other nodes. Returns the ids of those on which they are
     /// durable, as soon as `wanted` nodes have them, this one included, or `patience` is over.
@@ -112,8 +113,12 @@ impl Peers for SingleNode {
         }]
     }
 
-    fn open<'a>(&'a self, id: &'a str, _: &'a str) -> BoxFuture<'a, Result<BoxedStream, Failure>> {
-        Box::pin(async move { Err(Failure::failed(format!("there is no node {id}"))) })
+    fn open<'a>(
+        &'a self,
+        id: &'a str,
+        _: &'a str,
+    ) -> BoxFuture<'a, Result<BoxedStream, AgentError>> {
+        Box::pin(async move { Err(AgentError::failed(format!("there is no node {id}"))) })
     }
 }
 
@@ -122,7 +127,7 @@ pub(crate) type ConnectionHandler = Box<dyn FnOnce(BoxedStream) -> BoxFuture<'st
 
 /// Prepares to serve a connection, or returns why it cannot.
 type PrepareConnection =
-    Arc<dyn Fn() -> BoxFuture<'static, Result<ConnectionHandler, Failure>> + Send + Sync>;
+    Arc<dyn Fn() -> BoxFuture<'static, Result<ConnectionHandler, AgentError>> + Send + Sync>;
 
 /// The nodes, and the services that this one offers.
 pub(crate) struct Nodes {
@@ -222,9 +227,9 @@ impl Nodes {
     ///
     /// # Errors
     /// No node matches, or several do.
-    pub(crate) fn find(&self, reference: &str) -> Result<Node, Failure> {
+    pub(crate) fn find(&self, reference: &str) -> Result<Node, AgentError> {
         let nodes = self.peers.nodes();
-        find(&nodes, reference).cloned()
+        Ok(find(&nodes, reference)?.clone())
     }
 
     /// The node with an id.
@@ -236,7 +241,7 @@ impl Nodes {
     ///
     /// # Errors
     /// The node is down, does not answer within [`NODE_RESPONSE_TIMEOUT`], or does not offer the service.
-    pub(crate) async fn open(&self, node: &Node, service: &str) -> Result<BoxedStream, Failure> {
+    pub(crate) async fn open(&self, node: &Node, service: &str) -> Result<BoxedStream, AgentError> {
         if node.me {
             let handler = self.serve(service).await?;
             let (here, there) = tokio::io::duplex(PIPE_BYTES);
@@ -244,12 +249,12 @@ impl Nodes {
             return Ok(Box::new(here));
         }
         if !node.may_answer() {
-            return Err(unreachable(node.unreachable_reason()));
+            return Err(AgentError::node_unreachable(node.unreachable_reason()));
         }
         let opened =
             tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.peers.open(&node.id, service)).await;
         opened.unwrap_or_else(|_| {
-            Err(unreachable(format!(
+            Err(AgentError::node_unreachable(format!(
                 "node {} does not answer within {} s",
                 node.name,
                 NODE_RESPONSE_TIMEOUT.as_secs()
@@ -299,7 +304,7 @@ impl Nodes {
     pub(crate) fn offer(
         &self,
         name: &str,
-        prepare: impl Fn() -> BoxFuture<'static, Result<ConnectionHandler, Failure>>
+        prepare: impl Fn() -> BoxFuture<'static, Result<ConnectionHandler, AgentError>>
         + Send
         + Sync
         + 'static,
@@ -312,7 +317,7 @@ impl Nodes {
     ///
     /// # Errors
     /// There is no such service, or it is not available now.
-    pub(crate) async fn serve(&self, service: &str) -> Result<ConnectionHandler, Failure> {
+    pub(crate) async fn serve(&self, service: &str) -> Result<ConnectionHandler, AgentError> {
         let services = self.services.lock();
         let found = services
             .unwrap_or_else(PoisonError::into_inner)
@@ -321,7 +326,7 @@ impl Nodes {
         match found {
             Some(prepare) => prepare().await,
             None => Err(
-                Failure::failed(format!("this node has no service {service:?}"))
+                AgentError::failed(format!("this node has no service {service:?}"))
                     .help("all nodes of a cluster should run the same version of wharfie"),
             ),
         }

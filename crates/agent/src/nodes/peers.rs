@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tracing::error;
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::unreachable;
 use wharfie_api::{Node, NodeState};
 use wharfie_cluster::mesh::OpenError;
 use wharfie_cluster::transport::Stream;
@@ -19,6 +17,7 @@ use wharfie_core::report_text::{self, ParsedReport};
 use wharfie_host::BoxedStream;
 
 use super::{Nodes, Peers};
+use crate::error::AgentError;
 use crate::kinds;
 
 /// Accepts connections from other nodes to services of this one.
@@ -106,17 +105,17 @@ impl Peers for ClusterPeers {
         &'a self,
         id: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, Result<BoxedStream, Failure>> {
+    ) -> BoxFuture<'a, Result<BoxedStream, AgentError>> {
         Box::pin(async move {
-            let node: NodeId = id.parse().map_err(|e| Failure::failed(format!("{e}")))?;
+            let node: NodeId = id.parse().map_err(|e| AgentError::failed(format!("{e}")))?;
             let opened = self.cluster.stream(node, service).await;
             let stream = opened.map_err(|e| match e {
-                OpenError::Refused(why) => Failure::failed(why),
+                OpenError::Refused(why) => AgentError::failed(why),
                 OpenError::Unreachable(_) => {
                     let nodes = self.cluster.nodes();
                     let found = nodes.iter().find(|n| n.id == node);
                     let name = found.map_or_else(|| node.short(), |n| n.member.name.clone());
-                    unreachable(format!("node {name}: {e}"))
+                    AgentError::node_unreachable(format!("node {name}: {e}"))
                 }
             })?;
             Ok(Box::new(stream) as BoxedStream)

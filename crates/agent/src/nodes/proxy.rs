@@ -13,12 +13,12 @@ use hyper_util::rt::TokioIo;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wharfie_access::{Caller, Principal, Role};
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
 use wharfie_api::routes::{Opaque, Route};
 use wharfie_api::{Fault, Node};
 use wharfie_host::{BoxedStream, Dialer, Engine};
 
+use crate::error::{AgentError, engine_fault};
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, with_extensions};
 use crate::nodes::{ConnectionHandler, Nodes};
 
@@ -38,7 +38,7 @@ pub(crate) fn offer_engine(nodes: &Nodes, address: impl Fn() -> String + Send + 
             let path = address.strip_prefix("unix://").unwrap_or(&address);
             let engine = wharfie_host::Dialer::unix(path).dial().await;
             let engine = engine.map_err(|e| {
-                wharfie_api::nodes::unreachable(format!(
+                AgentError::node_unreachable(format!(
                     "the Docker Engine is not running: nothing answers at {address} ({e})"
                 ))
             })?;
@@ -113,7 +113,7 @@ fn wants_stream(request: &Request) -> bool {
 }
 
 fn stream_required() -> Response {
-    let failure = Failure::usage(format!(
+    let failure = AgentError::invalid(format!(
         "the request needs the header `Upgrade: {PROTOCOL}`"
     ));
     error_response(StatusCode::UPGRADE_REQUIRED, failure)
@@ -161,7 +161,7 @@ pub(crate) async fn forward_request(
     nodes: &Arc<Nodes>,
     node: &Node,
     request: Request,
-) -> Result<Response, Failure> {
+) -> Result<Response, AgentError> {
     let timeout = match *request.method() {
         Method::GET => NODE_RESPONSE_TIMEOUT,
         // The request may contain a whole project.
@@ -169,7 +169,7 @@ pub(crate) async fn forward_request(
     };
     match tokio::time::timeout(timeout, exchange(nodes, node, request)).await {
         Ok(answer) => answer,
-        Err(_) => Err(wharfie_api::nodes::unreachable(format!(
+        Err(_) => Err(AgentError::node_unreachable(format!(
             "node {} does not answer within {} s",
             node.name,
             timeout.as_secs()
@@ -177,10 +177,14 @@ pub(crate) async fn forward_request(
     }
 }
 
-async fn exchange(nodes: &Arc<Nodes>, node: &Node, request: Request) -> Result<Response, Failure> {
+async fn exchange(
+    nodes: &Arc<Nodes>,
+    node: &Node,
+    request: Request,
+) -> Result<Response, AgentError> {
     let stream = nodes.open(node, AGENT).await?;
     let connection_lost = |e: hyper::Error| {
-        wharfie_api::nodes::unreachable(format!("node {} went away: {e}", node.name))
+        AgentError::node_unreachable(format!("node {} went away: {e}", node.name))
     };
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
@@ -225,8 +229,8 @@ impl Nodes {
         let label = format!("node {}", node.name);
         let connecting = Engine::connect_through(dialer, &label);
         match tokio::time::timeout(ENGINE_TIMEOUT, connecting).await {
-            Ok(engine) => Ok(engine?),
-            Err(_) => Err(wharfie_api::nodes::unreachable(format!(
+            Ok(engine) => engine.map_err(engine_fault),
+            Err(_) => Err(AgentError::node_unreachable(format!(
                 "{label}: its Engine does not answer within {} s",
                 ENGINE_TIMEOUT.as_secs()
             ))
@@ -240,8 +244,8 @@ impl Nodes {
         node: &Node,
         route: Route<Opaque>,
         request: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let invalid = |e: String| Failure::failed(format!("node {}: {e}", node.name));
+    ) -> Result<T, AgentError> {
+        let invalid = |e: String| AgentError::failed(format!("node {}: {e}", node.name));
         let body = serde_json::to_vec(request).map_err(|e| invalid(e.to_string()))?;
         let request = Request::post(route.target())
             .header(CONTENT_TYPE, "application/json")

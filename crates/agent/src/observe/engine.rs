@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use tracing::{info, warn};
-use wharfie_api::Fault;
-use wharfie_api::settings::Settings;
 use wharfie_host::Engine;
+use wharfie_settings::Settings;
 
+use crate::error::engine_fault;
 use crate::stacks::StackManager;
 
 /// First and longest pause between attempts to connect to the Engine.
@@ -39,7 +39,7 @@ pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
                     () = events => false,
                     () = engine_changed(&mut settings, &host) => true,
                 };
-                let away = Fault::from(wharfie_host::Error::NotRunning {
+                let away = engine_fault(wharfie_host::Error::NotRunning {
                     address: engine.address().to_owned(),
                 });
                 context.set_engine(Err(away));
@@ -65,7 +65,7 @@ pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
                     warn!("{reason}");
                     last_reason = reason;
                 }
-                context.set_engine(Err(e.into()));
+                context.set_engine(Err(engine_fault(e)));
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
                     () = engine_changed(&mut settings, &host) => {}

@@ -8,7 +8,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::de::DeserializeOwned;
 use wharfie_access::{Action, Denied, Object, Principal, Role, confine};
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::ingress::ConnectTo;
 use wharfie_api::nodes::ENGINE;
 use wharfie_api::routes::{Need, Payload};
@@ -25,10 +24,11 @@ use wharfie_docker::replaces_image as replaces;
 use super::Rest;
 use super::gate::Call;
 
+use crate::error::AgentError;
 use crate::handler::error_response;
 
 /// Why a call is refused.
-pub(super) struct Refusal(StatusCode, Failure);
+pub(super) struct Refusal(StatusCode, AgentError);
 
 impl IntoResponse for Refusal {
     fn into_response(self) -> Response {
@@ -36,20 +36,15 @@ impl IntoResponse for Refusal {
     }
 }
 
-/// The failure with the exit code for "not permitted".
-pub(super) fn not_permitted(why: String) -> Failure {
-    Failure::NoEngine(Message::new(why))
-}
-
 fn forbidden(why: String) -> Refusal {
-    Refusal(StatusCode::FORBIDDEN, not_permitted(why))
+    Refusal(StatusCode::FORBIDDEN, AgentError::not_permitted(why))
 }
 
 fn of_stack(stack: &str) -> impl Fn(Denied) -> Refusal {
     move |denied| match denied {
         Denied::Hidden => Refusal(
             StatusCode::NOT_FOUND,
-            Failure::failed(format!(
+            AgentError::failed(format!(
                 "there is no stack {stack}, or it belongs to another user"
             )),
         ),
@@ -60,7 +55,7 @@ fn of_stack(stack: &str) -> impl Fn(Denied) -> Refusal {
 fn invalid(why: impl std::fmt::Display) -> Refusal {
     Refusal(
         StatusCode::BAD_REQUEST,
-        Failure::usage(format!("the request is not valid: {why}")),
+        AgentError::invalid(format!("the request is not valid: {why}")),
     )
 }
 
@@ -150,7 +145,7 @@ impl Rest {
             .map_err(|denied| match denied {
                 Denied::Hidden if who.stacks.is_none() => Refusal(
                     StatusCode::NOT_FOUND,
-                    Failure::failed(format!("the stack name {stack} belongs to another user"))
+                    AgentError::failed(format!("the stack name {stack} belongs to another user"))
                         .help("choose another one with -p, or ask its owner to share it with your team"),
                 ),
                 denied => of_stack(stack)(denied),

@@ -5,7 +5,6 @@ use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::middleware::Next;
 use axum::response::Response;
 use wharfie_access::directory::{OWNER, SOCKET, USER};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::{RouteSpec, Versioned};
 use wharfie_core::ingress::ambassador::AMBASSADOR;
 use wharfie_core::{director, ingress};
@@ -13,6 +12,7 @@ use wharfie_core::{director, ingress};
 use super::Params;
 use super::Rest;
 use super::gate::Call;
+use crate::error::AgentError;
 use crate::handler::{IfRevision, error_response};
 use crate::kinds::{ACCESS, DIRECTOR, INGRESS, STACK, TEMPLATE};
 
@@ -72,7 +72,7 @@ impl Rest {
         if call.head.headers.contains_key(IF_MATCH) {
             let revision = self.entity_tag(route, &params);
             if !matches(&call.head.headers, revision) {
-                let failure = Failure::failed(match revision {
+                let failure = AgentError::failed(match revision {
                     Some(revision) => format!("If-Match: the current revision is \"{revision}\""),
                     None if route.versioned.is_some() => {
                         "If-Match: the object does not exist".to_owned()

@@ -12,14 +12,13 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::Value;
 use wharfie_access::{CLIENT_LEFT, Caller};
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::JobRequest;
 use wharfie_api::routes::{self, Answer, Need, Payload, RouteSpec};
 use wharfie_api::{RolloutChange, What};
 
-use super::authorize::not_permitted;
 use super::pages::Page;
 use super::{Params, Rest, problem, visible};
+use crate::error::AgentError;
 use crate::handler::{Origin, error_response, read_body};
 use crate::nodes::proxy::FORWARDED_BY;
 
@@ -220,7 +219,7 @@ fn find(request: &Request) -> Result<&'static RouteSpec, Box<Response>> {
 }
 
 fn login_required() -> Response {
-    let failure = not_permitted("the request has no valid token or client certificate".to_owned())
+    let failure = AgentError::not_permitted("the request has no valid token or client certificate")
         .help("it may have expired or been revoked: an admin creates one with `wharfie token create USER`");
     let headers = [(WWW_AUTHENTICATE, "Bearer"), (CONNECTION, "close")];
     (headers, error_response(StatusCode::UNAUTHORIZED, failure)).into_response()
@@ -259,7 +258,7 @@ impl Rest {
         let Ok(mut value) = serde_json::from_slice(&body) else {
             return error_response(
                 StatusCode::BAD_GATEWAY,
-                Failure::failed("the answer was cut off"),
+                AgentError::failed("the answer was cut off"),
             );
         };
         if let Some(filter) = filter {

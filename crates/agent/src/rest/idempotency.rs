@@ -14,12 +14,12 @@ use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::Mutex;
 use wharfie_access::directory::digest;
-use wharfie_api::failure::Failure;
 use wharfie_core::heal::Millis;
 
 use super::Rest;
 use super::gate::Call;
 use crate::context::{Puts, now, with_replica};
+use crate::error::AgentError;
 use crate::handler::{ActiveRequest, error_response, reply};
 use crate::kinds::{REQUEST_KEY, RequestNote};
 
@@ -68,14 +68,14 @@ impl Kept {
     /// The answer to a repeated request.
     fn repeat(&self, name: &str, note: &RequestNote, request: &str) -> Response {
         if note.request != request {
-            let failure = Failure::usage("this Idempotency-Key was used for another request");
+            let failure = AgentError::invalid("this Idempotency-Key was used for another request");
             return error_response(
                 StatusCode::UNPROCESSABLE_ENTITY,
                 failure.help("use a new key for each request"),
             );
         }
         let Some((_, head, body)) = self.answers.iter().rfind(|(of, ..)| of == name) else {
-            let failure = Failure::failed(format!(
+            let failure = AgentError::failed(format!(
                 "node {} has accepted this request before, and it is not repeated",
                 note.node
             ));
@@ -97,7 +97,7 @@ impl Rest {
             return self.change_if_current(call, next).await;
         };
         if key.is_empty() || key.len() > MAX_KEY_BYTES {
-            return reply::<()>(Err(Failure::usage(format!(
+            return reply::<()>(Err(AgentError::invalid(format!(
                 "an Idempotency-Key must have 1 to {MAX_KEY_BYTES} bytes"
             ))));
         }
@@ -117,7 +117,7 @@ impl Rest {
             let (head, body) = rest.change_if_current(call, next).await.into_parts();
             let body = axum::body::to_bytes(body, usize::MAX).await;
             let body = body.map_err(|e| {
-                wharfie_api::nodes::unreachable(format!("the answer was cut off: {e}"))
+                AgentError::node_unreachable(format!("the answer was cut off: {e}"))
             })?;
             rest.keys
                 .0
@@ -128,7 +128,7 @@ impl Rest {
         });
         let done = work
             .await
-            .unwrap_or_else(|e| Err(Failure::failed(e.to_string())));
+            .unwrap_or_else(|e| Err(AgentError::internal(e.to_string())));
         done.unwrap_or_else(|failure| reply::<()>(Err(failure)))
     }
 
@@ -138,7 +138,7 @@ impl Rest {
         user: &str,
         name: &str,
         request: String,
-    ) -> Result<Option<Response>, Failure> {
+    ) -> Result<Option<Response>, AgentError> {
         let (context, time) = (&self.context, now());
         let mut kept = self.keys.0.lock().await;
         let note = REQUEST_KEY.get(&context.replica, name)?;
@@ -163,7 +163,7 @@ impl Rest {
         }
         let count = kept.notes.entry(user.to_owned()).or_default();
         if *count >= MAX_KEYS {
-            let failure = Failure::failed(format!(
+            let failure = AgentError::failed(format!(
                 "{user} has reached the limit of {MAX_KEYS} idempotency keys in 24 hours"
             ));
             return Ok(Some(error_response(

@@ -8,7 +8,8 @@ use axum::http::{HeaderMap, HeaderValue, Uri};
 use schemars::JsonSchema;
 use serde::Deserialize;
 use serde_json::Value;
-use wharfie_api::failure::Failure;
+
+use crate::error::AgentError;
 
 #[derive(Deserialize, JsonSchema)]
 pub(super) struct PageQuery {
@@ -29,9 +30,9 @@ pub(super) struct Page {
 
 impl Page {
     /// The page that a request asks for. `None` for the whole list.
-    pub(super) fn of(uri: &Uri) -> Result<Option<Self>, Failure> {
+    pub(super) fn of(uri: &Uri) -> Result<Option<Self>, AgentError> {
         let Query(PageQuery { limit, offset }) = Query::try_from_uri(uri).map_err(|_| {
-            Failure::usage(
+            AgentError::invalid(
                 "`limit` must be a single integer of at least 1, and `offset` one of at least 0",
             )
         })?;

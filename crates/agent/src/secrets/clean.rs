@@ -7,7 +7,6 @@ use std::sync::atomic::Ordering;
 
 use serde_json::Value;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_core::Stack;
 use wharfie_core::desired::Definition;
@@ -15,6 +14,7 @@ use wharfie_core::desired::Definition;
 use super::SecretManager;
 use super::protect::has_plain;
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::kinds::{ROLLOUT, STACK};
 
 /// Local key that exists once this node's store has no unencrypted contents.
@@ -103,7 +103,7 @@ impl SecretManager {
     }
 
     /// Reads whether this node's store may have unencrypted contents.
-    pub(super) fn read_clean_mark(&self) -> Result<(), Failure> {
+    pub(super) fn read_clean_mark(&self) -> Result<(), AgentError> {
         let store = self.context.replica.store();
         let mut clean = store.local(CLEAN)?.is_some();
         if !clean && self.context.replica.is_empty() {

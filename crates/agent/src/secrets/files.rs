@@ -8,12 +8,12 @@ use std::sync::Arc;
 use notify::{Event, RecommendedWatcher, RecursiveMode, Watcher};
 use tokio::sync::Notify;
 use tracing::{debug, warn};
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::{Project, StoredContent};
 use wharfie_core::secrets::{self, FileAccess, Kind, MAX_CONTENT_BYTES, scope};
 use zeroize::Zeroizing;
 
 use super::SecretManager;
+use crate::error::AgentError;
 use crate::kinds::SecretObject;
 
 /// Links that are followed on the way to a file, as in the kernel.
@@ -114,7 +114,7 @@ impl SecretManager {
     }
 
     /// Writes the objects for the files of this node that a project refers to.
-    pub(super) async fn store_files(&self, project: &mut Project) -> Result<(), Failure> {
+    pub(super) async fn store_files(&self, project: &mut Project) -> Result<(), AgentError> {
         let me = self.context.nodes.id();
         for slot in secrets::used_slots(project) {
             let restarts = secrets::restarts_services(project, &slot);
@@ -136,7 +136,7 @@ impl SecretManager {
     }
 
     /// Writes the content of a file to its object, if it is another one. Returns the id of the content.
-    async fn store_file(&self, kind: Kind, name: &str, file: &str) -> Result<String, Failure> {
+    async fn store_file(&self, kind: Kind, name: &str, file: &str) -> Result<String, AgentError> {
         let scope = scope(kind, name);
         let source = (self.context.nodes.id(), file.to_owned());
         let stored = self
@@ -148,7 +148,7 @@ impl SecretManager {
             (Err(_), Some(object)) if !Path::new(file).exists() => {
                 return Ok(object.content.id.clone());
             }
-            (Err(why), _) => return Err(Failure::failed(why)),
+            (Err(why), _) => return Err(AgentError::failed(why)),
         };
         let access = access_of(Path::new(file));
         if let Some(mut object) = stored

@@ -7,7 +7,6 @@ use axum::extract::{Path, State};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{
     CompareSecret, CreateRecoveryKey, ProtectedProject, PutSecret, RemoveSecrets, RollBackSecret,
@@ -18,6 +17,7 @@ use wharfie_core::desired::Definition;
 use wharfie_core::secrets::Kind;
 
 use super::{SecretManager, one_off};
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::reply;
 use crate::json::Json;
@@ -40,9 +40,9 @@ pub(crate) fn routes(manager: &Arc<SecretManager>) -> Router {
         .with_state(Arc::clone(manager))
 }
 
-fn kind(word: &str) -> Result<Kind, Failure> {
+fn kind(word: &str) -> Result<Kind, AgentError> {
     Kind::named(word)
-        .ok_or_else(|| Failure::usage(format!("{word:?} is neither secret nor config")))
+        .ok_or_else(|| AgentError::invalid(format!("{word:?} is neither secret nor config")))
 }
 
 type Manager = State<Arc<SecretManager>>;

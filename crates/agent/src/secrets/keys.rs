@@ -5,13 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Identity;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
 use wharfie_compose::model::SealedContent;
 use zeroize::Zeroizing;
 
 use super::SecretManager;
+use crate::error::AgentError;
 use crate::kinds::{MoreKeys, RECOVERY_KEY, SECRET_KEY};
 
 /// Name of the only object of the kind [`RECOVERY_KEY`].
@@ -59,10 +59,10 @@ pub(super) fn decrypt(
 
 impl SecretManager {
     /// The keys of this node, by the ids that they belong to: the current one, and the one before it.
-    fn own_keys(&self) -> Result<Vec<(String, PrivateKey)>, Failure> {
+    fn own_keys(&self) -> Result<Vec<(String, PrivateKey)>, AgentError> {
         let dir = self.context.state_dir();
         let identity = Identity::load_or_make(&dir);
-        let identity = identity.map_err(|e| Failure::failed(e.to_string()))?;
+        let identity = identity.map_err(|e| AgentError::internal(e.to_string()))?;
         let current = PrivateKey::of_node(&identity);
         let mut keys = vec![
             (self.context.nodes.id(), current.clone()),
@@ -132,8 +132,8 @@ impl SecretManager {
         scope: &str,
         plain: &[u8],
         readers: &BTreeSet<String>,
-    ) -> Result<SealedContent, Failure> {
-        let failed = || Failure::failed(format!("{scope} cannot be encrypted"));
+    ) -> Result<SealedContent, AgentError> {
+        let failed = || AgentError::internal(format!("{scope} cannot be encrypted"));
         let key = PrivateKey::generate();
         let public = key.public();
         let data = public.seal(scope, plain).ok_or_else(failed)?;

@@ -23,9 +23,9 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use wharfie_api::failure::Failure;
 
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::identity::IdentityManager;
 pub(crate) use files::FileWatch;
 use share::Readable;
@@ -56,7 +56,7 @@ pub(crate) struct SecretManager {
 
 impl SecretManager {
     /// Creates the manager, and reads the store.
-    pub(crate) fn open_store(context: Arc<Context>) -> Result<Arc<Self>, Failure> {
+    pub(crate) fn open_store(context: Arc<Context>) -> Result<Arc<Self>, AgentError> {
         let manager = Self {
             identity: IdentityManager::new(Arc::clone(&context)),
             context,

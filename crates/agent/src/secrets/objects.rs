@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{
     PutReply, PutSecret, RemoveSecrets, RollBackSecret, SecretInfo, SecretVersion,
 };
@@ -16,6 +15,7 @@ use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 
 use super::SecretManager;
 use crate::context::{now, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{SecretObject, of_secrets};
 
 /// Longest wait until a change is on the disks of all nodes that are up.
@@ -26,9 +26,9 @@ pub(super) fn read_object(record: Record) -> Option<SecretObject> {
     serde_json::from_value(record.value?).ok()
 }
 
-fn missing(kind: Kind, name: &str) -> Failure {
+fn missing(kind: Kind, name: &str) -> AgentError {
     let word = kind.word();
-    Failure::failed(format!("there is no {word} {name}"))
+    AgentError::failed(format!("there is no {word} {name}"))
         .help(format!("`wharfie {word} ls` lists them"))
 }
 
@@ -45,7 +45,7 @@ impl SecretManager {
         name: &str,
         object: Option<&SecretObject>,
         word: String,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let put = of_secrets(kind).put_or_delete(name, object);
         let records = with_replica(&self.context.replica, move |r| {
             r.put_all(vec![put], (&word, u64::try_from(now()).unwrap_or(0)))
@@ -59,28 +59,29 @@ impl SecretManager {
     }
 
     /// Creates or changes a secret or config.
-    pub(super) async fn put(&self, kind: Kind, request: PutSecret) -> Result<PutReply, Failure> {
+    pub(super) async fn put(&self, kind: Kind, request: PutSecret) -> Result<PutReply, AgentError> {
         let (word, name) = (kind.word(), request.name.as_str());
-        secrets::check_name(name).map_err(|why| Failure::usage(format!("{word}: {why}")))?;
+        secrets::check_name(name).map_err(|why| AgentError::invalid(format!("{word}: {why}")))?;
         let plain = STANDARD.decode(&request.content);
-        let plain = plain.map_err(|e| Failure::usage(format!("the content is invalid: {e}")))?;
+        let plain =
+            plain.map_err(|e| AgentError::invalid(format!("the content is invalid: {e}")))?;
         let plain = zeroize::Zeroizing::new(plain);
         check_size(kind, name, plain.len())?;
         let before = self.object(kind, name);
         match (&before, request.change) {
             (Some(_), false) => {
-                return Err(Failure::failed(format!("{word} {name} exists already"))
+                return Err(AgentError::failed(format!("{word} {name} exists already"))
                     .help(format!("`wharfie {word} set {name}` changes it")));
             }
             (None, true) => {
-                return Err(Failure::failed(format!("there is no {word} {name}"))
+                return Err(AgentError::failed(format!("there is no {word} {name}"))
                     .help(format!("`wharfie {word} create {name}` creates it")));
             }
             _ => {}
         }
         if let Some((node, path)) = before.as_ref().and_then(|b| b.file.clone()) {
             let node = self.context.name_of(&node);
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "{word} {name} follows the file {path} on node {node}"
             ))
             .help("change the file"));
@@ -112,7 +113,7 @@ impl SecretManager {
         name: &str,
         plain: Option<&[u8]>,
         note: &str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let before = self.object(Kind::Secret, name);
         let object = match plain {
             None => None,
@@ -158,7 +159,11 @@ impl SecretManager {
     }
 
     /// Removes secrets or configs that no stack uses: all of them or none.
-    pub(super) async fn remove(&self, kind: Kind, request: &RemoveSecrets) -> Result<(), Failure> {
+    pub(super) async fn remove(
+        &self,
+        kind: Kind,
+        request: &RemoveSecrets,
+    ) -> Result<(), AgentError> {
         let (users, names) = (self.users(), &request.names);
         for name in names {
             if self.object(kind, name).is_none() {
@@ -166,14 +171,14 @@ impl SecretManager {
             }
             if secrets::is_reserved(name) && !request.force {
                 let (word, user) = (kind.word(), purpose(name).unwrap_or("Wharfie"));
-                return Err(Failure::failed(format!("{word} {name} is Wharfie's own, for {user}")).help(
+                return Err(AgentError::failed(format!("{word} {name} is Wharfie's own, for {user}")).help(
                     "--force removes it anyway. Wharfie then makes a new one, and clients that trust an old CA cannot connect",
                 ));
             }
             if let Some(users) = users.get(&scope(kind, name)) {
                 let word = kind.word();
                 let users: Vec<&str> = users.iter().map(String::as_str).collect();
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "{word} {name} is used by {}",
                     users.join(", ")
                 ))
@@ -190,7 +195,7 @@ impl SecretManager {
     }
 
     /// Removes the objects for the files of a stack that was taken down.
-    pub(crate) async fn release_files(&self, stack: &str) -> Result<(), Failure> {
+    pub(crate) async fn release_files(&self, stack: &str) -> Result<(), AgentError> {
         let prefix = secrets::own_name(stack, "");
         for key in self.context.replica.keys() {
             let Some(kind) = Kind::named(&key.kind).filter(|_| key.name.starts_with(&prefix))
@@ -227,7 +232,7 @@ impl SecretManager {
     }
 
     /// Lists the secrets or configs.
-    pub(super) async fn list(&self, kind: Kind) -> Result<Vec<SecretInfo>, Failure> {
+    pub(super) async fn list(&self, kind: Kind) -> Result<Vec<SecretInfo>, AgentError> {
         let records = with_replica(&self.context.replica, move |r| r.list(kind.word())).await?;
         let users = self.users();
         let mut members = self.context.nodes.remaining();
@@ -269,7 +274,7 @@ impl SecretManager {
         &self,
         kind: Kind,
         name: &str,
-    ) -> Result<Vec<SecretVersion>, Failure> {
+    ) -> Result<Vec<SecretVersion>, AgentError> {
         let of = name.to_owned();
         let versions =
             with_replica(&self.context.replica, move |r| r.history(kind.word(), &of)).await?;
@@ -291,7 +296,7 @@ impl SecretManager {
         &self,
         kind: Kind,
         request: RollBackSecret,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let (word, name) = (kind.word(), request.name);
         let of = name.clone();
         let versions =
@@ -313,7 +318,7 @@ impl SecretManager {
                 Some(to) => format!("{word} {name} has no earlier content {to}"),
                 None => format!("{word} {name} has no earlier content"),
             };
-            Failure::usage(what).help(format!("`wharfie {word} history {name}` lists them"))
+            AgentError::invalid(what).help(format!("`wharfie {word} history {name}` lists them"))
         })?;
         let command = format!("{word} rollback");
         self.write_object(kind, &name, Some(&object), command).await
@@ -321,11 +326,11 @@ impl SecretManager {
 }
 
 /// Fails if a content is too large.
-fn check_size(kind: Kind, name: &str, size: usize) -> Result<(), Failure> {
+fn check_size(kind: Kind, name: &str, size: usize) -> Result<(), AgentError> {
     if size <= MAX_CONTENT_BYTES {
         return Ok(());
     }
-    Err(Failure::usage(format!(
+    Err(AgentError::invalid(format!(
         "{} {name} has {size} bytes, and the limit is {MAX_CONTENT_BYTES} (512 KiB)",
         kind.word()
     ))

@@ -7,13 +7,13 @@ use std::time::Duration;
 use axum::extract::{Query, Request, State};
 use axum::response::Response;
 use wharfie_access::{Caller, confine};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::OnNode;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::model::Project;
 use wharfie_core::{Operation, Plan};
 
 use super::SecretManager;
+use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::{read_json, reply};
 
@@ -58,10 +58,10 @@ impl SecretManager {
     async fn prepare_files(
         self: &Arc<Self>,
         wanted: FilesForContainer,
-    ) -> Result<Vec<PreparedFile>, Failure> {
+    ) -> Result<Vec<PreparedFile>, AgentError> {
         // The name becomes a part of a path.
         if !confine::is_plain_name(&wanted.container) {
-            return Err(Failure::usage(format!(
+            return Err(AgentError::invalid(format!(
                 "{:?} is not a valid name for a container",
                 wanted.container
             )));
@@ -75,11 +75,11 @@ impl SecretManager {
         };
         plan.push(create, Vec::new());
         let contents = self.contents(Some(&project), &plan).await;
-        let engine = self.context.engine().map_err(Failure::from)?;
+        let engine = self.context.engine().map_err(AgentError::from)?;
         let of = (&project, wanted.service.as_str(), wanted.container.as_str());
         let tokens = self.identity.token_issuer();
         let Some((files, kept)) = engine.prepare_files(of, &contents, &tokens).await? else {
-            return Err(Failure::failed(
+            return Err(AgentError::failed(
                 "secrets of the cluster cannot be given to this container: its Engine maps users, or the agent does not run as root",
             ));
         };

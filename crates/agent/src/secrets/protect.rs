@@ -5,7 +5,6 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, FaultKind};
 use wharfie_compose::model::{FileObject, Project, StoredContent, StoredObject};
 use wharfie_core::desired::Definition;
@@ -16,6 +15,7 @@ use wharfie_core::{Intent, Stack};
 
 use super::SecretManager;
 use super::contents::has_reaction;
+use crate::error::AgentError;
 
 /// The content of a secret or config that a project has unencrypted.
 fn plain_content(project: &Project, object: &FileObject) -> String {
@@ -129,7 +129,7 @@ impl SecretManager {
             project.revisions.extend(known);
             return Ok(());
         }
-        let failed = |failure: Failure| vec![Fault::from(failure)];
+        let failed = |failure: AgentError| vec![Fault::from(failure)];
         // Until the stack is encrypted too, its contents count as they would be then.
         let before = match before {
             Some(stack) if !plain_slots(&stack.project).is_empty() => {
@@ -196,7 +196,7 @@ impl SecretManager {
         &self,
         project: &Project,
         stack: &Stack,
-    ) -> Result<Project, Failure> {
+    ) -> Result<Project, AgentError> {
         let mut sealed = project.clone();
         let entry = self.context.cache.stack(&project.name).unwrap_or_default();
         let snapshot = self.context.snapshot();

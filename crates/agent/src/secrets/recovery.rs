@@ -7,7 +7,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use wharfie_api::failure::Failure;
 use wharfie_api::secrets::{RecoveryKey, Restore, Restored, RotateKeys, Rotated, ShareSecret};
 use wharfie_cluster::Key;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
@@ -21,6 +20,7 @@ use super::keys::{recovery_name, unlock};
 use super::objects::read_object;
 use super::share::unreadable;
 use crate::context::{Puts, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{
     Backup, KINDS, MoreKeys, RECOVERY_KEY, RecoveryPublic, SECRET_KEY, STACK, VOLUME, VolumePlace,
     rules_of,
@@ -52,7 +52,7 @@ fn is_listed(kind: &str) -> bool {
 }
 
 /// Reads a recovery key as people keep it: with spaces, and with the text around it.
-fn parse_recovery_key(text: &str) -> Result<PrivateKey, Failure> {
+fn parse_recovery_key(text: &str) -> Result<PrivateKey, AgentError> {
     let plain: String = text.split_whitespace().collect();
     let plain = plain.to_ascii_lowercase();
     let digits = plain
@@ -62,7 +62,7 @@ fn parse_recovery_key(text: &str) -> Result<PrivateKey, Failure> {
     // Both kinds of keys are written in the same way.
     let key = key.and_then(|key| PrivateKey::from_bytes(&key.to_bytes()));
     key.ok_or_else(|| {
-        Failure::usage("this is not a recovery key").help(format!(
+        AgentError::invalid("this is not a recovery key").help(format!(
             "a recovery key is {KEY_PREFIX} followed by 64 digits"
         ))
     })
@@ -70,7 +70,7 @@ fn parse_recovery_key(text: &str) -> Result<PrivateKey, Failure> {
 
 impl SecretManager {
     /// All contents, with what they are encrypted for.
-    fn all_contents(&self) -> Result<Vec<(String, SealedContent)>, Failure> {
+    fn all_contents(&self) -> Result<Vec<(String, SealedContent)>, AgentError> {
         let mut contents = Vec::new();
         for kind in Kind::ALL {
             for record in self.context.replica.list(kind.word())? {
@@ -88,9 +88,9 @@ impl SecretManager {
     pub(super) async fn create_recovery_key(
         self: &Arc<Self>,
         replace: bool,
-    ) -> Result<RecoveryKey, Failure> {
+    ) -> Result<RecoveryKey, AgentError> {
         if self.recovery_key().is_some() && !replace {
-            return Err(Failure::failed("there is a recovery key already").help(
+            return Err(AgentError::failed("there is a recovery key already").help(
                 "if it is lost, `wharfie secret recovery-key --replace` creates a new one, which cannot decrypt \
                  earlier backups",
             ));
@@ -119,7 +119,7 @@ impl SecretManager {
         if let Some(first) = waiting.first() {
             self.write_recovery_key(former.and_then(|record| record.value))
                 .await?;
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "no recovery key was created, because {} secrets or configs cannot be encrypted for it now: {first}",
                 waiting.len()
             ))
@@ -131,7 +131,7 @@ impl SecretManager {
     }
 
     /// Stores the public part of the recovery key, or that there is none.
-    async fn write_recovery_key(&self, public: Option<Value>) -> Result<(), Failure> {
+    async fn write_recovery_key(&self, public: Option<Value>) -> Result<(), AgentError> {
         let put = (RECOVERY_KEY.key(RECOVERY_KEY_NAME), public);
         let records = self.context.put_all(vec![put], "recovery key").await?;
         self.context.nodes.send_records(records);
@@ -139,7 +139,7 @@ impl SecretManager {
     }
 
     /// Gives this node access to all contents that the recovery key opens. Returns their number.
-    pub(super) async fn recover(&self, key: &str) -> Result<usize, Failure> {
+    pub(super) async fn recover(&self, key: &str) -> Result<usize, AgentError> {
         let key = parse_recovery_key(key)?;
         let contents = self.all_contents()?;
         let locked = contents
@@ -158,7 +158,7 @@ impl SecretManager {
         &self,
         recovery: &PrivateKey,
         contents: impl Iterator<Item = &'a (String, SealedContent)>,
-    ) -> Result<Puts, Failure> {
+    ) -> Result<Puts, AgentError> {
         let name = recovery_name(&recovery.public());
         let me = BTreeSet::from([self.context.nodes.id()]);
         let mut puts = Puts::new();
@@ -179,7 +179,7 @@ impl SecretManager {
             puts.push(SECRET_KEY.put(&content.key, &keys));
         }
         match all > 0 && opened == 0 {
-            true => Err(Failure::failed(
+            true => Err(AgentError::failed(
                 "the recovery key decrypts none of the secrets and configs",
             )
             .help("it may have been replaced since: use the latest one")),
@@ -188,7 +188,10 @@ impl SecretManager {
     }
 
     /// Encrypts the objects with these keys again, for the nodes that may read them now. Containers do not notice.
-    pub(crate) async fn rotate_objects(&self, keys: &BTreeSet<String>) -> Result<usize, Failure> {
+    pub(crate) async fn rotate_objects(
+        &self,
+        keys: &BTreeSet<String>,
+    ) -> Result<usize, AgentError> {
         let mut count = 0;
         for kind in Kind::ALL {
             let records = with_replica(&self.context.replica, move |r| r.list(kind.word())).await?;
@@ -248,7 +251,10 @@ impl SecretManager {
     }
 
     /// The keys of all contents, if a request does not name any.
-    pub(crate) fn keys_to_rotate(&self, request: &RotateKeys) -> Result<BTreeSet<String>, Failure> {
+    pub(crate) fn keys_to_rotate(
+        &self,
+        request: &RotateKeys,
+    ) -> Result<BTreeSet<String>, AgentError> {
         if !request.keys.is_empty() {
             return Ok(request.keys.clone());
         }
@@ -264,7 +270,7 @@ impl SecretManager {
         &self,
         keys: &BTreeSet<String>,
         count: usize,
-    ) -> Result<Rotated, Failure> {
+    ) -> Result<Rotated, AgentError> {
         let members = self.context.nodes.remaining();
         let contents = self.all_contents()?.into_iter();
         let left = contents.filter(|(_, content)| keys.contains(&content.key));
@@ -280,9 +286,9 @@ impl SecretManager {
     }
 
     /// Encrypts all desired state for the recovery key.
-    pub(super) async fn back_up(&self) -> Result<String, Failure> {
+    pub(super) async fn back_up(&self) -> Result<String, AgentError> {
         let recovery = self.recovery_key().ok_or_else(|| {
-            Failure::failed("a backup is encrypted with the recovery key, and there is none")
+            AgentError::failed("a backup is encrypted with the recovery key, and there is none")
                 .help("`wharfie secret recovery-key` creates it")
         })?;
         let records = with_replica(&self.context.replica, |r| {
@@ -310,7 +316,7 @@ impl SecretManager {
         let backup = BackupContent {
             objects: objects.collect(),
         };
-        let failed = || Failure::failed("the backup cannot be encrypted");
+        let failed = || AgentError::internal("the backup cannot be encrypted");
         let bytes = serde_json::to_vec(&backup).map_err(|_| failed())?;
         let sealed = recovery.seal(BACKUP_SCOPE, &bytes).ok_or_else(failed)?;
         Ok(format!(
@@ -320,7 +326,7 @@ impl SecretManager {
     }
 
     /// Writes the objects of a backup. Returns their names by kind.
-    pub(crate) async fn restore(&self, request: &Restore) -> Result<Restored, Failure> {
+    pub(crate) async fn restore(&self, request: &Restore) -> Result<Restored, AgentError> {
         let key = parse_recovery_key(&request.key)?;
         let backup = read_backup(&request.backup, &key)?;
         let mut taken = Vec::new();
@@ -331,7 +337,7 @@ impl SecretManager {
             }
         }
         if !taken.is_empty() && !request.replace {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "nothing was restored, because these already exist: {}",
                 taken.join(", ")
             ))
@@ -395,7 +401,7 @@ impl SecretManager {
     }
 
     /// Ties for those volumes of a restored stack that a node has. A backup has none, since its nodes may be gone.
-    async fn find_ties(&self, stack: &Stack) -> Result<Puts, Failure> {
+    async fn find_ties(&self, stack: &Stack) -> Result<Puts, AgentError> {
         let mut snapshot = self.context.snapshot();
         self.context
             .refresh_volumes(&mut snapshot, &stack.project)
@@ -436,7 +442,7 @@ fn sealed_in(project: &Project) -> Vec<(String, SealedContent)> {
     contents
 }
 
-fn read_backup(text: &str, key: &PrivateKey) -> Result<BackupContent, Failure> {
+fn read_backup(text: &str, key: &PrivateKey) -> Result<BackupContent, AgentError> {
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
     let header = lines.next().unwrap_or_default();
     let header = header.trim_start_matches('\u{feff}');
@@ -447,15 +453,15 @@ fn read_backup(text: &str, key: &PrivateKey) -> Result<BackupContent, Failure> {
             ),
             None => "the file is not a Wharfie backup".to_owned(),
         };
-        return Err(Failure::usage(message));
+        return Err(AgentError::invalid(message));
     }
     if lines.next() != Some(key.public().to_string().as_str()) {
         return Err(
-            Failure::failed("the backup was encrypted with another recovery key")
+            AgentError::failed("the backup was encrypted with another recovery key")
                 .help("use the key that was valid when it was written"),
         );
     }
-    let damaged = || Failure::failed("the backup is damaged");
+    let damaged = || AgentError::failed("the backup is damaged");
     let sealed: String = lines.collect();
     let sealed = STANDARD.decode(sealed).map_err(|_| damaged())?;
     let bytes = key.open(BACKUP_SCOPE, &sealed).ok_or_else(damaged)?;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
 use wharfie_cluster::{Record, Stamp};
@@ -21,6 +20,7 @@ use wharfie_core::{ClusterSnapshot, Stack};
 use super::SecretManager;
 use super::keys::recovery_name;
 use crate::context::{Puts, now, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{MoreKeys, SECRET_KEY, of_secrets};
 
 /// How long a node waits for the stack that entitles another node to a content.
@@ -251,7 +251,7 @@ impl SecretManager {
     pub(super) async fn share_if_entitled(
         self: &Arc<Self>,
         contents: Vec<ShareSecret>,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         let deadline = tokio::time::Instant::now() + ENTITLEMENT_TIMEOUT;
         let entitled = |wanted: &ShareSecret| {
             let mut readers = self.readers_of(&wanted.scope);
@@ -262,7 +262,7 @@ impl SecretManager {
             // The stack may have been written a moment ago.
             while !entitled(wanted) {
                 if tokio::time::Instant::now() > deadline {
-                    return Err(Failure::usage(format!(
+                    return Err(AgentError::invalid(format!(
                         "no stack lets the node use {}",
                         wanted.scope
                     )));
@@ -273,7 +273,7 @@ impl SecretManager {
         let can_decrypt = |c: &ShareSecret| self.private_key(&c.scope, &c.content).is_some();
         if let Some(wanted) = contents.iter().find(|c| !can_decrypt(c)) {
             let node = self.context.nodes.me().name;
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "node {node} cannot decrypt {}",
                 wanted.scope
             )));
@@ -282,10 +282,10 @@ impl SecretManager {
     }
 
     /// Merges the records that another node wrote.
-    async fn merge(&self, records: &str) -> Result<Vec<Record>, Failure> {
+    async fn merge(&self, records: &str) -> Result<Vec<Record>, AgentError> {
         let decoded = STANDARD.decode(records).ok();
         let batch = decoded.and_then(|bytes| wharfie_cluster::decode(&bytes).ok());
-        let batch = batch.ok_or_else(|| Failure::failed("the answer cannot be read"))?;
+        let batch = batch.ok_or_else(|| AgentError::failed("the answer cannot be read"))?;
         let records = batch.records.clone();
         with_replica(&self.context.replica, move |r| {
             r.merge(batch, u64::try_from(now()).unwrap_or(0)).map(drop)

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use wharfie_api::Fault;
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, labels, names, shared};
 use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
 use crate::context::NetworkObjects;
+use crate::error::{AgentError, engine_fault};
 use crate::executors::blocking;
 use crate::traces::TracedPlan;
 
@@ -129,7 +129,7 @@ impl StackManager {
         mut plan: impl FnMut(&Prepared) -> Result<P, Fault>,
         creates: impl Fn(&P) -> bool,
     ) -> Result<(Prepared, P), Unprepared> {
-        let blocked = |failure: Failure| Unprepared::Blocked(failure.into());
+        let blocked = |failure: AgentError| Unprepared::Blocked(failure.into());
         let project = match (target.project.take(), &dry_run) {
             (None, _) => None,
             // The node is to run nothing of the stack, so it needs no addresses.
@@ -151,7 +151,7 @@ impl StackManager {
             Some(seen) => seen,
             None => observe(&engine, target.stack, project.as_ref(), target.extent)
                 .await
-                .map_err(|e| Unprepared::Engine(e.into()))?,
+                .map_err(|e| Unprepared::Engine(engine_fault(e)))?,
         };
         let mut prepared = Prepared {
             engine,
@@ -196,7 +196,7 @@ impl StackManager {
         let is_here = |name: &&str| target.local.is_none_or(|l| l.here(name).next().is_some());
         let services = project.services.keys().map(String::as_str).filter(is_here);
         let services: Vec<&str> = services.collect();
-        let blocked = |failure: Failure| Unprepared::Blocked(failure.into());
+        let blocked = |failure: AgentError| Unprepared::Blocked(failure.into());
         if target.images == FetchImages::First {
             // A request fails as a whole. Repairs go on with the other services.
             let changing = services.iter().filter(|s| !is_deployed(project, s, seen));
@@ -210,7 +210,9 @@ impl StackManager {
         let fetched = fetched.await.map_err(blocked)?;
         if fetched {
             let seen = observe(&prepared.engine, target.stack, Some(project), target.extent);
-            prepared.seen = seen.await.map_err(|e| Unprepared::Engine(e.into()))?;
+            prepared.seen = seen
+                .await
+                .map_err(|e| Unprepared::Engine(engine_fault(e)))?;
         }
         Ok(fetched)
     }

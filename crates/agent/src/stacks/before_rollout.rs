@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Message, Request, What};
 use wharfie_compose::model::Project;
 use wharfie_core::Intent;
@@ -16,6 +15,7 @@ use wharfie_core::report::JOBS_LEVEL;
 use super::StackManager;
 use super::history::BEFORE_ROLLOUT;
 use super::request::one;
+use crate::error::AgentError;
 use crate::kinds::LEDGER;
 
 /// Interval of the checks whether a run has ended.
@@ -29,14 +29,14 @@ impl StackManager {
     }
 
     /// Refuses jobs while an older agent could coordinate them: it would run them as services.
-    pub(super) fn check_job_support(&self, request: &Request) -> Result<(), Failure> {
+    pub(super) fn check_job_support(&self, request: &Request) -> Result<(), AgentError> {
         let older = self.context.below_level(JOBS_LEVEL, false);
         let project = match &request.what {
             What::Intent(intent) if intent.brings_up() && !older.is_empty() => intent.project(),
             _ => None,
         };
         match project.as_ref().and_then(jobs::first_service) {
-            Some(service) => Err(Failure::failed(format!(
+            Some(service) => Err(AgentError::failed(format!(
                 "service {service} has a job, but the agents of {} do not know jobs",
                 older.join(", ")
             ))
@@ -99,7 +99,7 @@ impl StackManager {
         service: &str,
         job: &str,
         tell: &UnboundedSender<Message>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let version = || {
             Some(
                 self.context
@@ -137,12 +137,12 @@ impl StackManager {
                 None => tokio::time::sleep(POLL_INTERVAL).await,
                 Some(end) if end.state == RunState::Succeeded => return Ok(()),
                 Some(end) => {
-                    return Err(Failure::failed(format!("{service} is not rolled out, because its `before-rollout` has not succeeded: {}", end.why))
+                    return Err(AgentError::failed(format!("{service} is not rolled out, because its `before-rollout` has not succeeded: {}", end.why))
                         .help(format!("`wharfie job logs {key}` shows its output; the next `up` runs it again")));
                 }
             }
         }
-        Err(Failure::failed(format!(
+        Err(AgentError::failed(format!(
             "{service} is not rolled out: another command has changed it meanwhile"
         )))
     }

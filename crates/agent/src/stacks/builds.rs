@@ -1,11 +1,11 @@
 //! Adds the builds to a stack that an older agent stored without them.
 
-use wharfie_api::failure::Failure;
 use wharfie_core::{Stack, names};
 
 use super::StackManager;
 use super::history::IDENTIFY_IMAGES;
 use super::worker::{StackState, StackWorker};
+use crate::error::AgentError;
 
 impl StackManager {
     /// Notes in the current version of a stack which images it runs, before an `up` replaces that version. A rollback
@@ -14,7 +14,7 @@ impl StackManager {
         &self,
         worker: &StackWorker,
         state: &mut StackState,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let Some(stack) = state.controller.stack.clone() else {
             return Ok(());
         };

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, Request};
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
@@ -18,6 +17,7 @@ use super::apply::{extent, observe};
 use super::request::one;
 use super::worker::StackState;
 use crate::context::{Puts, now};
+use crate::error::{AgentError, engine_fault};
 use crate::kinds::INGRESS;
 use crate::volume_ties::used_volumes;
 
@@ -140,9 +140,13 @@ impl StackManager {
     }
 
     /// Checks that it is clear where the data of a stack is. In a cluster, a task waits for a node that is away.
-    async fn check_data(&self, snapshot: &ClusterSnapshot, stack: &Stack) -> Result<(), Failure> {
+    async fn check_data(
+        &self,
+        snapshot: &ClusterSnapshot,
+        stack: &Stack,
+    ) -> Result<(), AgentError> {
         if let Some((service, why)) = held_services(snapshot, stack).pop_first() {
-            return Err(Failure::failed(format!("{service} {why}")).help(
+            return Err(AgentError::failed(format!("{service} {why}")).help(
                 "`wharfie volume rm --force VOLUME` gives the volume up, and the service starts with an empty one",
             ));
         }
@@ -150,18 +154,18 @@ impl StackManager {
     }
 
     /// Checks that no other service has the requests or the ports that a stack asks for. Returns the new claims to host names.
-    fn check_routes(&self, stack: &Stack) -> Result<Puts, Failure> {
+    fn check_routes(&self, stack: &Stack) -> Result<Puts, AgentError> {
         let stacks = self.context.cache.stacks();
         let stacks: Vec<&Stack> = stacks.values().map(|e| &*e.stack).collect();
         let objects = self.context.cache.ingress();
         let settings = objects.settings.as_ref();
         let claims = ingress::check(stack, &stacks, &self.context.route_surroundings(), settings);
-        let claims = claims.map_err(Failure::failed)?.into_iter();
+        let claims = claims.map_err(AgentError::failed)?.into_iter();
         let others = stacks
             .into_iter()
             .filter(|s| s.project.name != stack.project.name);
         ambassador::check(stack, others, &objects.ambassadors, settings)
-            .map_err(Failure::failed)?;
+            .map_err(AgentError::failed)?;
         let put = |(host, claim)| {
             (
                 INGRESS.key(format!("{HOST}{host}")),
@@ -194,7 +198,7 @@ impl StackManager {
 
     /// Allocates the networks and LAN addresses that a stack needs before it starts, and returns the objects to write.
     /// A stack that has to stay on one host gets overlay networks only with a request that spreads it.
-    fn allocate(&self, stack: &Stack, of: &Requested, spreads: bool) -> Result<Puts, Failure> {
+    fn allocate(&self, stack: &Stack, of: &Requested, spreads: bool) -> Result<Puts, AgentError> {
         let mut puts = match spreads || !self.networks.is_of_one_host(stack) {
             true => self.networks.allocate_networks(stack)?,
             false => Puts::new(),
@@ -223,7 +227,7 @@ impl StackManager {
         match observe(&engine, name, project, extent(intent, project)).await {
             Ok(seen) => Ok(Some(seen)),
             Err(e) if e.is_engine_away() && !alone => Ok(None),
-            Err(e) => Err(e.into()),
+            Err(e) => Err(engine_fault(e)),
         }
     }
 

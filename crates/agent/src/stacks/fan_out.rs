@@ -13,7 +13,6 @@ use futures_util::StreamExt;
 use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Fault, LocalTasksRequest, Message, Node};
 use wharfie_cluster::Record;
@@ -24,6 +23,7 @@ use super::local::Work;
 use super::store::unfinished;
 use super::{StackManager, stamp};
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::handler::{ActiveRequest, stream_lines};
 use crate::json::Json;
 use crate::nodes::proxy::forward_request;
@@ -151,22 +151,24 @@ impl StackManager {
         tell: &UnboundedSender<Message>,
         cancel: watch::Receiver<bool>,
     ) -> Result<(), Vec<Fault>> {
-        let failed = |failure: Failure| vec![Fault::from(failure)];
+        let failed = |failure: AgentError| vec![Fault::from(failure)];
         let worker = self.worker(name);
         // Without the timeout, two nodes that coordinate the stack at the same time could wait for each other forever.
         let state = tokio::time::timeout(LOCK_TIMEOUT, worker.lock()).await;
         let mut state = state.map_err(|_| {
-            failed(Failure::failed(
+            failed(AgentError::failed(
                 "another change of the stack is in progress there: try again",
             ))
         })?;
         if self.context.is_closing() {
-            return Err(failed(Failure::failed("the agent is stopping: try again")));
+            return Err(failed(AgentError::failed(
+                "the agent is stopping: try again",
+            )));
         }
         let records = STANDARD.decode(&request.records).ok();
         let batch = records.and_then(|bytes| wharfie_cluster::decode(&bytes).ok());
         let Some(batch) = batch else {
-            return Err(failed(Failure::failed("the change cannot be read")));
+            return Err(failed(AgentError::failed("the change cannot be read")));
         };
         let merged = with_replica(&self.context.replica, move |r| {
             r.merge(batch, stamp()).map(drop)

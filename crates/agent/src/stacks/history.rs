@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::failure::Failure;
 use wharfie_api::{Fault, OfVersion, Version, What};
 use wharfie_cluster::Record;
 use wharfie_core::desired::changes;
@@ -13,6 +12,7 @@ use wharfie_core::{Intent, Stack};
 
 use super::StackManager;
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::STACK;
@@ -47,7 +47,7 @@ pub(super) async fn definition(
     if version.is_none() {
         return match manager.context.cache.stack(&name) {
             Some(entry) => Json(&*entry.stack).into_response(),
-            None => missing(Failure::failed(format!("there is no stack {name}"))),
+            None => missing(AgentError::failed(format!("there is no stack {name}"))),
         };
     }
     match manager.version(&name, version).await {
@@ -70,7 +70,7 @@ impl StackManager {
     /// The desired state of a version; by default of the last good one before the current one.
     async fn version(&self, name: &str, revision: Option<String>) -> Result<Stack, Fault> {
         let usage = |text: String| {
-            Fault::from(Failure::usage(text).help(format!(
+            Fault::from(AgentError::invalid(text).help(format!(
                 "`wharfie history {name}` lists the revisions that are kept"
             )))
         };
@@ -96,13 +96,13 @@ impl StackManager {
     async fn versions(
         &self,
         name: &str,
-    ) -> Result<Vec<(wharfie_cluster::Version, Option<Stack>)>, Failure> {
+    ) -> Result<Vec<(wharfie_cluster::Version, Option<Stack>)>, AgentError> {
         let of = name.to_owned();
         let history =
             with_replica(&self.context.replica, move |r| r.history(STACK.name, &of)).await?;
         let read = |value: serde_json::Value| {
             serde_json::from_value(value).map_err(|e| {
-                Failure::failed(format!("an earlier version of {name} cannot be read: {e}"))
+                AgentError::internal(format!("an earlier version of {name} cannot be read: {e}"))
             })
         };
         let mut versions: Vec<(wharfie_cluster::Version, Option<Stack>)> = Vec::new();
@@ -124,7 +124,7 @@ impl StackManager {
     }
 
     /// The history of a stack, the latest version first.
-    async fn history(&self, name: &str) -> Result<Vec<Version>, Failure> {
+    async fn history(&self, name: &str) -> Result<Vec<Version>, AgentError> {
         let kept = self.versions(name).await?;
         let versions = kept.iter().enumerate().map(|(i, (version, stack))| {
             // Compare with the version that this one replaced. If that is no longer stored, use the next older one.
@@ -146,13 +146,13 @@ impl StackManager {
     }
 
     /// The current record of a stack.
-    pub(super) async fn current(&self, name: &str) -> Result<Option<Record>, Failure> {
+    pub(super) async fn current(&self, name: &str) -> Result<Option<Record>, AgentError> {
         let of = name.to_owned();
         with_replica(&self.context.replica, move |r| r.get(STACK.name, &of)).await
     }
 
     /// The desired state of every stack.
-    pub(crate) async fn stored(&self) -> Result<Vec<(String, Stack)>, Failure> {
+    pub(crate) async fn stored(&self) -> Result<Vec<(String, Stack)>, AgentError> {
         let records = with_replica(&self.context.replica, |r| r.list(STACK.name)).await?;
         let read = records.into_iter().filter_map(|record| {
             let stack = serde_json::from_value(record.value?).ok()?;

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use futures_util::future::{join_all, try_join_all};
 use tracing::warn;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::Key;
 use wharfie_core::Stack;
 
@@ -14,6 +13,7 @@ use super::StackManager;
 use super::worker::StackState;
 use crate::context::cache::{self};
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::kinds::{Owner, VOLUME, rules_of};
 use crate::nodes::Nodes;
 
@@ -70,7 +70,7 @@ impl StackManager {
     /// Deletes the stacks that involve other nodes. Otherwise this node would bring them into another cluster, and they would
     /// conflict with the current versions if it joins the same one again. The containers keep running, unless the node
     /// `was_away` when it was removed: the cluster has replaced them then, and all stacks are stopped and deleted.
-    pub(crate) async fn leave_cluster(self: &Arc<Self>, was_away: bool) -> Result<(), Failure> {
+    pub(crate) async fn leave_cluster(self: &Arc<Self>, was_away: bool) -> Result<(), AgentError> {
         let replica = &self.context.replica;
         if was_away {
             with_replica(replica, |r| r.store().set_local(STOPPING, Some(b"yes"))).await?;
@@ -96,7 +96,7 @@ impl StackManager {
     }
 
     /// Goes on leaving the cluster, if the previous agent ended before it had stopped all tasks.
-    pub(super) async fn finish_leaving(self: &Arc<Self>) -> Result<(), Failure> {
+    pub(super) async fn finish_leaving(self: &Arc<Self>) -> Result<(), AgentError> {
         match with_replica(&self.context.replica, |r| r.store().local(STOPPING)).await? {
             Some(_) => self.leave_cluster(true).await,
             None => Ok(()),
@@ -108,7 +108,7 @@ impl StackManager {
         name: &str,
         stack: &Stack,
         was_away: bool,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let (me, of) = (self.context.nodes.id(), name.to_owned());
         let assigned = with_replica(&self.context.replica, move |r| cache::assignments(r, &of));
         let assigned = assigned.await?;

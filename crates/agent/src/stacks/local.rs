@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tracing::info;
-use wharfie_api::failure::Failure;
+use wharfie_api::StepEvent;
 use wharfie_api::{Fault, Message};
 use wharfie_compose::model::Project;
 use wharfie_core::reconcile::{lifecycle, selection};
@@ -17,6 +17,7 @@ use super::StackManager;
 use super::apply::{Execution, FetchImages, Prepared, Silent, Target, Unprepared, extent};
 use super::request::one;
 use super::worker::{StackState, StackWorker};
+use crate::error::{AgentError, engine_fault};
 
 /// A node's part of a request.
 pub(super) struct Work<'a> {
@@ -60,7 +61,7 @@ impl StackManager {
                 .iter()
                 .find(|(service, _)| selected.contains_key(service.as_str()))
             {
-                let failure = Failure::failed(format!("{service} {why}")).help(
+                let failure = AgentError::failed(format!("{service} {why}")).help(
                     "without --wait, the agent starts the service as soon as that is available",
                 );
                 return Err(Unprepared::Blocked(failure.into()));
@@ -159,7 +160,7 @@ impl StackManager {
             failures = outcome.as_ref().err().map_or(0, Vec::len),
             "request carried out"
         );
-        outcome.map_err(|errors| errors.into_iter().map(Fault::from).collect())
+        outcome.map_err(|errors| errors.into_iter().map(engine_fault).collect())
     }
 
     /// Executes the `down` that is stored as unfinished, if there is one.
@@ -167,7 +168,7 @@ impl StackManager {
         self: &Arc<Self>,
         state: &mut StackState,
         cancel: watch::Receiver<bool>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let Some(intent) = state.unfinished.clone() else {
             return Ok(());
         };
@@ -175,7 +176,7 @@ impl StackManager {
         let before = state.controller.stack.clone();
         let of = (before.as_deref(), intent.project(), None);
         let planned = self.plan_here(&name, &intent, of, None).await;
-        let (prepared, plan) = planned.map_err(|e| Failure::from(Fault::from(e)))?;
+        let (prepared, plan) = planned.map_err(|e| AgentError::from(Fault::from(e)))?;
         info!(
             stack = name,
             command = intent.word(),
@@ -196,7 +197,7 @@ impl StackManager {
             if !errors.iter().any(is_interrupted) {
                 self.note_unfinished(state, None).await?;
             }
-            return Err(Failure::all(errors.into_iter().map(Failure::from)));
+            return Err(AgentError::all(errors));
         }
         self.note_unfinished(state, None).await?;
         if state.controller.stack.is_none() {
@@ -254,7 +255,12 @@ impl Progress for ProgressSender<'_> {
         let _ = self.tell.send(Message::Step {
             node: String::new(),
             step,
-            event: event.into(),
+            event: match event {
+                Event::Started => StepEvent::Started,
+                Event::Note(line) => StepEvent::Note(line),
+                Event::Done => StepEvent::Done,
+                Event::Failed(why) => StepEvent::Failed(why),
+            },
         });
     }
 }

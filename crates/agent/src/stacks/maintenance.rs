@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::failure::Failure;
 use wharfie_api::{Drain, DrainedTask, Explained, Moved, Rebalance};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
@@ -17,6 +16,7 @@ use wharfie_core::snapshot::{Placement, tasks};
 use super::StackManager;
 use super::placement::phrase_wait;
 use super::worker::StackState;
+use crate::error::AgentError;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::{DesiredNode, NODE};
@@ -42,7 +42,7 @@ impl StackManager {
     }
 
     /// Drains a node, or lets tasks return to it.
-    async fn drain(&self, id: String, drained: bool) -> Result<(), Failure> {
+    async fn drain(&self, id: String, drained: bool) -> Result<(), AgentError> {
         let note = if drained {
             "node drain"
         } else {
@@ -57,10 +57,10 @@ impl StackManager {
     }
 
     /// Moves tasks so that all nodes have a similar load. Returns the moves; with `dry_run`, does nothing else.
-    async fn rebalance(self: &Arc<Self>, wanted: &Rebalance) -> Result<Vec<Moved>, Failure> {
+    async fn rebalance(self: &Arc<Self>, wanted: &Rebalance) -> Result<Vec<Moved>, AgentError> {
         let known = self.context.cache.stacks();
         if let Some(name) = wanted.stacks.iter().find(|s| !known.contains_key(*s)) {
-            return Err(Failure::usage(format!("there is no stack {name}")));
+            return Err(AgentError::invalid(format!("there is no stack {name}")));
         }
         // A stack that has to stay on one host has no other node to move to.
         let selected = known.iter().filter(|(name, entry)| {
@@ -110,7 +110,11 @@ impl StackManager {
         Ok(all)
     }
 
-    async fn write_moves(&self, state: &mut StackState, moves: Vec<Move>) -> Result<(), Failure> {
+    async fn write_moves(
+        &self,
+        state: &mut StackState,
+        moves: Vec<Move>,
+    ) -> Result<(), AgentError> {
         let mut assignments: Assignments = state.controller.assignments.as_ref().clone();
         for m in moves {
             if let Some(assignment) = assignments.get_mut(&m.service) {
@@ -221,11 +225,14 @@ pub(super) async fn explain(
     let after_up = stack.is_some();
     let stack = stack.or_else(|| entry.map(|e| e.stack.as_ref().clone()));
     let Some(mut stack) = stack else {
-        let failure = Failure::failed(format!("there is no stack {name}"));
+        let failure = AgentError::failed(format!("there is no stack {name}"));
         return error_response(StatusCode::NOT_FOUND, failure);
     };
     if after_up && let Err(excess) = stack.check_task_limits() {
-        return error_response(StatusCode::BAD_REQUEST, Failure::usage(excess.to_string()));
+        return error_response(
+            StatusCode::BAD_REQUEST,
+            AgentError::invalid(excess.to_string()),
+        );
     }
     if stack.home.is_empty() {
         stack.home = manager.context.nodes.id();

@@ -34,7 +34,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use axum::Router;
 use tracing::error;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_core::heal::TaskHistory;
 use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
@@ -42,6 +41,7 @@ use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 use crate::context::cache::{self};
 use crate::context::{Context, now};
 
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::images::ImageManager;
 use crate::kinds::STACK;
@@ -88,7 +88,7 @@ impl StackManager {
         lan: Arc<LanManager>,
         (networks, images): (Arc<NetworkManager>, Arc<ImageManager>),
         secrets: Arc<SecretManager>,
-    ) -> Result<Arc<Self>, Failure> {
+    ) -> Result<Arc<Self>, AgentError> {
         let manager = Arc::new(Self {
             context: Arc::clone(&networks.context),
             networks,
@@ -157,7 +157,7 @@ impl StackManager {
     }
 
     /// Stores the id of the machine's current boot. Returns whether the machine has booted since the last agent ran.
-    fn note_boot(&self) -> Result<bool, Failure> {
+    fn note_boot(&self) -> Result<bool, AgentError> {
         let store = self.context.replica.store();
         let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
         let last = store.local("boot")?;

@@ -14,7 +14,6 @@ use tokio::time::timeout;
 use tracing::warn;
 use wharfie_access::Caller;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::outcomes::{OfService, Outcomes, Within};
 use wharfie_api::routes;
 use wharfie_core::crashes::{CrashLoop, Crashes};
@@ -28,6 +27,7 @@ use wharfie_host::{Change, Engine};
 use super::StackManager;
 use super::kept_logs::{self, KeptLog};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::json::Json;
 
 /// Lines that are kept of a removed container, and lines that explain a failure.
@@ -224,7 +224,7 @@ impl StackManager {
                     .ask(node, routes::OUTCOMES, &question)
                     .await
             }
-            false => Err(Failure::failed(node.unreachable_reason())),
+            false => Err(AgentError::failed(node.unreachable_reason())),
         };
         let nodes = self.nodes_for(&question);
         let answers = join_all(nodes.iter().map(|node| timeout(NODE_TIMEOUT, ask(node)))).await;

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_core::controller::{Action, Event, RolloutWrite};
 use wharfie_core::heal::Millis;
 use wharfie_core::presence::Partition;
@@ -18,6 +17,7 @@ use super::StackManager;
 use super::history::ROLLBACK;
 use super::worker::{StackState, StackWorker};
 use crate::context::{Puts, now};
+use crate::error::AgentError;
 
 /// Time after which the missing networks of a stack count as lost. They are replicated separately from the stack, so
 /// they may arrive somewhat later.
@@ -154,7 +154,7 @@ impl StackManager {
         state: &mut StackState,
         write: RolloutWrite,
         note: &'static str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         for (service, note) in &write.notes {
             info!(stack = worker.name, service, "rollout: {note}");
         }

@@ -7,7 +7,6 @@ use serde_json::Value;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::RecvError;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_cluster::{Cluster, Event, Key, Lost, Record};
 use wharfie_core::Stack;
 use wharfie_core::assignment::is_same_placement;
@@ -19,6 +18,7 @@ use super::leave::Contact;
 use super::worker::StackState;
 use crate::context::cache::{self};
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::kinds::{ASSIGNMENT, CONFIG, Cache, Conflict, SECRET, STACK, VOLUME, rules_of};
 
 /// Follows the events of the cluster as long as the agent runs.
@@ -129,7 +129,7 @@ impl StackManager {
     }
 
     /// Reads a stack that another node changed.
-    pub(crate) async fn read_changed_stack(self: &Arc<Self>, name: &str) -> Result<(), Failure> {
+    pub(crate) async fn read_changed_stack(self: &Arc<Self>, name: &str) -> Result<(), AgentError> {
         let worker = self.worker(name);
         let mut request = worker.request();
         let mut state = worker.lock().await;
@@ -160,7 +160,7 @@ impl StackManager {
     }
 
     /// Reads the desired state and the assignments of a stack. Returns whether they changed.
-    pub(super) async fn reload(&self, state: &mut StackState) -> Result<bool, Failure> {
+    pub(super) async fn reload(&self, state: &mut StackState) -> Result<bool, AgentError> {
         let name = state.controller.name.clone();
         let (record, assignments) = with_replica(&self.context.replica, move |r| {
             Ok((r.get(STACK.name, &name)?, cache::assignments(r, &name)?))
@@ -172,7 +172,7 @@ impl StackManager {
         let stack: Option<Stack> = match record.value.map(serde_json::from_value).transpose() {
             Ok(stack) => stack,
             Err(e) => {
-                return Err(Failure::failed(format!(
+                return Err(AgentError::internal(format!(
                     "the desired state of {} cannot be read: {e}",
                     state.controller.name
                 )));
@@ -198,7 +198,7 @@ impl StackManager {
 
     /// Makes this node the home of a stack that has none, or whose home was this node under another id. Files of secrets
     /// and configs that were on this node stay with it too.
-    pub(super) fn adopt(&self, record: &mut Record, former: &str) -> Result<(), Failure> {
+    pub(super) fn adopt(&self, record: &mut Record, former: &str) -> Result<(), AgentError> {
         let me = self.context.nodes.id();
         let Some(value) = record.value.as_mut().filter(|v| v.is_object()) else {
             return Ok(());
@@ -225,7 +225,7 @@ impl StackManager {
     pub(crate) async fn change_node_id(self: &Arc<Self>, former: &str) {
         let manager = Arc::clone(self);
         let former = former.to_owned();
-        let changed = tokio::task::spawn_blocking(move || -> Result<Vec<Record>, Failure> {
+        let changed = tokio::task::spawn_blocking(move || -> Result<Vec<Record>, AgentError> {
             let mut records = manager.context.replica.list(STACK.name)?;
             records
                 .iter_mut()
@@ -249,7 +249,7 @@ impl StackManager {
 
     /// Replaces the former id of this node in assignments, in ties of volumes, and in secrets and configs that follow a
     /// file.
-    fn rename_node(&self, former: &str) -> Result<Vec<Record>, Failure> {
+    fn rename_node(&self, former: &str) -> Result<Vec<Record>, AgentError> {
         let me = self.context.nodes.id();
         let mut records = Vec::new();
         if former.is_empty() || former == me {

@@ -11,7 +11,6 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
 use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Request, What};
 use wharfie_cluster::Record;
 use wharfie_core::controller::Requested;
@@ -24,6 +23,7 @@ use super::store::unfinished;
 use super::worker::{Locked, StackState, StackWorker};
 use super::{StackManager, fan_out};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::forward::forward_counted;
 use crate::handler::{ActiveRequest, IfRevision, error_response, read_json, stream_lines};
 
@@ -42,7 +42,7 @@ pub(super) struct Done {
 }
 
 /// Converts a single failure into a list of faults.
-pub(super) fn one(failure: Failure) -> Vec<Fault> {
+pub(super) fn one(failure: AgentError) -> Vec<Fault> {
     vec![failure.into()]
 }
 
@@ -194,7 +194,7 @@ impl StackManager {
             }
         };
         match self.context.is_closing() {
-            true => Err(one(Failure::failed("the agent is stopping: try again"))),
+            true => Err(one(AgentError::failed("the agent is stopping: try again"))),
             false => Ok(state),
         }
     }
@@ -232,7 +232,7 @@ impl StackManager {
             .as_ref()
             .map_or(0, |_| state.revision);
         if let Some(expected) = request.if_revision.filter(|expected| *expected != revision) {
-            let failure = Failure::failed(format!(
+            let failure = AgentError::failed(format!(
                 "stack {name} has revision {revision}, not {expected}"
             ));
             return Err(one(failure.help("nothing was changed")));

@@ -9,7 +9,6 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
 use wharfie_api::{Change, Fault, Message, Rollout, RolloutChange};
 use wharfie_core::StackController;
 use wharfie_core::assignment::{Assignment, Assignments};
@@ -22,6 +21,7 @@ use super::StackManager;
 use super::history::ROLLBACK;
 use super::status::Coordinator;
 use crate::context::now;
+use crate::error::AgentError;
 use crate::handler::{MAX_BODY_BYTES, error_response};
 use crate::json::Json;
 use crate::nodes::proxy::forward_request;
@@ -132,21 +132,21 @@ impl StackManager {
         self: &Arc<Self>,
         name: &str,
         change: &RolloutChange,
-    ) -> Result<Vec<Rollout>, Failure> {
+    ) -> Result<Vec<Rollout>, AgentError> {
         let worker = self.worker(name);
         let _request = worker.request();
         let mut state = worker.lock().await;
         let Some(stack) = state.controller.stack.clone() else {
-            return Err(Failure::failed(format!("there is no stack {name}")));
+            return Err(AgentError::failed(format!("there is no stack {name}")));
         };
         for service in &change.services {
             if !stack.active.contains(service) {
-                return Err(Failure::usage(format!("no such service: {service}")));
+                return Err(AgentError::invalid(format!("no such service: {service}")));
             }
         }
         let services = chosen(&state.controller.assignments, change);
         if services.is_empty() {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "stack {name} has no rollout to {}",
                 change.change.word()
             )));
@@ -171,7 +171,7 @@ fn requested_step(
     controller: &StackController,
     service: &str,
     change: Change,
-) -> Result<RolloutWrite, Failure> {
+) -> Result<RolloutWrite, AgentError> {
     let none = Assignment::default();
     let assignment = controller.assignments.get(service).unwrap_or(&none);
     let stack = controller.stack.as_deref().cloned().unwrap_or_default();
@@ -180,12 +180,12 @@ fn requested_step(
         Change::Resume => rollout::resume(service, assignment),
         Change::Undo => rollout::undo(&stack, service, assignment, rollout::USER_REQUEST, now()),
     };
-    let step = step.map_err(|refused| Failure::failed(refused.to_string()))?;
+    let step = step.map_err(|refused| AgentError::failed(refused.to_string()))?;
     Ok(controller.apply_step(service, step, now()))
 }
 
 fn replaced(stack: &str, service: &str) -> Fault {
-    Failure::failed(format!(
+    AgentError::failed(format!(
         "the rollout of {service} was superseded: a later change replaced this one"
     ))
     .help(format!("`wharfie history {stack}` lists both changes"))
@@ -193,7 +193,7 @@ fn replaced(stack: &str, service: &str) -> Fault {
 }
 
 fn halted(service: &str, what: &str, why: &str, help: String) -> Fault {
-    let failure = Failure::failed(format!("the rollout of {service} {what}: {why}"));
+    let failure = AgentError::failed(format!("the rollout of {service} {what}: {why}"));
     failure.help(help).into()
 }
 
@@ -235,7 +235,7 @@ pub(super) async fn change(
     let body = axum::body::to_bytes(request.into_body(), MAX_BODY_BYTES).await;
     let change = body.ok().and_then(|b| serde_json::from_slice(&b).ok());
     let Some(change) = change else {
-        let failure = Failure::usage("the request cannot be understood");
+        let failure = AgentError::invalid("the request cannot be understood");
         return error_response(StatusCode::BAD_REQUEST, failure);
     };
     match manager.change_rollouts(&name, &change).await {

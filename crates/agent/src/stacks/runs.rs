@@ -4,13 +4,13 @@ use std::sync::Arc;
 
 use tokio::sync::Mutex;
 use wharfie_api::Fault;
-use wharfie_api::failure::Failure;
 use wharfie_compose::model::Service;
 use wharfie_core::reconcile::{self, UpOptions, lifecycle};
 use wharfie_core::{LocalTasks, Observed, Operation, Plan, Stack, jobs, names, needs};
 
 use super::StackManager;
 use super::apply::{Execution, Extent, FetchImages, Prepared, Silent, Target};
+use crate::error::AgentError;
 use crate::volume_ties::tied_to;
 
 /// A stack on this node, for the runs that begin together. They share one observation of the Engine.
@@ -35,8 +35,8 @@ impl StackManager {
         site: &RunSite,
         (task, prepared): (&Service, &Prepared),
         (name, exists): (&str, bool),
-        record: impl Future<Output = Result<(), Failure>>,
-    ) -> Result<(), Failure> {
+        record: impl Future<Output = Result<(), AgentError>>,
+    ) -> Result<(), AgentError> {
         let project = &site.stack.project;
         let worker = self.worker(&project.name);
         let _no_move = worker.run_starts.read().await;
@@ -54,7 +54,7 @@ impl StackManager {
             if let Some(node) =
                 tied_to(&self.context, &volume.name).filter(|node| *node != self.context.nodes.id())
             {
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "volume {} has moved to {}",
                     volume.name,
                     self.context.name_of(&node)
@@ -85,7 +85,7 @@ impl StackManager {
         self: &Arc<Self>,
         site: &RunSite,
         task: Service,
-    ) -> Result<Prepared, Failure> {
+    ) -> Result<Prepared, AgentError> {
         let (service, image) = (task.name.clone(), names::image(&site.stack.project, &task));
         let pull = (task.pull_policy != "never").then(|| "missing".to_owned());
         let project = jobs::project_with(&site.stack, [task]);
@@ -150,7 +150,7 @@ impl StackManager {
         site: &RunSite,
         prepared: &Prepared,
         plan: &Plan,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let execution = Execution {
             stack: &site.stack.project.name,
             engine: &prepared.engine,
@@ -161,6 +161,6 @@ impl StackManager {
             cancel: None,
         };
         let done = self.execute(execution, plan, &Silent).await;
-        done.map_err(|errors| Failure::all(errors.into_iter().map(Failure::from)))
+        done.map_err(AgentError::all)
     }
 }

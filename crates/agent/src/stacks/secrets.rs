@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, Restored, RotateKeys, Rotated};
 use wharfie_core::controller::RolloutWrite;
@@ -14,6 +13,7 @@ use super::StackManager;
 use super::history::{ENCRYPT, ROTATE_KEYS};
 use super::worker::{StackState, StackWorker};
 use crate::context::now;
+use crate::error::AgentError;
 use crate::kinds::STACK;
 
 impl StackManager {
@@ -24,7 +24,7 @@ impl StackManager {
         worker: &StackWorker,
         state: &mut StackState,
         snapshot: &ClusterSnapshot,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let Some(stack) = state.controller.stack.clone() else {
             return Ok(());
         };
@@ -64,7 +64,7 @@ impl StackManager {
         state: &mut StackState,
         stack: Stack,
         note: &'static str,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let unfinished = state.unfinished.clone();
         let put = self.put_stack(&worker.name, Some(&stack), note, unfinished.as_ref());
         let record = put.await?;
@@ -79,7 +79,7 @@ impl StackManager {
     pub(crate) async fn rotate_keys(
         self: &Arc<Self>,
         request: RotateKeys,
-    ) -> Result<Rotated, Failure> {
+    ) -> Result<Rotated, AgentError> {
         let everywhere = request.keys.is_empty();
         let keys = self.secrets.keys_to_rotate(&request)?;
         let mut count = self.rotate_here(&keys).await?;
@@ -101,7 +101,7 @@ impl StackManager {
         self.secrets.not_rotated(&keys, count)
     }
 
-    async fn rotate_here(self: &Arc<Self>, keys: &BTreeSet<String>) -> Result<usize, Failure> {
+    async fn rotate_here(self: &Arc<Self>, keys: &BTreeSet<String>) -> Result<usize, AgentError> {
         let mut count = self.secrets.rotate_objects(keys).await?;
         for worker in self.workers() {
             let _request = worker.request();
@@ -117,7 +117,10 @@ impl StackManager {
     }
 
     /// Restores a backup, and brings its stacks up.
-    pub(crate) async fn restore(self: &Arc<Self>, request: Restore) -> Result<Restored, Failure> {
+    pub(crate) async fn restore(
+        self: &Arc<Self>,
+        request: Restore,
+    ) -> Result<Restored, AgentError> {
         let restored = self.secrets.restore(&request).await?;
         self.context.announce_all_ledgers();
         for name in restored.objects.get(STACK.name).into_iter().flatten() {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::failure::Failure;
 use wharfie_api::{Node, NodeState, StackInfo};
 use wharfie_core::desired::service_of;
 use wharfie_core::heal::Trouble;
@@ -16,6 +15,7 @@ use wharfie_core::snapshot::{self, StackEntry};
 use wharfie_core::{ClusterSnapshot, Stack, pod};
 
 use super::StackManager;
+use crate::error::AgentError;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
@@ -280,7 +280,7 @@ pub(crate) async fn stack(
         Some(info) => Json(info).into_response(),
         None => error_response(
             StatusCode::NOT_FOUND,
-            Failure::failed(format!("there is no stack {name}")),
+            AgentError::failed(format!("there is no stack {name}")),
         ),
     }
 }

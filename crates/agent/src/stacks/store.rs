@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tracing::info;
 use wharfie_api::Durable;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::{Key, Record};
 use wharfie_compose::model::Project;
 use wharfie_core::assignment::{self, Assignment, Assignments};
@@ -18,6 +17,7 @@ use wharfie_core::{Intent, Stack};
 use super::worker::StackState;
 use super::{StackManager, UNFINISHED, stamp};
 use crate::context::{Puts, with_replica};
+use crate::error::AgentError;
 use crate::kinds::{STACK, VOLUME, VolumePlace};
 
 /// Longest wait until a change is on the disks of all nodes that are up.
@@ -32,7 +32,7 @@ impl StackManager {
         state: &mut StackState,
         placement: Placement,
         note: &'static str,
-    ) -> Result<Vec<Record>, Failure> {
+    ) -> Result<Vec<Record>, AgentError> {
         let alone = self.context.is_alone();
         let old = Arc::clone(&state.controller.assignments);
         let name = state.controller.name.clone();
@@ -68,10 +68,10 @@ impl StackManager {
     }
 
     /// Fails if the cluster has fewer nodes than `--replicated` requests.
-    pub(super) fn check_replicated(&self, wanted: Option<usize>) -> Result<(), Failure> {
+    pub(super) fn check_replicated(&self, wanted: Option<usize>) -> Result<(), AgentError> {
         let nodes = self.context.nodes.count();
         match wanted {
-            Some(wanted) if wanted > nodes => Err(Failure::usage(format!(
+            Some(wanted) if wanted > nodes => Err(AgentError::invalid(format!(
                 "--replicated asks for {wanted} nodes, but the cluster has {nodes}"
             ))),
             _ => Ok(()),
@@ -102,14 +102,14 @@ impl StackManager {
         &self,
         state: &mut StackState,
         intent: Option<&Intent>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         if state.unfinished.as_ref() == intent {
             return Ok(());
         }
         let key = format!("{UNFINISHED}{}", state.controller.name);
         let bytes = intent.map(serde_json::to_vec).transpose();
-        let bytes =
-            bytes.map_err(|e| Failure::failed(format!("the request cannot be written: {e}")))?;
+        let bytes = bytes
+            .map_err(|e| AgentError::internal(format!("the request cannot be written: {e}")))?;
         with_replica(&self.context.replica, move |r| {
             r.store().set_local(&key, bytes.as_deref())
         })
@@ -126,7 +126,7 @@ impl StackManager {
         change: Change,
         word: &'static str,
         unfinished: Option<Intent>,
-    ) -> Result<Option<Record>, Failure> {
+    ) -> Result<Option<Record>, AgentError> {
         let before = state.controller.stack.as_deref();
         let stack = match change {
             Change::Put(stack) if before != Some(&*stack) => Some(*stack),
@@ -152,10 +152,10 @@ impl StackManager {
         stack: Option<&Stack>,
         word: &'static str,
         unfinished: Option<&Intent>,
-    ) -> Result<Record, Failure> {
+    ) -> Result<Record, AgentError> {
         self.note_overwritten(name, None);
         let unwritable = |e: serde_json::Error| {
-            Failure::failed(format!("the desired state cannot be written: {e}"))
+            AgentError::internal(format!("the desired state cannot be written: {e}"))
         };
         let value = stack.map(serde_json::to_value).transpose();
         let value = value.map_err(unwritable)?;

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use tracing::warn;
-use wharfie_api::failure::Failure;
 use wharfie_cluster::{Error, Record, Replica, Stamp};
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::{Intent, Stack};
@@ -12,6 +11,7 @@ use wharfie_core::{Intent, Stack};
 use super::worker::StackState;
 use super::{StackManager, UNFINISHED};
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::kinds::STACK;
 
 /// Prefix of the local keys with the stamps of these versions.
@@ -30,7 +30,7 @@ fn note(replica: &Replica, name: &str, version: Option<Stamp>) -> Result<(), Err
 
 impl StackManager {
     /// Forgets a stack whose containers stay although it is removed from the store.
-    pub(super) async fn forget_taken(&self, name: &str) -> Result<(), Failure> {
+    pub(super) async fn forget_taken(&self, name: &str) -> Result<(), AgentError> {
         let name = name.to_owned();
         with_replica(&self.context.replica, move |r| note(r, &name, None)).await
     }
@@ -50,7 +50,7 @@ impl StackManager {
 pub(super) fn add_missed(
     replica: &Replica,
     unfinished: &mut BTreeMap<String, Intent>,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let read = |record: Record| serde_json::from_value::<Stack>(record.value?).ok();
     let store = replica.store();
     for (name, bytes) in store.locals(TAKEN)? {

@@ -10,14 +10,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::unreachable;
-use wharfie_api::settings::Given;
 use wharfie_api::{Node, NodeState};
 use wharfie_cluster::{NodeId, Replica, Store};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
+use wharfie_settings::Given;
 
+use crate::error::AgentError;
 use crate::nodes::{Nodes, Peers, SingleNode};
 use crate::{Agent, Start, accept, http, log};
 pub use engine::FakeEngine;
@@ -95,18 +94,19 @@ impl Peers for InMemoryPeers {
         &'a self,
         id: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, Result<BoxedStream, Failure>> {
+    ) -> BoxFuture<'a, Result<BoxedStream, AgentError>> {
         Box::pin(async move {
             if self.net.silent.lock().unwrap().iter().any(|s| s == id) {
                 return std::future::pending().await;
             }
             let down = |n: &Node| n.id == id && n.state == NodeState::Down;
             if self.net.nodes.lock().unwrap().iter().any(down) {
-                return Err(unreachable(format!("{id} is away")));
+                return Err(AgentError::node_unreachable(format!("{id} is away")));
             }
             let nodes = self.net.agents.lock().unwrap().get(id).cloned();
             let nodes = nodes.and_then(|f| f.upgrade());
-            let nodes = nodes.ok_or_else(|| unreachable(format!("{id} is gone")))?;
+            let nodes =
+                nodes.ok_or_else(|| AgentError::node_unreachable(format!("{id} is gone")))?;
             let serving = nodes.serve(service).await?;
             let (here, there) = tokio::io::duplex(1 << 16);
             tokio::spawn(serving(Box::new(there)));

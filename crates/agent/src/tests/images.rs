@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, PruneImages, RemoveImage};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_lab::{Lab, prerequisites};
 
 use super::{Cluster, wait_until};

@@ -2,9 +2,9 @@ use std::path::Path;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
-use wharfie_api::Client;
 use wharfie_api::routes;
 use wharfie_api::{Message, Node, NodeState, Request, StackInfo, What};
+use wharfie_client::Client;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignment;

@@ -5,8 +5,6 @@ use std::sync::Arc;
 use axum::extract::{Query, State};
 use axum::response::Response;
 use wharfie_api::DataOf;
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::unreachable;
 use wharfie_compose::model::Project;
 use wharfie_core::Stack;
 use wharfie_core::desired::Definition;
@@ -14,6 +12,7 @@ use wharfie_core::schedule::LocalData;
 
 use super::VolumeManager;
 use crate::context::Context;
+use crate::error::AgentError;
 use crate::handler::reply;
 use crate::json::Json;
 use crate::volume_ties::tied_to;
@@ -31,7 +30,7 @@ async fn find_node(
     context: &Context,
     project: Project,
     service: String,
-) -> Result<Option<String>, Failure> {
+) -> Result<Option<String>, AgentError> {
     let data = project
         .any_service(&service)
         .map(|s| LocalData::of(&project, s));
@@ -62,18 +61,18 @@ async fn find_node(
     };
     if let Some((other, which)) = places.iter().find(|(other, _)| other != id) {
         let (first, second) = (context.name_of(id), context.name_of(other));
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "{service} needs {what} on {first}, and {which} on {second}"
         ))
         .help("`wharfie volume move` brings them to one node"));
     }
     match context.nodes.by_id(id) {
         Some(node) if node.me || node.may_answer() => Ok(Some(node.id)),
-        Some(node) => Err(unreachable(format!(
+        Some(node) => Err(AgentError::node_unreachable(format!(
             "{service} needs {what}, and {}",
             node.unreachable_reason()
         ))),
-        None => Err(Failure::failed(format!(
+        None => Err(AgentError::failed(format!(
             "{service} needs {what}, which is on a node that is no longer a member"
         ))
         .help("`wharfie volume rm --force VOLUME` gives a volume up")),

@@ -20,12 +20,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
 use wharfie_core::volumes::GIVEN_UP;
 
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
@@ -71,11 +71,11 @@ impl VolumeManager {
     }
 
     /// Locks a volume for one move or removal.
-    fn lock_volume(self: &Arc<Self>, name: &str) -> Result<VolumeLock, Failure> {
+    fn lock_volume(self: &Arc<Self>, name: &str) -> Result<VolumeLock, AgentError> {
         let mut locked = self.locked.lock().unwrap_or_else(PoisonError::into_inner);
         match locked.insert(name.to_owned()) {
             true => Ok(VolumeLock(Arc::clone(self), name.to_owned())),
-            false => Err(Failure::failed(format!(
+            false => Err(AgentError::failed(format!(
                 "volume {name} is already being moved to or from node {}",
                 self.stacks.context.nodes.me().name
             ))),
@@ -83,7 +83,7 @@ impl VolumeManager {
     }
 
     /// Saves the progress of a move, or deletes it.
-    async fn save_progress(&self, key: String, value: Option<Vec<u8>>) -> Result<(), Failure> {
+    async fn save_progress(&self, key: String, value: Option<Vec<u8>>) -> Result<(), AgentError> {
         with_replica(&self.stacks.context.replica, move |r| {
             r.store().set_local(&key, value.as_deref())
         })
@@ -220,17 +220,17 @@ async fn remove(
     let context = &manager.stacks.context;
     let work = async {
         let _lock = manager.lock_volume(&volume.name)?;
-        let engine = context.engine().map_err(Failure::from)?;
+        let engine = context.engine().map_err(AgentError::from)?;
         let users = engine.volume_users(&volume.name).await?;
         if let Some(user) = users.first() {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "container {} uses volume {}",
                 user.name, volume.name
             ))
             .help("run `wharfie down` or remove the container first"));
         }
         if !engine.remove_volume(&volume.name).await? {
-            return Err(Failure::failed(format!(
+            return Err(AgentError::failed(format!(
                 "there is no volume {} on node {}",
                 volume.name,
                 context.nodes.me().name
@@ -258,7 +258,8 @@ async fn forget(
         .map(|place| place.stack.clone());
     let user = || plan::stacks_using(context, std::slice::from_ref(&volume.name)).pop();
     let Some(stack) = tied.or_else(user) else {
-        let failure = Failure::failed(format!("no node is known to have volume {}", volume.name));
+        let failure =
+            AgentError::failed(format!("no node is known to have volume {}", volume.name));
         return error_response(StatusCode::NOT_FOUND, failure);
     };
     let node = GIVEN_UP.to_owned();
@@ -272,7 +273,7 @@ async fn forget(
     answer(written.map(|records| context.nodes.send_records(records)))
 }
 
-fn answer(done: Result<(), Failure>) -> Response {
+fn answer(done: Result<(), AgentError>) -> Response {
     match done {
         Ok(()) => Json(()).into_response(),
         Err(failure) => error_response(StatusCode::CONFLICT, failure),

@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wharfie_api::failure::Failure;
-use wharfie_api::nodes::unreachable;
 use wharfie_api::{MoveVolumes, Node};
 use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::Stack;
@@ -18,6 +16,7 @@ use wharfie_host::{Engine, LocalVolume, Scope};
 
 use crate::context::cache::{self};
 use crate::context::{Context, with_replica};
+use crate::error::AgentError;
 use crate::kinds::STACK;
 use crate::stacks::{Execution, Silent, StackManager, StackState, phrase_wait};
 use crate::volume_ties::tied_to;
@@ -26,22 +25,25 @@ use crate::volume_ties::tied_to;
 pub(super) type Task = (String, String, u32);
 
 /// The node that the volumes move to.
-pub(super) fn find_target(context: &Context, request: &MoveVolumes) -> Result<Node, Failure> {
+pub(super) fn find_target(context: &Context, request: &MoveVolumes) -> Result<Node, AgentError> {
     let to = context.nodes.find(&request.to)?;
     if to.me {
         let names = request.names.join(" and ");
         let text = format!("{names}: already on node {}", to.name);
-        return Err(Failure::usage(text));
+        return Err(AgentError::invalid(text));
     }
     if !to.may_answer() {
-        return Err(unreachable(to.unreachable_reason()));
+        return Err(AgentError::node_unreachable(to.unreachable_reason()));
     }
     let report = context.nodes.report_of(&to);
     if let Some(why) = report.and_then(|r| r.engine_away.clone()) {
-        return Err(unreachable(format!("node {}: {why}", to.name)));
+        return Err(AgentError::node_unreachable(format!(
+            "node {}: {why}",
+            to.name
+        )));
     }
     if context.snapshot().partition != Partition::Majority {
-        return Err(Failure::failed(
+        return Err(AgentError::failed(
             "volumes can be moved only while more than half of the nodes are reachable",
         )
         .help("`wharfie node ls` shows which ones are not"));
@@ -54,22 +56,22 @@ pub(super) async fn movable_volume(
     context: &Context,
     engine: &Engine,
     name: &str,
-) -> Result<LocalVolume, Failure> {
+) -> Result<LocalVolume, AgentError> {
     let me = context.nodes.me();
     let Some(volume) = engine.volume(name).await? else {
         let text = format!("there is no volume {name} on node {}", me.name);
-        return Err(Failure::failed(text).help("`wharfie volume ls` lists all volumes"));
+        return Err(AgentError::failed(text).help("`wharfie volume ls` lists all volumes"));
     };
     if let Some(other) = tied_to(context, name).filter(|id| *id != me.id) {
         let other = context.nodes.by_id(&other).map_or(other, |n| n.name);
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "the volume {name} in use is the one on node {other}, not the one on {}",
             me.name
         )));
     }
     if let Some(why) = volume.inaccessible_reason() {
         return Err(
-            Failure::failed(format!("volume {name} cannot be moved: {why}"))
+            AgentError::failed(format!("volume {name} cannot be moved: {why}"))
                 .help("only volumes that the Engine stores on its own host can be moved"),
         );
     }
@@ -128,7 +130,7 @@ pub(super) fn stacks_using(context: &Context, names: &[String]) -> Vec<String> {
 pub(super) async fn refresh_assignments(
     manager: &StackManager,
     state: &mut StackState,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let name = state.controller.name.clone();
     let (record, assignments) = with_replica(&manager.context.replica, move |r| {
         Ok((r.get(STACK.name, &name)?, cache::assignments(r, &name)?))
@@ -136,7 +138,7 @@ pub(super) async fn refresh_assignments(
     .await?;
     let controller = &mut state.controller;
     if controller.stack.is_none() || record.is_none_or(|r| r.revision != state.revision) {
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "stack {} has just been changed, so its volumes were not moved",
             controller.name
         ))
@@ -186,7 +188,7 @@ pub(super) fn placement(
     state: &StackState,
     names: &[String],
     to: &Node,
-) -> Result<Placement, Failure> {
+) -> Result<Placement, AgentError> {
     let controller = &state.controller;
     let name = &controller.name;
     let Some(stack) = &controller.stack else {
@@ -240,7 +242,7 @@ pub(super) fn placement(
             }
             false => "`wharfie plan` shows where tasks can run, and why",
         };
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "{}/{} of stack {name} could not run on node {}: {why}",
             d.service, d.slot, to.name
         ))
@@ -267,7 +269,7 @@ pub(super) async fn stop_tasks(
     engine: &Engine,
     stack: &Stack,
     names: &[String],
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let services = services_mounting(stack, names);
     let observed = engine.observe(Scope::Name(&stack.project.name)).await?;
     let plan = lifecycle::stop(&observed, &services, None);
@@ -281,7 +283,7 @@ pub(super) async fn stop_tasks(
         cancel: None,
     };
     let stopped = manager.execute(execution, &plan, &Silent).await;
-    stopped.map_err(|errors| Failure::all(errors.into_iter().map(Failure::from)))
+    stopped.map_err(AgentError::all)
 }
 
 /// The first task that does not run on a node, according to the nodes' reports.

@@ -11,13 +11,13 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tracing::{info, warn};
 use wharfie_api::bytes::decimal;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::{MoveVolumes, Moving, Node};
 use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
 
 use super::plan::{self, Task};
 use super::protocol::{MoveMessage, receive_message, send_message};
 use super::{OUTGOING_PREFIX, Stopped, VOLUME_SERVICE, VolumeManager};
+use crate::error::AgentError;
 use crate::kinds::VolumePlace;
 use crate::stacks::{Locked, StackManager, StackWorker};
 use crate::volume_ties::{tie, tied_to};
@@ -55,13 +55,13 @@ pub(super) async fn move_volumes(
     request: &MoveVolumes,
     progress: &UnboundedSender<Moving>,
     mut cancel: watch::Receiver<bool>,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let stacks = &manager.stacks;
     let context = &stacks.context;
     let to = plan::find_target(context, request)?;
     let locks = request.names.iter().map(|n| manager.lock_volume(n));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
-    let engine = context.engine().map_err(Failure::from)?;
+    let engine = context.engine().map_err(AgentError::from)?;
     let mut volumes = Vec::new();
     for name in &request.names {
         volumes.push(plan::movable_volume(context, &engine, name).await?);
@@ -98,7 +98,7 @@ pub(super) async fn move_volumes(
         .await?;
     let copied = tokio::select! {
         copied = volume_move.copy_volumes(&locked, &mut streams) => copied,
-        _ = cancel.wait_for(|c| *c) => Err(Failure::Interrupted(Message::new("interrupted"))),
+        _ = cancel.wait_for(|c| *c) => Err(AgentError::failed("interrupted")),
     };
     let done = match copied {
         Ok(()) => volume_move.commit(&mut locked).await,
@@ -152,7 +152,7 @@ impl VolumeMove<'_> {
     }
 
     /// Fails if a stack has just been changed, or if its tasks could not run on the target.
-    async fn check(&self, locked: &mut [LockedStack<'_>]) -> Result<(), Failure> {
+    async fn check(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
         self.stacks.context.reread()?;
         for LockedStack { state, .. } in locked {
             plan::refresh_assignments(self.stacks, state).await?;
@@ -161,7 +161,7 @@ impl VolumeMove<'_> {
                 if existing.is_some_and(|v| v.inaccessible_reason().is_none()) {
                     let names = self.request.names.join(" ");
                     let to = &self.to.name;
-                    return Err(Failure::failed(format!(
+                    return Err(AgentError::failed(format!(
                         "volume {other} is used together with {names}, and must move with them"
                     ))
                     .help(format!("`wharfie volume move {names} {other} {to}`")));
@@ -176,7 +176,7 @@ impl VolumeMove<'_> {
     async fn running_tasks(
         &self,
         locked: &[LockedStack<'_>],
-    ) -> Result<(BTreeSet<Task>, Stopped), Failure> {
+    ) -> Result<(BTreeSet<Task>, Stopped), AgentError> {
         let mut stopped = Stopped {
             volumes: self.request.names.clone(),
             ..Stopped::default()
@@ -189,7 +189,7 @@ impl VolumeMove<'_> {
                 let task =
                     of.filter(|h| !user.oneoff && plan::has_service(&h.state, &user.service));
                 if task.is_none() {
-                    return Err(Failure::failed(format!(
+                    return Err(AgentError::failed(format!(
                         "container {} uses volume {name} and belongs to no stack",
                         user.name
                     ))
@@ -212,7 +212,7 @@ impl VolumeMove<'_> {
     }
 
     /// Asks the target to receive a volume.
-    async fn open_stream(&self, volume: &LocalVolume) -> Result<BoxedStream, Failure> {
+    async fn open_stream(&self, volume: &LocalVolume) -> Result<BoxedStream, AgentError> {
         let mut stream = self
             .stacks
             .context
@@ -232,14 +232,19 @@ impl VolumeMove<'_> {
     }
 
     /// Converts an unexpected answer of the target into an error.
-    fn unexpected_answer(&self, answer: std::io::Result<MoveMessage>) -> Failure {
+    fn unexpected_answer(&self, answer: std::io::Result<MoveMessage>) -> AgentError {
         match answer {
-            Ok(MoveMessage::Failed { why, help }) => Failure::Failed(Message { what: why, help }),
-            Ok(other) => Failure::failed(format!(
+            Ok(MoveMessage::Failed { why, help }) => AgentError {
+                help,
+                ..AgentError::failed(why)
+            },
+            Ok(other) => AgentError::failed(format!(
                 "unexpected answer from node {}: {other:?}",
                 self.to.name
             )),
-            Err(e) => Failure::failed(format!("lost the connection to node {}: {e}", self.to.name)),
+            Err(e) => {
+                AgentError::failed(format!("lost the connection to node {}: {e}", self.to.name))
+            }
         }
     }
 
@@ -248,7 +253,7 @@ impl VolumeMove<'_> {
         &self,
         locked: &[LockedStack<'_>],
         streams: &mut [BoxedStream],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         for LockedStack { worker, state } in locked {
             let Some(stack) = &state.controller.stack else {
                 continue;
@@ -259,7 +264,7 @@ impl VolumeMove<'_> {
         for (volume, stream) in self.volumes.iter().zip(streams) {
             let users = self.engine.volume_users(&volume.name).await?;
             if let Some(user) = users.iter().find(|u| u.running) {
-                return Err(Failure::failed(format!(
+                return Err(AgentError::failed(format!(
                     "container {} has started to use volume {} again",
                     user.name, volume.name
                 )));
@@ -274,10 +279,10 @@ impl VolumeMove<'_> {
         &self,
         volume: &LocalVolume,
         stream: &mut BoxedStream,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let counted = volume.clone();
         let size = tokio::task::spawn_blocking(move || counted.size()).await;
-        let size = size.map_err(|e| Failure::failed(e.to_string()))??;
+        let size = size.map_err(|e| AgentError::internal(e.to_string()))??;
         let (mut from, mut to) = tokio::io::split(stream);
         let mut last_shown: Option<Instant> = None;
         let sent = volume::send(volume.path(), &mut to, |sent| {
@@ -301,7 +306,7 @@ impl VolumeMove<'_> {
                     Ok(Ok(answer)) => return Err(self.unexpected_answer(Ok(answer))),
                     _ => {
                         let name = &volume.name;
-                        return Err(Failure::failed(format!(
+                        return Err(AgentError::failed(format!(
                             "volume {name} cannot be sent: {e}"
                         )));
                     }
@@ -311,7 +316,7 @@ impl VolumeMove<'_> {
         self.show_progress(format!("{}: comparing the copy", volume.name));
         match receive_message(&mut from).await {
             Ok(MoveMessage::Whole { digest: there }) if there == digest => Ok(()),
-            Ok(MoveMessage::Whole { .. }) => Err(Failure::failed(format!(
+            Ok(MoveMessage::Whole { .. }) => Err(AgentError::failed(format!(
                 "the copy of volume {} on node {} differs from the original",
                 volume.name, self.to.name
             ))),
@@ -320,7 +325,7 @@ impl VolumeMove<'_> {
     }
 
     /// Writes the new ties and assignments. The volumes belong to the target from here on.
-    async fn commit(&self, locked: &mut [LockedStack<'_>]) -> Result<(), Failure> {
+    async fn commit(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
         let names = &self.request.names;
         let mut placements = Vec::new();
         for LockedStack { state, .. } in locked.iter_mut() {

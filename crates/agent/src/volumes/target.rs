@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use tracing::{debug, info, warn};
-use wharfie_api::failure::{Failure, Message};
 use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
 
 use super::protocol::{MoveMessage, receive_message, send_message};
 use super::{COMPLETE, INCOMING_PREFIX, INCOMPLETE, VolumeManager};
 use crate::context::with_replica;
+use crate::error::AgentError;
 use crate::volume_ties::tied_to;
 
 /// Receives a volume from another node.
@@ -23,12 +23,7 @@ pub(super) async fn receive_volume(volumes: Arc<VolumeManager>, mut peer: BoxedS
             "cannot receive the volume: {}",
             failure.text()
         );
-        let (why, help) = match failure {
-            Failure::Failed(Message { what, help }) | Failure::NoEngine(Message { what, help }) => {
-                (what, help)
-            }
-            other => (other.text(), None),
-        };
+        let (why, help) = (failure.what, failure.help);
         // The source may be gone.
         let _ = send_message(&mut peer, &MoveMessage::Failed { why, help }).await;
     }
@@ -38,10 +33,10 @@ async fn receive(
     volumes: &Arc<VolumeManager>,
     offered: &LocalVolume,
     peer: &mut BoxedStream,
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let name = offered.name.as_str();
     let _lock = volumes.lock_volume(name)?;
-    let engine = volumes.stacks.context.engine().map_err(Failure::from)?;
+    let engine = volumes.stacks.context.engine().map_err(AgentError::from)?;
     free_name(volumes, &engine, name).await?;
     let key = format!("{INCOMING_PREFIX}{name}");
     // Saved before the volume is created, so that the next agent finds it after a crash.
@@ -80,7 +75,7 @@ async fn receive(
 }
 
 /// Makes the name of a volume free. Removes a volume that is empty, or that an unsuccessful move left.
-async fn free_name(volumes: &VolumeManager, engine: &Engine, name: &str) -> Result<(), Failure> {
+async fn free_name(volumes: &VolumeManager, engine: &Engine, name: &str) -> Result<(), AgentError> {
     let Some(existing) = engine.volume(name).await? else {
         return Ok(());
     };
@@ -94,7 +89,7 @@ async fn free_name(volumes: &VolumeManager, engine: &Engine, name: &str) -> Resu
         return remove_copy(volumes, engine, name).await;
     }
     if existing.inaccessible_reason().is_some() || !existing.is_empty()? {
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "node {} already has a volume {name} that is not empty",
             me.name
         ))
@@ -112,22 +107,26 @@ async fn create_and_fill(
     engine: &Engine,
     offered: &LocalVolume,
     peer: &mut BoxedStream,
-) -> Result<String, Failure> {
+) -> Result<String, AgentError> {
     let created = engine.create_volume_like(offered).await?;
     // This also checks that the volume is accessible.
     if !created.is_empty()? {
-        return Err(Failure::failed(format!(
+        return Err(AgentError::failed(format!(
             "the new volume {} is not empty",
             offered.name
         )));
     }
     send_message(peer, &MoveMessage::Ready).await?;
     let received = volume::receive(&created.path(), peer).await;
-    received.map_err(|e| Failure::failed(format!("its content was not received: {e}")))
+    received.map_err(|e| AgentError::failed(format!("its content was not received: {e}")))
 }
 
 /// Removes a received volume that is not used.
-async fn remove_copy(volumes: &VolumeManager, engine: &Engine, name: &str) -> Result<(), Failure> {
+async fn remove_copy(
+    volumes: &VolumeManager,
+    engine: &Engine,
+    name: &str,
+) -> Result<(), AgentError> {
     engine.remove_volume(name).await?;
     info!(volume = name, "removed the copy: the volume was not moved");
     volumes
@@ -141,7 +140,7 @@ pub(super) async fn clean_up(
     engine: &Engine,
     name: &str,
     progress: &[u8],
-) -> Result<(), Failure> {
+) -> Result<(), AgentError> {
     let tied_here =
         tied_to(&volumes.stacks.context, name) == Some(volumes.stacks.context.nodes.id());
     match progress {

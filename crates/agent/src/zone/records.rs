@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::dns::{AddRecord, ImportRecords, RemoveRecord};
-use wharfie_api::failure::Failure;
 use wharfie_core::director::{RecordSet, record_name, record_of_name};
 use wharfie_edge::zone::{Name, Record, import, kind_name, kind_of, read_record, show};
+
+use crate::error::AgentError;
 
 /// Default TTL of added records, in seconds.
 const DEFAULT_TTL: u32 = 3_600;
@@ -18,7 +19,7 @@ pub(super) type RecordSets = BTreeMap<String, RecordSet>;
 ///
 /// # Errors
 /// The name is invalid, or not in the zone.
-pub(super) fn parse_name(typed: &str, zone: &Name) -> Result<Name, Failure> {
+pub(super) fn parse_name(typed: &str, zone: &Name) -> Result<Name, AgentError> {
     let origin = zone.to_string();
     let origin = origin.trim_end_matches('.');
     let lower = typed.to_ascii_lowercase();
@@ -27,19 +28,22 @@ pub(super) fn parse_name(typed: &str, zone: &Name) -> Result<Name, Failure> {
         true => format!("{typed}."),
         false => typed.to_owned(),
     };
-    let name = Name::read(&text, zone).map_err(Failure::usage)?;
+    let name = Name::read(&text, zone).map_err(AgentError::invalid)?;
     match name.is_in(zone) {
         true => Ok(name),
-        false => Err(Failure::usage(format!("{name} is not in the zone {zone}"))
-            .help("write names relative to the zone, such as `www`, or `@` for the zone itself")),
+        false => Err(
+            AgentError::invalid(format!("{name} is not in the zone {zone}")).help(
+                "write names relative to the zone, such as `www`, or `@` for the zone itself",
+            ),
+        ),
     }
 }
 
 /// Parses a record type that a user typed.
-fn parse_type(typed: &str) -> Result<String, Failure> {
+fn parse_type(typed: &str) -> Result<String, AgentError> {
     let kind = kind_of(typed).map(kind_name);
     kind.ok_or_else(|| {
-        Failure::usage(format!("`{typed}` is not a record type"))
+        AgentError::invalid(format!("`{typed}` is not a record type"))
             .help("use A, AAAA, CAA, CNAME, MX, NS, PTR, SRV, TXT, or TYPE with a number")
     })
 }
@@ -115,7 +119,7 @@ fn insert_record(sets: &mut RecordSets, object: String, record: &Record, replace
 pub(crate) fn describe_replaced_records(
     before: &RecordSets,
     new: &RecordSets,
-) -> Result<Vec<String>, Failure> {
+) -> Result<Vec<String>, AgentError> {
     if new.is_empty() {
         return Ok(Vec::new());
     }
@@ -128,7 +132,7 @@ pub(crate) fn describe_replaced_records(
     let names = names.map(|(name, _)| name.to_owned()).collect();
     if let Some((name, others)) = find_cname_conflicts(&after, &names).first() {
         let help = format!("`wharfie dns rm {name}` removes the added records of this name");
-        return Err(Failure::usage(describe_cname_conflict(name, others)).help(help));
+        return Err(AgentError::invalid(describe_cname_conflict(name, others)).help(help));
     }
     let both = new
         .iter()
@@ -149,7 +153,7 @@ pub(super) fn add_records(
     before: &RecordSets,
     request: &AddRecord,
     zone: &Name,
-) -> Result<RecordSets, Failure> {
+) -> Result<RecordSets, AgentError> {
     let name = parse_name(&request.name, zone)?;
     let kind = parse_type(&request.kind)?;
     let relative = name.relative(zone).unwrap_or_default();
@@ -166,12 +170,12 @@ pub(super) fn add_records(
         });
     }
     for value in &request.values {
-        let read = read_record(&name, ttl, &kind, value, zone).map_err(Failure::usage)?;
+        let read = read_record(&name, ttl, &kind, value, zone).map_err(AgentError::invalid)?;
         insert_record(&mut after, object.clone(), &read, true);
     }
     match find_cname_conflicts(&after, &[relative].into()).first() {
         None => Ok(after),
-        Some((_, others)) => Err(Failure::usage(describe_cname_conflict(&name, others))
+        Some((_, others)) => Err(AgentError::invalid(describe_cname_conflict(&name, others))
             .help("`--replace` replaces the other records, and `wharfie dns rm` removes them")),
     }
 }
@@ -184,7 +188,7 @@ pub(super) fn remove_records(
     before: &RecordSets,
     request: &RemoveRecord,
     zone: &Name,
-) -> Result<RecordSets, Failure> {
+) -> Result<RecordSets, AgentError> {
     let name = parse_name(&request.name, zone)?;
     let kind = request.kind.as_deref().map(parse_type).transpose()?;
     let relative = name.relative(zone).unwrap_or_default();
@@ -216,7 +220,7 @@ pub(super) fn remove_records(
     let requested = [Some(name.to_string()), kind, request.value.clone()];
     let requested: Vec<String> = requested.into_iter().flatten().collect();
     let message = format!("no added record matches {}", requested.join(" "));
-    Err(Failure::failed(message).help(
+    Err(AgentError::failed(message).help(
         "`wharfie dns ls` lists all records and their owners; records of services and nodes disappear with them",
     ))
 }
@@ -435,7 +439,7 @@ mod tests {
             let failure =
                 add_records(&sets, &add_request(name, kind, &[value]), &zone).unwrap_err();
             assert!(failure.text().starts_with(expected), "{}", failure.text());
-            assert_eq!(failure.code(), 2);
+            assert_eq!(failure.kind, crate::error::ErrorKind::Invalid);
         }
         let instead = AddRecord {
             replace: true,

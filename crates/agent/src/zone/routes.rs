@@ -11,7 +11,6 @@ use serde::Serialize;
 use wharfie_api::dns::{
     AddRecord, CheckZone, Checked, Edited, ImportRecords, RecordInfo, RemoveRecord, ZoneInfo,
 };
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_edge::zone::{Entries, Name, Record, export, kind_name, show};
 
@@ -19,6 +18,7 @@ use super::current::CurrentZones;
 use super::entries::{parse_record_set, zone_params_and_fault};
 use super::records::{RecordSets, add_records, import_records, record_lines, remove_records};
 use crate::context::Puts;
+use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::error_response;
 use crate::json::Json;
@@ -45,7 +45,7 @@ pub(crate) fn routes(manager: &Arc<ZoneManager>) -> Router {
         .with_state(Arc::clone(manager))
 }
 
-fn answer<T: Serialize>(done: Result<T, Failure>) -> Response {
+fn answer<T: Serialize>(done: Result<T, AgentError>) -> Response {
     match done {
         Ok(done) => Json(done).into_response(),
         Err(failure) => error_response(StatusCode::CONFLICT, failure),
@@ -114,7 +114,7 @@ async fn check(
     State(manager): State<Arc<ZoneManager>>,
     Json(request): Json<CheckZone>,
 ) -> Response {
-    let checked: Result<Checked, Failure> = match manager.require_zones() {
+    let checked: Result<Checked, AgentError> = match manager.require_zones() {
         Ok(current) => Ok(manager.check_zone(&current, request).await),
         Err(failure) => Err(failure),
     };
@@ -167,35 +167,35 @@ impl ZoneManager {
     ///
     /// # Errors
     /// No zone is configured, or the agent has not built it yet.
-    fn require_zones(&self) -> Result<Arc<CurrentZones>, Failure> {
+    fn require_zones(&self) -> Result<Arc<CurrentZones>, AgentError> {
         self.zone_name()?;
         self.current_zones().ok_or_else(|| {
-            Failure::failed("the agent has just started, and does not serve the zone yet")
+            AgentError::failed("the agent has just started, and does not serve the zone yet")
                 .help("try again in a moment")
         })
     }
 
     /// The name of the configured zone.
-    fn zone_name(&self) -> Result<Name, Failure> {
+    fn zone_name(&self) -> Result<Name, AgentError> {
         let objects = self.context.cache.director();
         let settings = objects.settings.as_ref().filter(|s| !s.zone.is_empty());
         let settings = settings.ok_or_else(|| {
-            Failure::failed("no zone is set, so services have no DNS names outside the cluster").help(
+            AgentError::failed("no zone is set, so services have no DNS names outside the cluster").help(
                 "`wharfie director init --zone apps.example.org` sets the zone that your DNS administrator delegates to the cluster",
             )
         })?;
         let (params, _) = zone_params_and_fault(settings)
-            .map_err(|why| Failure::failed(format!("zone {}: {why}", settings.zone)))?;
+            .map_err(|why| AgentError::failed(format!("zone {}: {why}", settings.zone)))?;
         Ok(params.origin)
     }
 
     /// Changes the added records. `change` returns the new records, and notes for the user.
     async fn edit_records(
         &self,
-        change: impl FnOnce(&RecordSets, &Name) -> Result<(RecordSets, Vec<String>), Failure>,
+        change: impl FnOnce(&RecordSets, &Name) -> Result<(RecordSets, Vec<String>), AgentError>,
         note: &'static str,
         dry_run: bool,
-    ) -> Result<Edited, Failure> {
+    ) -> Result<Edited, AgentError> {
         let zone = self.zone_name()?;
         let objects = self.context.cache.director();
         let before = &*objects.records;
@@ -227,7 +227,7 @@ impl ZoneManager {
         &self,
         name: &str,
         value: Option<&str>,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         let name = challenge_name(name);
         let kind = "TXT".to_owned();
         let change = |before: &RecordSets, zone: &Name| {

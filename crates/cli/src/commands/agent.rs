@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use wharfie_api::settings::{Given, Start};
+use wharfie_settings::{Given, Start};
 
 use crate::context::Context;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::ingress::ambassador::{Ambassador as Port, from_links};
 use wharfie_edge::forward::{Destination, Forwards, Port as OpenPort, Targets};
 

@@ -1,7 +1,7 @@
 //! `wharfie attach`.
 
 use clap::{ArgAction, Args};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::pick::{self, Required};
 use crate::context::Context;

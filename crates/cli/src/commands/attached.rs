@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::{Condition, Project};
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Intent, Operation, Plan};

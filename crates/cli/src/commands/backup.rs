@@ -5,9 +5,9 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::{input, output};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model;
 use wharfie_core::{Operation, Plan, names, reconcile};
 
@@ -140,7 +140,7 @@ impl Build {
             } => done,
             () = interrupts.next() => {
                 progress.finish();
-                Err(Failure::Interrupted(wharfie_api::failure::Message::new("interrupted; the build was cancelled")))
+                Err(Failure::Interrupted(wharfie_client::failure::Message::new("interrupted; the build was cancelled")))
             }
         }
     }

@@ -1,7 +1,7 @@
 //! `wharfie commit`.
 
 use clap::{ArgAction, Args};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::CommitOptions;
 
 use super::pick::{self, Required};

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use clap_complete::Shell;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::output;
 

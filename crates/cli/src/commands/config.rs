@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, ValueEnum};
 use serde_json::{Map, Value, json};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_compose::{LoadOptions, Loaded, config_hash, output as compose_output};
 use wharfie_core::secrets::Kind;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::try_join_all;
 use serde_json::{Map, Value, json};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::Project;
 
 use crate::context::Context;

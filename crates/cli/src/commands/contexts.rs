@@ -9,9 +9,9 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::clusters::{Contexts, DEFAULT, TOKEN_FILE, complete_url};
 use crate::context::Context;
@@ -159,11 +159,8 @@ impl DialStdio {
     pub(crate) fn run(&self, context: &Context) -> Result<(), Failure> {
         let path = context.socket();
         let socket = UnixStream::connect(&path).map_err(|e| {
-            wharfie_api::nodes::unreachable(format!(
-                "cannot use the agent at {}: {e}",
-                path.display()
-            ))
-            .help("start it, and log in as root or as a member of its `socket-group`")
+            Failure::unreachable(format!("cannot use the agent at {}: {e}", path.display()))
+                .help("start it, and log in as root or as a member of its `socket-group`")
         })?;
         let (mut from_agent, mut to_agent) = (socket.try_clone()?, socket);
         std::thread::spawn(move || {

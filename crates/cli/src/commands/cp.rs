@@ -7,7 +7,7 @@ use clap::Args;
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
 use tokio::sync::mpsc;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::copy::{self, ContainerSource, CopyTarget, LocalSource};
 
 use super::lifecycle::to_each;

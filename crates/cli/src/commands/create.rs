@@ -1,7 +1,7 @@
 //! `wharfie create`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::reconcile::UpOptions;
 
 use super::providers;

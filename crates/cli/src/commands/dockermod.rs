@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use serde_json::{Map, Value};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
-use wharfie_api::settings::{FILE, Given};
 use wharfie_api::template;
+use wharfie_client::failure::Failure;
+use wharfie_settings::{FILE, Given};
 
 use super::dockermod_import::{Becomes, Outcome, outcomes, without_comments};
 use super::template::{fault, read, valid_name};

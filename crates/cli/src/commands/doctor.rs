@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use anstyle::Style;
 use clap::Args;
 use serde_json::json;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::{Given, default_state_dir};
+use wharfie_client::failure::Failure;
 use wharfie_host::doctor::{self, Finding, Settings, Verdict};
+use wharfie_settings::{Given, default_state_dir};
 
 use crate::context::Context;
 use crate::output::{self, Listing, style};

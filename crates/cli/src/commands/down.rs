@@ -1,7 +1,7 @@
 //! `wharfie down`.
 
 use clap::{Args, ValueEnum};
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_core::Intent;
 use wharfie_core::reconcile::{self, DownOptions, RemoveImages};
 

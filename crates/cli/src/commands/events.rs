@@ -5,7 +5,7 @@ use futures_util::StreamExt;
 use jiff::Timestamp;
 use jiff::tz::TimeZone;
 use serde_json::json;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::pick;
 use crate::context::Context;

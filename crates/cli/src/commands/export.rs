@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use futures_util::StreamExt;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::lifecycle::to_each;
 use super::pick::{self, Required};

@@ -4,9 +4,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
 use tokio::net::TcpListener;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ConnectTo;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::{self, warn};

@@ -2,8 +2,8 @@
 
 use clap::Args;
 use wharfie_api::Version;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

@@ -6,11 +6,11 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use futures_util::future::join_all;
 use serde_json::{Value, json};
-use wharfie_api::Client;
 use wharfie_api::bytes;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes::{self, OnNode, Route};
 use wharfie_api::{FetchImage, Fetching, ImagesRemoved, Node, PruneImages, RemoveImage};
+use wharfie_client::Client;
+use wharfie_client::failure::{Failure, Message};
 use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
 
@@ -242,7 +242,7 @@ fn select_nodes<'n>(
     let found = named
         .iter()
         .map(|name| wharfie_api::nodes::find(nodes, name));
-    found.collect()
+    Ok(found.collect::<Result<_, _>>()?)
 }
 
 /// Whether a node has an image.

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::ImageDetails;
 
 use super::pick;

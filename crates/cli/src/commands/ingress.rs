@@ -8,8 +8,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{ImportedCertificate, IngressLine, IngressStatus};
+use wharfie_client::failure::Failure;
 use wharfie_core::ingress::definition::added;
 use wharfie_core::ingress::{Filter, Route, Tls};
 

@@ -4,7 +4,7 @@ use clap::Args;
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use serde_json::Value;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::pick;
 use crate::context::Context;

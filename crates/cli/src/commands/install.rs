@@ -5,9 +5,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::boot::parse_image;
-use wharfie_api::settings::{FILE, Given};
+use wharfie_client::failure::Failure;
+use wharfie_settings::boot::parse_image;
+use wharfie_settings::{FILE, Given};
 
 use super::uninstall::Uninstall;
 use crate::context::Context;

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::WhichRun;
 use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_compose::job::{self, Schedule, format_instant};
 use wharfie_compose::model::Project;
 use wharfie_compose::units::format_duration;

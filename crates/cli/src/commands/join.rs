@@ -3,9 +3,9 @@
 use std::path::Path;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{JoinRequest, Joined};
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::control::Control;

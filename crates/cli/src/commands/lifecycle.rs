@@ -1,8 +1,8 @@
 //! Common parts of `start`, `stop`, `restart`, `rm`, `kill`, `pause` and `unpause`.
 
 use futures_util::future::join_all;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes;
+use wharfie_client::failure::{Failure, Message};
 use wharfie_core::{Intent, Plan};
 use wharfie_host::Engine;
 

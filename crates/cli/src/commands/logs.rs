@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use clap::Args;
 use jiff::Timestamp;
-use wharfie_api::failure::Failure;
 use wharfie_api::outcomes::Outcomes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::job::{is_job, jobs_of};
 use wharfie_core::State;
 use wharfie_core::outcome::{ContainerOutcome, retain_since_down};
@@ -275,7 +275,7 @@ impl Logs {
                 }
                 // The streams of events end only if their nodes are lost.
                 FollowEvent::Finished => {
-                    return Err(wharfie_api::nodes::unreachable(
+                    return Err(Failure::unreachable(
                         "lost the connection to all nodes".to_owned(),
                     ));
                 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use serde_json::{Value, json};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::control::Control;

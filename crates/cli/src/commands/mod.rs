@@ -83,7 +83,7 @@ pub(crate) mod wait;
 pub(crate) mod watch;
 mod watch_rules;
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::RunAgent;
 use crate::cli::{Cli, Command};
@@ -159,7 +159,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Rollout(c) => c.run(&context).await,
         Command::Rebalance(c) => c.run(&context).await,
         Command::Status(c) => c.run(&context).await,
-        Command::Agent(c) => agent(c.start(&context)).await,
+        Command::Agent(c) => Ok(agent(c.start(&context)).await?),
         Command::Reload(c) => c.run(&context).await,
         Command::Import(c) => c.run(&context).await,
         Command::Dockermod(c) => c.run(&context).await,

@@ -1,7 +1,7 @@
 //! `wharfie pause` and `wharfie unpause`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::{lifecycle, pick};
 use crate::context::Context;

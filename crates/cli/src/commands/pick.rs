@@ -2,8 +2,8 @@
 //! containers on any node by name, id or id prefix.
 
 use wharfie_api::Node;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes;
+use wharfie_client::failure::{Failure, Message};
 
 use crate::context::{Context, Target, check_services};
 use crate::control::{Container, ContainerEvent, Control};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::Intent;
 use wharfie_core::desired::Definition;
 

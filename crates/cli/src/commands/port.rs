@@ -1,7 +1,7 @@
 //! `wharfie port`.
 
 use clap::{Args, ValueEnum};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::pick::{self, Required};
 use super::ps;

@@ -1,7 +1,7 @@
 //! Services that an external program provides. The programs run before any container is created,
 //! because their output sets environment variables of the services that depend on them.
 
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::reconcile;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 /// Forwards HTTP requests to the services of the cluster. Agents start this if there are routes.
 #[derive(Debug, Args)]

@@ -6,8 +6,8 @@ use clap::{Args, ValueEnum};
 use jiff::tz::TimeZone;
 use serde_json::{Value, json};
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_core::desired::task;
 use wharfie_core::labels;
 

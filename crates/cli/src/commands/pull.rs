@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, ValueEnum};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Operation, Plan, names, reconcile};
 
@@ -110,7 +110,7 @@ impl Pull {
             }
             () = interrupts.next() => {
                 progress.finish();
-                Err(Failure::Interrupted(wharfie_api::failure::Message::new("interrupted")))
+                Err(Failure::Interrupted(wharfie_client::failure::Message::new("interrupted")))
             }
         }
     }

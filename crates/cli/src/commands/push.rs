@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::StreamExt;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::model::Service;
 use wharfie_core::reconcile;
 

@@ -1,9 +1,9 @@
 //! `wharfie rebalance`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Moved, Rebalance as Wanted};
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output;

@@ -1,7 +1,7 @@
 //! `wharfie restart`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::Intent;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_host::Engine;

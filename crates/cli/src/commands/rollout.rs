@@ -1,9 +1,9 @@
 //! `wharfie rollout`.
 
 use clap::{Args, Subcommand};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Change, Rollout as Shown, RolloutChange};
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

@@ -3,7 +3,7 @@
 use std::hash::{BuildHasher, Hasher};
 
 use clap::Args;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::{MountKind, Project, Service, Volume};
 use wharfie_core::desired::Definition;

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::{
     BindOptions, Mount, MountKind, Port, Project, Service, VolumeOptions,
 };

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Stdio};
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_core::extension::content_command;
 use wharfie_core::secrets::{Kind, used_slots};

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::{Args, ValueEnum};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::{Loaded, limits};
 use wharfie_core::Plan;
 use wharfie_core::reconcile::UpOptions;

@@ -4,7 +4,7 @@ use std::future::pending;
 
 use clap::Args;
 use tokio::sync::Notify;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::Condition;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Intent, Operation, Plan};

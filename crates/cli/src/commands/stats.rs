@@ -10,7 +10,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{BoxStream, SelectAll};
 use serde_json::{Value, json};
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::{Error, Usage};
 
 use super::pick::{self, Selection};

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::{counted, verdict};
+use wharfie_api::counted;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::verdict;
 
 use crate::context::Context;
 use crate::output::{self, Listing, when};
@@ -27,7 +28,8 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let status = wharfie_api::status::Status::fetch(&context.agent(), Duration::ZERO).await?;
+        let status =
+            wharfie_client::status::Status::fetch(&context.agent(), Duration::ZERO).await?;
         let (nodes, stacks, up, running) = (
             &status.nodes,
             &status.stacks,

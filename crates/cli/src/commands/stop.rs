@@ -1,7 +1,7 @@
 //! `wharfie stop`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Container, Intent};
 use wharfie_host::Engine;

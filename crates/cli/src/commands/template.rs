@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use wharfie_api::Client;
 use wharfie_api::TemplateInfo;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::template;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::input;

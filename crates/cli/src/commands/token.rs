@@ -2,9 +2,9 @@
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{TokenReply, TokenRequest};
+use wharfie_client::failure::Failure;
 
 use super::access::credentials::Credentials;
 use crate::context::Context;

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use futures_util::future::try_join_all;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::pick;
 use super::top_cluster::{self, Sort};

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde_json::{Value, json};
-use wharfie_api::failure::Failure;
+use wharfie_api::bytes;
 use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
-use wharfie_api::{Client, bytes};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use super::stats::draw_frame;
 use crate::context::Context;

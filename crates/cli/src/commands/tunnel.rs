@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_tunnel::{Settings, Tunnel as Device};
 
 /// Encrypts packets between nodes. Agents start this if the kernel has no WireGuard.

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use wharfie_api::What;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 
 use crate::context::Context;
 use crate::control::Control;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::install::{self, Directories, Host, package, path_below};

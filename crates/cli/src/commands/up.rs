@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes;
 use wharfie_api::{StackInfo, What};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::Intent;

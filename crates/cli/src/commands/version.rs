@@ -2,7 +2,7 @@
 
 use clap::{Args, ValueEnum};
 use serde_json::json;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::output;
 

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wharfie_api::bytes;
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{MoveVolumes, Moving, Node, RemoveVolume};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_core::report::AnonymousVolumes;
 
 use super::volume_inventory::{VolumeInventory, rows};
@@ -238,7 +238,7 @@ impl Move {
             return Err(Failure::usage(text));
         }
         if let Some(away) = [from, to].into_iter().find(|n| !n.me && !n.may_answer()) {
-            return Err(nodes::unreachable(away.unreachable_reason()));
+            return Err(Failure::unreachable(away.unreachable_reason()));
         }
         let said: Vec<String> = names
             .iter()
@@ -346,7 +346,7 @@ impl Rm {
         }
         let node = inventory.holder(name, self.node.as_deref(), "--node")?;
         if !node.me && !node.may_answer() {
-            return Err(nodes::unreachable(node.unreachable_reason()).help(
+            return Err(Failure::unreachable(node.unreachable_reason()).help(
                 "if the node is lost for good, give up its volumes with `wharfie volume rm --force`",
             ));
         }

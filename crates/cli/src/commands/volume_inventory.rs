@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{Node, TiedVolume};
+use wharfie_client::failure::Failure;
 use wharfie_core::labels;
 use wharfie_host::VolumeDetails;
 
@@ -75,7 +75,7 @@ impl VolumeInventory {
         flag: &str,
     ) -> Result<&Node, Failure> {
         if let Some(named) = named {
-            return nodes::find(&self.nodes, named);
+            return Ok(nodes::find(&self.nodes, named)?);
         }
         if let Some(tied) = self.tied.get(name) {
             let Some(node) = self.nodes.iter().find(|n| n.id == tied.node) else {
@@ -96,7 +96,7 @@ impl VolumeInventory {
                 let me = self.nodes.iter().find(|n| n.me);
                 me.ok_or(Failure::NoAgent)
             }
-            [node] => nodes::find(&self.nodes, node),
+            [node] => Ok(nodes::find(&self.nodes, node)?),
             several => Err(Failure::usage(format!(
                 "several nodes have a volume {name}: {}",
                 several.join(", ")

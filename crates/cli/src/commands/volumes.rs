@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use serde_json::{Value, json};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::VolumeDetails;
 
 use super::pick;

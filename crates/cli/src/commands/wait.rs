@@ -3,7 +3,7 @@
 use clap::Args;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::Intent;
 use wharfie_core::reconcile::{self, DownOptions};
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{ArgAction, Args};
 use futures_util::StreamExt;
 use futures_util::future::{join_all, try_join_all};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_compose::model::{Hook, MountKind, Service, WatchRule};
 use wharfie_core::Intent;

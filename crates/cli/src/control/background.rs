@@ -6,10 +6,10 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use wharfie_api::Client;
 use wharfie_api::Info;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::default_state_dir;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
+use wharfie_settings::default_state_dir;
 
 /// Time in which a started agent must answer.
 const START_TIMEOUT: Duration = Duration::from_secs(15);

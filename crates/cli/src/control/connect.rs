@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharfie_api::DataOf;
-use wharfie_api::failure::Failure;
 use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
+use wharfie_client::failure::Failure;
 use wharfie_core::adoption::Adopted;
 use wharfie_host::{Address, Engine, client_config};
 

@@ -1,8 +1,8 @@
 //! Operations on one container, through the Engine that runs it.
 
-use wharfie_api::failure::Failure;
 use wharfie_api::network::StartFirewalled;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::Project;
 use wharfie_core::network::firewall::has_firewall;
 use wharfie_host::{ExecOptions, OneOff, Session};

@@ -1,7 +1,7 @@
 //! Changes an Engine on a host without an agent directly, as docker compose does. Its containers have only the Engine's
 //! restart policies.
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_core::Intent;
 use wharfie_core::network::firewall::has_firewall;

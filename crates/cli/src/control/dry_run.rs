@@ -1,8 +1,8 @@
 //! What a request would do, as the agent plans it for every node. Without an agent it is planned here.
 
 use serde::Serialize;
-use wharfie_api::failure::Failure;
 use wharfie_api::{NodePlan, Planned, What};
+use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_core::{Intent, Operation, Plan};
 

@@ -2,7 +2,7 @@
 
 use std::time::Instant;
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::Control;
 use crate::output::progress::Progress;

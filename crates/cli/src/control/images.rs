@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::builds::{self, Candidates, Choice};
 use wharfie_core::report::Report;

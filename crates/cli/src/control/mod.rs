@@ -31,19 +31,20 @@ use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Intent, Plan};
 use wharfie_host::{Engine, ExecuteContext, Scope, support};
 
-pub(crate) use wharfie_api::Client;
+pub(crate) use wharfie_client::Client;
 
 pub(crate) use wharfie_core::{Container, Observed, State};
 pub(crate) use wharfie_host::{
     BuildFlags, ContainerEvent, ExecOptions, LogOptions, OneOff, Output, ProjectSummary, Session,
 };
 
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::network::NetworkInfo;
 use wharfie_api::{Durable, Explained, Fault, Message as Told, Node, Request, StackInfo, What};
+use wharfie_client::failure::{Failure, Message};
 
 use places::Places;
 use report::Reporter;
+use wharfie_api::StepEvent;
 use wharfie_api::routes::{self, Route};
 
 pub(crate) use self::protect::near_miss;
@@ -268,7 +269,7 @@ impl Control {
             }
             Told::Step { node, step, event } => {
                 if let Some(reporter) = reporters.get(&node) {
-                    wharfie_host::Progress::event(reporter, step, event.into());
+                    wharfie_host::Progress::event(reporter, step, host_event(event));
                 }
             }
             Told::Noted { why } => warn(&format!(
@@ -689,5 +690,15 @@ fn add_others(seen: &mut Observed, all: Vec<Container>, project: &Project) {
             container.image_id.clone_from(&image.id);
         }
         seen.containers.push(container);
+    }
+}
+
+/// An event of a step on any node, as the display of progress takes it.
+fn host_event(event: StepEvent) -> wharfie_host::Event {
+    match event {
+        StepEvent::Started => wharfie_host::Event::Started,
+        StepEvent::Note(line) => wharfie_host::Event::Note(line),
+        StepEvent::Done => wharfie_host::Event::Done,
+        StepEvent::Failed(why) => wharfie_host::Event::Failed(why),
     }
 }

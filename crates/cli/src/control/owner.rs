@@ -1,8 +1,8 @@
 //! Keeps admins from deploying into the stack of another user by accident. Its owner could read all that they put there.
 
 use wharfie_access::Principal;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model::Project;
 
 use super::Control;

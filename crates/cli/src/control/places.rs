@@ -6,9 +6,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::sync::OnceCell;
-use wharfie_api::failure::{Failure, Message};
-use wharfie_api::nodes;
 use wharfie_api::{Fault, Node};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_host::Engine;
 
 use super::Client;
@@ -99,7 +98,7 @@ impl Places {
             return self.own.clone().map_err(Failure::from);
         }
         if !node.may_answer() {
-            return Err(nodes::unreachable(node.unreachable_reason()));
+            return Err(Failure::unreachable(node.unreachable_reason()));
         }
         if let Some(engine) = self.known(&node.name) {
             return Ok(engine.clone());

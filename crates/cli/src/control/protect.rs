@@ -1,9 +1,9 @@
 //! Secrets and configs, as the agent stores them. Commands plan with these, since they decide which containers are
 //! replaced.
 
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
+use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::desired::Definition;

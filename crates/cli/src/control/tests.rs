@@ -4,8 +4,8 @@ use clap::Parser;
 use futures_util::StreamExt;
 use tokio::io::AsyncWriteExt;
 use wharfie_agent::testing::{Cluster, wait_until};
-use wharfie_api::failure::Failure;
 use wharfie_api::{Node, NodeState};
+use wharfie_client::failure::Failure;
 
 use super::{Control, ExecOptions, LogOptions};
 use crate::cli::Cli;

@@ -1,7 +1,7 @@
 //! Decides whether a host can be added, upgraded or taken back. The caller puts the host's name before each message.
 
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::doctor::{Finding, Verdict};
 
 use super::facts::{Facts, Member, Upgrade};

@@ -1,8 +1,9 @@
 //! The cluster that hosts are added to, or whose nodes are upgraded.
 
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
-use wharfie_api::{Client, Labels, Node, TokenReply, TokenRequest};
+use wharfie_api::{Labels, Node, TokenReply, TokenRequest};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use super::facts::Member;
 use super::shell::Script;

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use serde::Deserialize;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::{FILE, Given};
 use wharfie_api::{Node, NodeState};
+use wharfie_client::failure::Failure;
 use wharfie_core::report::Report;
+use wharfie_settings::{FILE, Given};
 
 /// A host, before anything is changed there.
 #[derive(Debug, Clone, Default)]

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::FILE;
+use wharfie_client::failure::Failure;
 use wharfie_cluster::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE, STORE_FILE};
 use wharfie_host::doctor::Finding;
+use wharfie_settings::FILE;
 
 use super::facts::{Agent, Facts};
 use super::health::{self, Expected};

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use sha2::{Digest, Sha256};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::input;
 

@@ -5,7 +5,7 @@ use std::process::{Output, Stdio};
 
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::Destination;
 use crate::install::{ENABLED_LINK, PROGRAM, PROGRAMS_DIR, UNIT, package};
@@ -164,7 +164,7 @@ impl Shell {
                 Failure::failed(format!("{self}: cannot become root: {said}"))
                     .help("log in as root, or as a user who may run `sudo` without a password")
             }
-            (None, _) => wharfie_api::nodes::unreachable(format!("{self}: cannot log in: {said}"))
+            (None, _) => Failure::unreachable(format!("{self}: cannot log in: {said}"))
                 .help(login_help(&said)),
         })
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::CommandFactory;
 use clap_complete::Shell;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::cli::Cli;
 
@@ -159,12 +159,21 @@ fn man_pages() -> Result<Vec<Item>, Failure> {
         .collect()
 }
 
+/// The failure of a command that has opened the agent's store itself.
+pub(crate) fn store_failure(error: &wharfie_cluster::Error) -> Failure {
+    let failure = Failure::failed(error.to_string());
+    match error.help() {
+        Some(help) => failure.help(help),
+        None => failure,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn directories() -> Directories {
-        Directories::from(&wharfie_api::settings::Given::default())
+        Directories::from(&wharfie_settings::Given::default())
     }
 
     #[test]

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::{Content, Directories, ENABLED_LINK, Item, Outcome, path_below, put, unit};
 

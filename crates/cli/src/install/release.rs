@@ -2,16 +2,17 @@
 
 use std::path::Path;
 
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::boot::{DOM0_MARKER, ENGINE_MARKER, PREPARED_MARKER};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_cluster::{STORE_FILE, Store};
 use wharfie_core::Stack;
 use wharfie_core::boot::may_start_without_agent;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::Engine;
 use wharfie_proxy::control;
+use wharfie_settings::boot::{DOM0_MARKER, ENGINE_MARKER, PREPARED_MARKER};
 
+use super::store_failure;
 use crate::commands::network;
 
 /// The host that Wharfie is removed from.
@@ -36,8 +37,8 @@ impl Host<'_> {
         // A broken store or a missing Engine must not make Wharfie impossible to remove.
         let restored = match self.read_stacks() {
             Ok(stacks) => self.restore_restart_policies(&stacks, lines).await,
-            Err(e @ wharfie_cluster::Error::InUse { .. }) => return Err(e.into()),
-            Err(e) => Err(e.into()),
+            Err(e @ wharfie_cluster::Error::InUse { .. }) => return Err(store_failure(&e)),
+            Err(e) => Err(store_failure(&e)),
         };
         if let Err(failure) = restored {
             lines.push(format!("keep restart policies: {}", failure.text()));

@@ -5,8 +5,8 @@ use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::{FILE, Given, RUNTIME_DIR, STATE_DIR};
+use wharfie_client::failure::Failure;
+use wharfie_settings::{FILE, Given, RUNTIME_DIR, STATE_DIR};
 
 use super::path_below;
 
@@ -30,7 +30,7 @@ impl From<&Given> for Directories {
 pub(crate) fn read(root: &Path) -> Result<Given, Failure> {
     let file = path_below(root, Path::new(FILE));
     match file.exists() {
-        true => Given::read(Some(&file)),
+        true => Ok(Given::read(Some(&file))?),
         false => Ok(Given::default()),
     }
 }

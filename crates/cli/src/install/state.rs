@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_cluster::{
     DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, MEMBERS_FILE, PREVIOUS_FILE, STORE_FILE,
 };

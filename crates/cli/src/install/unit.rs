@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use wharfie_api::settings::{RUNTIME_DIR, STATE_DIR};
+use wharfie_settings::{RUNTIME_DIR, STATE_DIR};
 
 use super::{Directories, PROGRAM};
 
@@ -78,7 +78,7 @@ mod tests {
 
     #[test]
     fn the_unit_starts_the_program() {
-        let text = text(AGENT, &(&wharfie_api::settings::Given::default()).into());
+        let text = text(AGENT, &(&wharfie_settings::Given::default()).into());
         assert!(text.contains("\nExecStart=/usr/local/bin/wharfie agent\n"));
         assert!(!text.contains('@') || text.contains("~@clock") && !text.contains("@PROGRAM"));
     }

@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Component, Path, PathBuf};
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::{Content, Item};
 

@@ -1,7 +1,7 @@
 //! Prints failures to standard error.
 
 use miette::{GraphicalReportHandler, GraphicalTheme};
-use wharfie_api::failure::{Failure, Message, no_agent};
+use wharfie_client::failure::{Failure, Message, no_agent};
 use wharfie_compose::{Faults, printable};
 
 use super::{say, style};

@@ -24,7 +24,7 @@ pub(crate) enum Listing {
 }
 
 /// Prints a line to standard output.
-pub(crate) fn line(line: &str) -> Result<(), wharfie_api::failure::Failure> {
+pub(crate) fn line(line: &str) -> Result<(), wharfie_client::failure::Failure> {
     Ok(lines([line])?)
 }
 

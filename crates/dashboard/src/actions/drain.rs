@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Drain, DrainedTask};
+use wharfie_client::failure::Failure;
 use wharfie_core::desired::task;
 
 use super::progress::{self, Outcome, Progress};

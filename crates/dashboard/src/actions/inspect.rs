@@ -2,10 +2,10 @@
 
 use maud::html;
 use serde_json::Value;
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::WhichRun;
 use wharfie_api::network::{TraceNetwork, Traced};
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::html::{Tone, badge, code, dialog_footer, empty, facts, notice, sentence, text};
 use crate::params::given;

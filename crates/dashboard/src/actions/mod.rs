@@ -13,8 +13,8 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::html::{Tone, dialog_footer, form, is_destructive, notice, sentence};
 use crate::sse::Update;

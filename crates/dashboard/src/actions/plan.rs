@@ -1,9 +1,9 @@
 //! Plans, in the words of `wharfie plan`.
 
 use maud::{Markup, html};
-use wharfie_api::failure::Failure;
 use wharfie_api::percent_encode;
 use wharfie_api::{NodePlan, Planned, Request};
+use wharfie_client::failure::Failure;
 
 use crate::html::{Tone, empty, notice, sentence};
 use crate::text::plain;

@@ -8,8 +8,8 @@ use std::time::Duration;
 use axum::response::Response;
 use maud::{Markup, html};
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
 use wharfie_api::{Message, Request, StepEvent};
+use wharfie_client::failure::Failure;
 use wharfie_core::Plan;
 
 use crate::html::{self as ui, Tone, badge, dialog_footer, notice, text};

@@ -2,9 +2,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::PutSecret;
+use wharfie_client::failure::Failure;
 
 use super::done;
 use crate::sse::Update;

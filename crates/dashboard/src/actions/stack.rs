@@ -2,9 +2,9 @@
 
 use axum::response::{IntoResponse, Response};
 use maud::html;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Request, StackInfo, What};
+use wharfie_client::failure::Failure;
 use wharfie_core::desired::Definition;
 use wharfie_core::jobs::before_rollout;
 use wharfie_core::reconcile::{DownOptions, UpOptions};

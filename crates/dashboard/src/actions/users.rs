@@ -6,8 +6,8 @@ use maud::html;
 use wharfie_access::session::check_password;
 use wharfie_api::access::RevokeQuery;
 use wharfie_api::access::{NewUser, SetPassword};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use super::{CONFIRMED, confirmation, done, is_confirmed};
 use crate::html::form;

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
-use wharfie_api::status::Status;
 use wharfie_api::{Node, Request, What};
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_compose::model::{Project, SealedContent, StoredContent};
 use wharfie_compose::{Fault, Faults, Loaded};
 use wharfie_core::desired::Definition;

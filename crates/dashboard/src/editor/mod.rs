@@ -9,8 +9,9 @@ use axum::response::Response;
 use maud::{Markup, html};
 use similar::{ChangeTag, TextDiff};
 use wharfie_api::StackInfo;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::{Status, counted};
+use wharfie_api::counted;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_compose::Faults;
 use wharfie_core::Stack;
 

@@ -4,11 +4,11 @@ use std::fmt::Write as _;
 
 use maud::{Markup, html};
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
+use wharfie_api::counted;
 use wharfie_api::routes;
-use wharfie_api::status::counted;
 use wharfie_api::usage::HistoryQuery;
 use wharfie_api::usage::{HISTORY_SAMPLES, NodeHistory, Rates};
+use wharfie_client::failure::Failure;
 
 use super::{Tone, notice, sentence};
 use crate::params::Scope;

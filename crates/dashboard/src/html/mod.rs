@@ -5,7 +5,7 @@ pub(crate) mod layout;
 pub(crate) mod table;
 
 use maud::{Markup, Render, html};
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::PREFIX;
 use crate::text::plain;

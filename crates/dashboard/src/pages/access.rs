@@ -6,7 +6,7 @@ use wharfie_api::access::AuditQuery;
 use wharfie_api::access::{AuditTrail, CredentialInfo, UserInfo};
 use wharfie_api::routes;
 use wharfie_api::secrets::SecretInfo;
-use wharfie_api::status::Status;
+use wharfie_client::status::Status;
 
 use super::Rendered;
 use crate::html::layout::Page;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::html;
 use wharfie_api::bytes;
-use wharfie_api::status::Status;
+use wharfie_client::status::Status;
 use wharfie_core::builds::is_keep_name;
 
 use super::stacks::some_of;

@@ -3,7 +3,7 @@
 use maud::html;
 use wharfie_api::Version;
 use wharfie_api::routes;
-use wharfie_api::status::Status;
+use wharfie_client::status::Status;
 
 use super::{Rendered, stacks};
 use crate::html::table::table;

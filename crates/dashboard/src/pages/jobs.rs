@@ -1,10 +1,10 @@
 //! Jobs and their runs.
 
 use maud::{Markup, html};
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::{JobInfo, RunInfo};
 use wharfie_api::routes;
-use wharfie_api::status::Status;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_core::jobs::RunState;
 
 use super::Rendered;

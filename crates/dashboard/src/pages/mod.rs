@@ -16,8 +16,8 @@ use std::sync::Arc;
 use axum::http::StatusCode;
 use futures_util::future::BoxFuture;
 use maud::html;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::Status;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 
 use crate::html::layout::Page;
 use crate::view::View;

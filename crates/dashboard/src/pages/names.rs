@@ -1,10 +1,11 @@
 //! How services are reached from outside: names and LAN addresses, routes and certificates.
 
 use maud::{Markup, html};
+use wharfie_api::counted;
 use wharfie_api::director::DirectorTable;
 use wharfie_api::ingress::{CertifiedName, IngressLine, IngressStatus};
 use wharfie_api::routes;
-use wharfie_api::status::{Status, counted};
+use wharfie_client::status::Status;
 use wharfie_core::ingress::Tls;
 
 use super::Rendered;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
 use wharfie_api::Node;
-use wharfie_api::status::Status;
+use wharfie_client::status::Status;
 
 use super::Rendered;
 use crate::html::layout::Page;

@@ -1,8 +1,9 @@
 //! The nodes, and one of them.
 
 use maud::{Markup, html};
-use wharfie_api::status::{Status, Subject, counted};
+use wharfie_api::counted;
 use wharfie_api::{Node, NodeState, bytes};
+use wharfie_client::status::{Status, Subject};
 
 use super::{Rendered, overview, tasks};
 use crate::html::layout::Page;

@@ -2,7 +2,8 @@
 
 use maud::{Markup, html};
 use wharfie_api::access::Event;
-use wharfie_api::status::{Problem, Status, Subject, counted, verdict};
+use wharfie_api::counted;
+use wharfie_client::status::{Problem, Status, Subject, verdict};
 use wharfie_core::desired::service_of;
 
 use super::{Rendered, nodes, stacks, tasks};

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use maud::{Markup, html};
-use wharfie_api::failure::Failure;
 use wharfie_api::jobs::JobInfo;
 use wharfie_api::routes;
-use wharfie_api::status::{Problem, Status, Subject};
 use wharfie_api::{Node, Rollout, StackInfo};
+use wharfie_client::failure::Failure;
+use wharfie_client::status::{Problem, Status, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::rollout::Phase;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use wharfie_api::Node;
 use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
-use wharfie_api::status::{Status, Subject};
+use wharfie_client::status::{Status, Subject};
 use wharfie_core::Health;
 use wharfie_core::report::ReportedContainer;
 

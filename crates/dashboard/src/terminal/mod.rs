@@ -13,8 +13,8 @@ use maud::{Markup, html};
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::Status;
+use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_host::{ExecOptions, Output, Resizer, Session};
 
 use crate::html::{hidden, sentence};

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use wharfie_api::settings::listen::Token;
+use wharfie_settings::listen::Token;
 
 use super::{Cluster, Healthy, cluster};
 use crate::dockermod::DockermodListener;

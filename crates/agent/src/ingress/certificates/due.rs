@@ -8,7 +8,6 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use instant_acme::CertificateIdentifier;
 use tracing::{info, warn};
-use wharfie_api::failure::Failure;
 use wharfie_core::director::Confidence;
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::Acme;
@@ -20,6 +19,7 @@ use super::order::OrderError;
 use super::stored::{Stored, StoredCertificate};
 use super::{CertificateManager, Wanted, date};
 use crate::context::now;
+use crate::error::AgentError;
 
 /// The coordinator of this task orders all certificates. No stack can have the name.
 const TASK: &str = "certificates of the proxy";
@@ -99,9 +99,9 @@ impl CertificateManager {
     }
 
     /// Issues a certificate by the cluster's own authority.
-    async fn issue(&self, name: &str) -> Result<(), Failure> {
+    async fn issue(&self, name: &str) -> Result<(), AgentError> {
         let pem = self.authority().await?.issue(name);
-        let pem = pem.map_err(|e| Failure::failed(e.to_string()))?;
+        let pem = pem.map_err(|e| AgentError::internal(e.to_string()))?;
         self.store_certificate(name, &pem, "certificate").await
     }
 

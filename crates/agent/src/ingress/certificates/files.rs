@@ -8,12 +8,12 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::io::AsyncReadExt;
-use wharfie_api::failure::Failure;
 use wharfie_core::ingress::CertificateFiles;
 use wharfie_core::ingress::certificates::{FROM_FILES, file_secret_name};
 
 use super::CertificateManager;
 use super::stored::StoredCertificate;
+use crate::error::AgentError;
 use crate::secrets::FileWatch;
 
 /// Source of the faults in the node's report.
@@ -70,16 +70,19 @@ impl CertificateManager {
     pub(in crate::ingress) async fn claim_files(
         &self,
         all: &mut [CertificateFiles],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), AgentError> {
         for files in all.iter_mut().filter(|files| files.node.is_empty()) {
-            read(files).await.map_err(Failure::usage)?;
+            read(files).await.map_err(AgentError::invalid)?;
             files.node = self.context.nodes.id();
         }
         Ok(())
     }
 
     /// Removes the certificates of files that the settings no longer have.
-    pub(in crate::ingress) async fn remove_files_from(&self, first: usize) -> Result<(), Failure> {
+    pub(in crate::ingress) async fn remove_files_from(
+        &self,
+        first: usize,
+    ) -> Result<(), AgentError> {
         for certificate in &self.stored().await.certificates {
             let position = certificate.secret.strip_prefix(FROM_FILES);
             if position

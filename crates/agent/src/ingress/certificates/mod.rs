@@ -18,7 +18,6 @@ use std::time::Duration;
 use instant_acme::Account;
 use tokio::sync::watch;
 use tracing::info;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::ImportedCertificate;
 use wharfie_api::time::show as date;
 use wharfie_core::ingress::certificates::{
@@ -31,6 +30,7 @@ use wharfie_core::report::NetworkFault;
 use wharfie_proxy::Certificate;
 
 use crate::context::{Context, now};
+use crate::error::AgentError;
 use crate::network::NetworkManager;
 use crate::secrets::SecretManager;
 use crate::zone::ZoneManager;
@@ -166,15 +166,15 @@ impl CertificateManager {
     }
 
     /// Stores a certificate with its key. `note` stands in the history of the secret.
-    async fn store_certificate(&self, name: &str, pem: &str, note: &str) -> Result<(), Failure> {
+    async fn store_certificate(&self, name: &str, pem: &str, note: &str) -> Result<(), AgentError> {
         let secret = secret_name(name);
         self.secrets
             .store(&secret, Some(pem.as_bytes()), note)
             .await
     }
 
-    async fn store_order(&self, name: &str, order: &Order) -> Result<(), Failure> {
-        let bytes = serde_json::to_vec(order).map_err(|e| Failure::failed(e.to_string()))?;
+    async fn store_order(&self, name: &str, order: &Order) -> Result<(), AgentError> {
+        let bytes = serde_json::to_vec(order).map_err(|e| AgentError::internal(e.to_string()))?;
         let secret = order_name(name);
         self.secrets
             .store(&secret, Some(&bytes), "certificate order")
@@ -182,13 +182,13 @@ impl CertificateManager {
     }
 
     /// The cluster's own authority. The node that issues certificates creates it.
-    async fn authority(&self) -> Result<Authority, Failure> {
+    async fn authority(&self) -> Result<Authority, AgentError> {
         let stored = self.stored().await;
         if let Some(authority) = &stored.authority {
             return Ok(authority.clone());
         }
         let failed = |e: String| {
-            Failure::failed(format!(
+            AgentError::internal(format!(
                 "the cluster's certificate authority cannot be created: {e}"
             ))
         };
@@ -203,12 +203,12 @@ impl CertificateManager {
     }
 
     /// The root certificate of the cluster's own authority, in PEM format.
-    pub(super) async fn root(&self) -> Result<String, Failure> {
+    pub(super) async fn root(&self) -> Result<String, AgentError> {
         Ok(self.existing_authority().await?.certificate)
     }
 
     /// The cluster's own authority. Creates it, unless there may be one that this node cannot decrypt now.
-    pub(crate) async fn ensure_authority(&self) -> Result<Authority, Failure> {
+    pub(crate) async fn ensure_authority(&self) -> Result<Authority, AgentError> {
         match self.stored().await.is_complete {
             true => self.authority().await,
             false => self.existing_authority().await,
@@ -216,14 +216,14 @@ impl CertificateManager {
     }
 
     /// The cluster's own authority, if it has one.
-    pub(crate) async fn existing_authority(&self) -> Result<Authority, Failure> {
+    pub(crate) async fn existing_authority(&self) -> Result<Authority, AgentError> {
         let stored = self.stored().await;
         let authority = stored.authority.as_ref();
         let none = || {
             match stored.is_complete {
-            true => Failure::failed("the cluster has no certificate authority yet")
+            true => AgentError::failed("the cluster has no certificate authority yet")
                 .help("it is created with the first user token, or the first route for a private name such as nas.lan"),
-            false => Failure::failed("this node cannot decrypt the key of the cluster's certificate authority now")
+            false => AgentError::failed("this node cannot decrypt the key of the cluster's certificate authority now")
                 .help("try again when the other nodes are up"),
         }
         };
@@ -242,18 +242,18 @@ impl CertificateManager {
     }
 
     /// Asks for new certificates before they are due.
-    pub(super) async fn renew(&self, wanted: &Wanted, names: &[String]) -> Result<(), Failure> {
+    pub(super) async fn renew(&self, wanted: &Wanted, names: &[String]) -> Result<(), AgentError> {
         let stored = self.stored().await;
         for name in names {
             if !wanted.names.contains(name) {
                 return Err(
-                    Failure::failed(format!("no route serves {name} over HTTPS"))
+                    AgentError::failed(format!("no route serves {name} over HTTPS"))
                         .help("`wharfie ingress ls` lists the routes"),
                 );
             }
             if issuer(name, wanted.acme.as_ref()) != Some(Issuer::Acme) {
                 return Err(
-                    Failure::failed(format!("{name} does not use a public CA")).help(
+                    AgentError::failed(format!("{name} does not use a public CA")).help(
                         "`wharfie ingress init --acme MAIL` orders certificates for public names",
                     ),
                 );
@@ -268,7 +268,7 @@ impl CertificateManager {
     }
 
     /// Stores certificates that another tool got. They are renewed like those that Wharfie ordered.
-    pub(super) async fn import(&self, all: &[ImportedCertificate]) -> Result<(), Failure> {
+    pub(super) async fn import(&self, all: &[ImportedCertificate]) -> Result<(), AgentError> {
         for ImportedCertificate { name, pem } in all {
             let read = StoredCertificate::read(name, pem.as_bytes());
             let read = read.and_then(|c| match c.covers(name) {
@@ -276,7 +276,7 @@ impl CertificateManager {
                 false => Err("it is for other names".to_owned()),
             });
             read.map_err(|why| {
-                Failure::usage(format!("the certificate for {name} cannot be used: {why}"))
+                AgentError::invalid(format!("the certificate for {name} cannot be used: {why}"))
             })?;
         }
         for ImportedCertificate { name, pem } in all {

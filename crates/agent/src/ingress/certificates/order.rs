@@ -8,10 +8,11 @@ use instant_acme::{
 };
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use tracing::info;
-use wharfie_api::failure::Failure;
 use wharfie_core::ingress::certificates::{Challenge, Order};
 
 use super::CertificateManager;
+use crate::error::AgentError;
+use crate::error::ErrorKind;
 
 /// Time that the authority has to check a name, and to issue the certificate.
 const AUTHORITY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
@@ -60,8 +61,8 @@ impl From<rcgen::Error> for OrderError {
     }
 }
 
-impl From<Failure> for OrderError {
-    fn from(failure: Failure) -> Self {
+impl From<AgentError> for OrderError {
+    fn from(failure: AgentError) -> Self {
         Self::Delayed(failure.text())
     }
 }
@@ -210,9 +211,9 @@ impl CertificateManager {
         for challenge in &order.challenges {
             if let Challenge::Dns(value) = challenge {
                 let set = self.zone.set_challenge(name, Some(value)).await;
-                set.map_err(|e| match e {
+                set.map_err(|e| match e.kind {
                     // The name is not in the cluster's zone, which only people can change.
-                    Failure::Usage(_) => OrderError::Refused(e.text()),
+                    ErrorKind::Invalid => OrderError::Refused(e.text()),
                     _ => OrderError::from(e),
                 })?;
             }

@@ -3,7 +3,7 @@
 use clap::Args;
 use jiff::Timestamp;
 use wharfie_api::access::AuditEntry;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::{Ls, show_time};
 use crate::context::Context;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use wharfie_access::directory::CredentialKind;
 use wharfie_api::access::{CredentialInfo, IssuedCredential, NewCredential};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use super::{Ls, only_says, plain_name, show_time};
 use crate::clusters::TOKEN_FILE;

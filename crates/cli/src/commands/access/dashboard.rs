@@ -2,9 +2,9 @@
 
 use clap::Args;
 use wharfie_api::access::{IssuedLink, NewLink};
-use wharfie_api::failure::Failure;
+use wharfie_api::counted;
 use wharfie_api::routes;
-use wharfie_api::status::counted;
+use wharfie_client::failure::Failure;
 
 use super::{only_says, plain_name};
 use crate::context::Context;

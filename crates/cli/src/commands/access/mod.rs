@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use wharfie_api::access::RevokeQuery;
 use wharfie_api::access::Revoked;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes::{NoBody, Route};
 use wharfie_api::time::show as show_time;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

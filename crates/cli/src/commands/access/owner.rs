@@ -2,8 +2,8 @@
 
 use clap::{Args, Subcommand};
 use wharfie_api::access::{ChangeOwner, OwnerInfo};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use super::{Ls, only_says, plain_name};
 use crate::context::Context;

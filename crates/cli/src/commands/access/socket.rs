@@ -4,8 +4,8 @@ use clap::{Args, Subcommand};
 use wharfie_access::Role;
 use wharfie_access::directory::Socket as Rights;
 use wharfie_api::access::SocketInfo;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use super::{Ls, only_says, plain_name};
 use crate::context::Context;

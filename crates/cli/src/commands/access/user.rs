@@ -6,8 +6,8 @@ use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wharfie_access::Role;
 use wharfie_api::access::{ChangeUser, NewUser, SetPassword, UserInfo};
-use wharfie_api::failure::{Failure, Message};
 use wharfie_api::routes;
+use wharfie_client::failure::{Failure, Message};
 
 use super::{Ls, only_says, plain_name, revoke};
 use crate::context::Context;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 
 use clap::ValueEnum;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_core::director::{AddressPolicy, Director};
 
 use super::init::{Init, Recipients, device, normalize_zone, range, set_devices};

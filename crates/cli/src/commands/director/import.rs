@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use wharfie_api::director::{DirectorSettings, SetDirector};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_core::director::{Director, RecordSet, record_name};
 use wharfie_edge::zone::{self, Name};
 

@@ -7,8 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
 use wharfie_api::director::{DirectorSettings, SetDirector};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::units::parse_duration;
 use wharfie_core::director::{
     AddressPolicy, DNS_PORT, Director, NodeRange, Range, Secondary, Transfer, TsigKey,

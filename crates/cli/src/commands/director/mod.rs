@@ -8,7 +8,7 @@ mod release;
 mod status;
 
 use clap::{Args, Subcommand};
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 
 use crate::context::Context;
 use crate::signals::Interrupts;

@@ -1,8 +1,8 @@
 //! `wharfie director release`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output;

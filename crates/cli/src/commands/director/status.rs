@@ -3,8 +3,8 @@
 use clap::Args;
 use serde_json::json;
 use wharfie_api::director::{DirectorLine, DirectorTable};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

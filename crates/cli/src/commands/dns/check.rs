@@ -4,10 +4,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::Client;
 use wharfie_api::dns::{CheckZone, Checked};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::output::{self, Listing};
 

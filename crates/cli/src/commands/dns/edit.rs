@@ -1,10 +1,10 @@
 //! `wharfie dns add` and `rm`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::dns::{AddRecord, Edited, RemoveRecord};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use super::print_changes;
 use crate::context::Context;

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::dns::{Edited, ImportRecords};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use super::print_changes;
 use crate::context::Context;

@@ -2,10 +2,10 @@
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::Client;
 use wharfie_api::dns::{RecordInfo, ZoneInfo};
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::output::table::Table;
 use crate::output::{self, Listing};

@@ -7,7 +7,7 @@ mod ls;
 
 use clap::{Args, Subcommand};
 use wharfie_api::dns::Edited;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 
 use crate::context::Context;
 use crate::output;

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use futures_util::future::try_join_all;
 use wharfie_access::OWNER_LABEL;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_api::counted;
 use wharfie_api::routes;
-use wharfie_api::status::counted;
 use wharfie_api::{Node, StackInfo};
+use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::Loaded;
 use wharfie_compose::model::Project;
 use wharfie_core::adoption::ADOPTION_LEVEL;

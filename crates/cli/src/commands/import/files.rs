@@ -6,7 +6,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_import::MARK;
 
 use crate::input;

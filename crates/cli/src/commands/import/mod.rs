@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::counted;
+use wharfie_api::counted;
+use wharfie_client::failure::Failure;
 use wharfie_core::labels;
 use wharfie_import::swarm::TASK_LABEL;
 use wharfie_import::uncloud::CONTAINER_LABEL;

@@ -1,6 +1,6 @@
 //! The result of importing one stack, as the user reads it.
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use crate::output;
 

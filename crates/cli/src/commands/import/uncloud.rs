@@ -1,7 +1,7 @@
 //! Writes the override file for a compose file of uncloud.
 
-use wharfie_api::failure::Failure;
-use wharfie_api::status::counted;
+use wharfie_api::counted;
+use wharfie_client::failure::Failure;
 use wharfie_compose::LoadOptions;
 use wharfie_import::compose::Origin;
 use wharfie_import::uncloud::{self, FILE};

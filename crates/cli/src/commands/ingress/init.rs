@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use ipnet::IpNet;
-use wharfie_api::failure::Failure;
 use wharfie_api::ingress::{IngressStatus, OldProxyChoice, SetIngress};
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::units::{parse_bytes, parse_duration};
 use wharfie_core::ingress::{AccessLog, Acme, CertificateFiles, LabelKind, Settings, definition};
 

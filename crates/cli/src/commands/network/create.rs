@@ -2,9 +2,9 @@
 
 use clap::Args;
 use ipnet::IpNet;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{CreateNetwork, NetworkInfo};
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_compose::model;
 use wharfie_core::network::parse_cidr;
 

@@ -2,11 +2,11 @@
 
 use clap::Args;
 use futures_util::future::join_all;
-use wharfie_api::Client;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{DroppedPacket, FirewallLogRequest};
 use wharfie_api::routes;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::commands::node::nodes;
 use crate::context::Context;

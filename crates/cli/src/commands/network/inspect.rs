@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::{Map, Value, json};
-use wharfie_api::failure::Failure;
 use wharfie_api::network::NetworkInfo;
+use wharfie_client::failure::Failure;
 use wharfie_core::network::bridge_name;
 
 use super::inventory::NetworkInventory;

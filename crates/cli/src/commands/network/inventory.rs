@@ -1,9 +1,9 @@
 //! All networks: those of the cluster, and those that only exist on one node's Engine.
 
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::NetworkInfo;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_core::labels;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;

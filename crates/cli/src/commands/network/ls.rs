@@ -2,8 +2,8 @@
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::NetworkInfo;
+use wharfie_client::failure::Failure;
 
 use super::inventory::{NetworkInventory, NodeNetwork};
 use crate::context::Context;

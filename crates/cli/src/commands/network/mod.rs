@@ -12,7 +12,7 @@ mod trace;
 use clap::{Args, Subcommand};
 
 pub(crate) use prune::remove_everything;
-use wharfie_api::failure::{Failure, Message};
+use wharfie_client::failure::{Failure, Message};
 
 use crate::context::Context;
 use crate::signals::Interrupts;

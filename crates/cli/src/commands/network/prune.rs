@@ -2,10 +2,10 @@
 
 use clap::Args;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::PruneNetworks;
 use wharfie_api::nodes;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 use wharfie_core::network::CleanupReport;
 use wharfie_host::sweep::{CleanupScope, sweep};
 use wharfie_host::{Engine, LocalNetwork};

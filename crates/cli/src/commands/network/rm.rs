@@ -1,10 +1,10 @@
 //! `wharfie network rm`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{NetworkRemoved, RemoveNetwork};
 use wharfie_api::nodes;
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use super::inventory::{NetworkInventory, NodeNetwork};
 use crate::context::Context;

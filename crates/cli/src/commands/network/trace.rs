@@ -1,9 +1,9 @@
 //! `wharfie network trace`.
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::network::{TraceNetwork, Traced};
 use wharfie_api::routes;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

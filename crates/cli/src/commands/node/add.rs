@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use tokio::sync::watch;
-use wharfie_api::failure::Failure;
-use wharfie_api::status::counted;
-use wharfie_api::{Client, Fault};
+use wharfie_api::Fault;
+use wharfie_api::counted;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use super::all_or_failures;
 use super::firewall::{self, Firewall};

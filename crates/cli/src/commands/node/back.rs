@@ -4,14 +4,15 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
-use wharfie_api::settings::{Given, default_state_dir};
+use wharfie_client::failure::Failure;
 use wharfie_cluster::Store;
+use wharfie_settings::{Given, default_state_dir};
 
 use super::all_or_failures;
 use crate::context::Context;
 use crate::hosts::health::Expected;
 use crate::hosts::{Host, checks, each};
+use crate::install::store_failure;
 use crate::output::progress::Progress;
 use crate::output::{self, format, when};
 use crate::terminal;
@@ -44,7 +45,7 @@ impl RestoreState {
         if context.dry_run() {
             return output::line(&format!("restore the state in {}", dir.display()));
         }
-        Store::restore_previous(&dir)?;
+        Store::restore_previous(&dir).map_err(|e| store_failure(&e))?;
         output::say(&format!(
             "Restored the state in {}: now install the previous version",
             dir.display()

@@ -1,6 +1,6 @@
 //! The firewalls of the hosts of `wharfie node add`. Each host's `wharfie doctor` finds the commands.
 
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 use wharfie_host::doctor::{FIREWALL_CHECK, Finding, Verdict};
 
 use crate::hosts::Host;

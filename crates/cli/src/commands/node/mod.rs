@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
-use wharfie_api::Client;
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::{Labels, Node as Member, NodeState};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;

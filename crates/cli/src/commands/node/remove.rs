@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
-use wharfie_api::{Client, DrainedTask, Node, TiedVolume};
+use wharfie_api::{DrainedTask, Node, TiedVolume};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::report::AnonymousVolumes;
 
 use crate::context::Context;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use wharfie_api::Node;
-use wharfie_api::failure::Failure;
+use wharfie_client::failure::Failure;
 
 use super::{all_or_failures, back};
 use crate::context::Context;
@@ -163,7 +163,7 @@ impl Upgrade {
         let members = Cluster::Agent(context.agent()).members().await;
         members.map_err(|failure| {
             match failure {
-                Failure::NoAgent => wharfie_api::nodes::unreachable(failure.text()),
+                Failure::NoAgent => Failure::unreachable(failure.text()),
                 other => other,
             }
             .help("ask a node for the others with --via USER@HOST, or name each as USER@HOST")

@@ -1,11 +1,11 @@
 //! `history` and `rollback`.
 
 use clap::Args;
-use wharfie_api::Client;
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{RollBackSecret, SecretVersion};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::secrets::Kind;
 
 use crate::context::Context;

@@ -1,10 +1,10 @@
 //! `recovery-key`, `recover` and `rotate-keys`.
 
 use clap::Args;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{self, RecoveryKey, Rotated};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 
 use crate::commands::backup::read_key;
 use crate::output;

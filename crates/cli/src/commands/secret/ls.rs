@@ -3,11 +3,11 @@
 use clap::Args;
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use wharfie_api::Client;
 use wharfie_api::bytes;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::SecretInfo;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::secrets::Kind;
 
 use crate::output::table::Table;

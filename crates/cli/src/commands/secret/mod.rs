@@ -6,10 +6,10 @@ mod ls;
 mod put;
 
 use clap::{Args, Subcommand};
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::RemoveSecrets;
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::secrets::Kind;
 
 use crate::context::Context;

@@ -5,10 +5,10 @@ use std::io::Read;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::Args;
-use wharfie_api::Client;
-use wharfie_api::failure::Failure;
 use wharfie_api::routes;
 use wharfie_api::secrets::{PutReply, PutSecret};
+use wharfie_client::Client;
+use wharfie_client::failure::Failure;
 use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 
 use crate::context::Context;

@@ -3,11 +3,11 @@
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use wharfie_api::Fault;
 use wharfie_core::network::encrypt::Demand;
 use wharfie_core::network::{self, parse_cidr};
 
 use super::{Given, duration};
-use crate::failure::Failure;
 
 /// Valid prefix lengths of a subnet. A subnet needs room for a slice per node and one for services.
 const PREFIX_LENGTHS: std::ops::RangeInclusive<u8> = 8..=26;
@@ -36,11 +36,11 @@ pub struct NetworkSettings {
 
 impl NetworkSettings {
     /// Parses and checks the settings, and fills in defaults.
-    pub fn resolve(given: &Given) -> Result<Self, Failure> {
+    pub fn resolve(given: &Given) -> Result<Self, Fault> {
         let default = network::Settings::default();
         let prefix = given.network_prefix.unwrap_or(default.prefix);
         if !PREFIX_LENGTHS.contains(&prefix) {
-            return Err(Failure::usage(format!(
+            return Err(Fault::usage(format!(
                 "network-prefix: {prefix} is not between {} and {}",
                 PREFIX_LENGTHS.start(),
                 PREFIX_LENGTHS.end()
@@ -65,7 +65,7 @@ impl NetworkSettings {
     }
 }
 
-fn parse_address(given: &Given) -> Result<Option<IpAddr>, Failure> {
+fn parse_address(given: &Given) -> Result<Option<IpAddr>, Fault> {
     let Some(text) = &given.network_address else {
         return Ok(None);
     };
@@ -74,35 +74,35 @@ fn parse_address(given: &Given) -> Result<Option<IpAddr>, Failure> {
     address.map(Some).ok_or_else(|| {
         let what =
             format!("network-address: {text:?} is not an address that other nodes can reach");
-        Failure::usage(what).help("write an address of this host, as in 192.168.56.10")
+        Fault::usage(what).help("write an address of this host, as in 192.168.56.10")
     })
 }
 
-fn parse_encrypt(given: &Given) -> Result<Demand, Failure> {
+fn parse_encrypt(given: &Given) -> Result<Demand, Fault> {
     match given.network_encrypt.as_deref() {
         None | Some("auto") => Ok(Demand::Auto),
         Some("always") => Ok(Demand::Always),
         Some("never") => Ok(Demand::Never),
-        Some(text) => Err(Failure::usage(format!(
-            "network-encrypt: {text:?} is not a valid value"
-        ))
-        .help("write auto, always or never")),
+        Some(text) => Err(
+            Fault::usage(format!("network-encrypt: {text:?} is not a valid value"))
+                .help("write auto, always or never"),
+        ),
     }
 }
 
-fn parse_private(given: &Given) -> Result<Vec<IpNet>, Failure> {
+fn parse_private(given: &Given) -> Result<Vec<IpNet>, Fault> {
     let text = given.network_private.as_deref().unwrap_or_default();
     let each = text.split(',').map(str::trim).filter(|t| !t.is_empty());
     each.map(|text| {
         parse_cidr(text).map_err(|_| {
-            Failure::usage(format!("network-private: {text:?} is not an address range"))
+            Fault::usage(format!("network-private: {text:?} is not an address range"))
                 .help("write ranges as in 10.0.0.0/24, separated by commas")
         })
     })
     .collect()
 }
 
-fn parse_key_lifetime(given: &Given) -> Result<i64, Failure> {
+fn parse_key_lifetime(given: &Given) -> Result<i64, Fault> {
     let Some(text) = &given.network_key_lifetime else {
         return Ok(DEFAULT_KEY_LIFETIME_MS);
     };
@@ -111,13 +111,13 @@ fn parse_key_lifetime(given: &Given) -> Result<i64, Failure> {
         let what = format!(
             "network-key-lifetime: {text:?} is not a duration of at least {MIN_KEY_LIFETIME_MS}ms"
         );
-        Failure::usage(what).help("write it as in 24h")
+        Fault::usage(what).help("write it as in 24h")
     })
 }
 
-fn parse_pool(text: &str, prefix: u8) -> Result<IpNet, Failure> {
+fn parse_pool(text: &str, prefix: u8) -> Result<IpNet, Fault> {
     let invalid = |what: &str| {
-        Failure::usage(format!("network-pool: {text:?} {what}"))
+        Fault::usage(format!("network-pool: {text:?} {what}"))
             .help("write IPv4 ranges as in 10.128.0.0/9, separated by commas")
     };
     let cidr = parse_cidr(text).map_err(|_| invalid("is not an address range"))?;

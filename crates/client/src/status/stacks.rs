@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_api::StackInfo;
 use wharfie_core::desired::{service_of, task};
 use wharfie_core::outcome::{ContainerOutcome, OUT_OF_MEMORY};
 use wharfie_core::rollout::USER_PAUSE;
 
 use super::{Problem, Status, Subject};
-use crate::StackInfo;
 
 /// Parts of the reasons why a task waits or a stack cannot be repaired, each with the fix.
 const FIXES: [(&str, &str); 7] = [

@@ -14,12 +14,12 @@ use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
 use wharfie_core::heal::Backoff;
 
-use crate::failure::Failure;
 use api::ApiSettings;
 use boot::BootSettings;
 use cluster::ClusterSettings;
 use listen::Token;
 use network::NetworkSettings;
+use wharfie_api::Fault;
 
 /// Default path of the settings file.
 pub const FILE: &str = "/etc/wharfie/wharfie.toml";
@@ -285,7 +285,7 @@ impl Start {
     ///
     /// # Errors
     /// The file cannot be read, or a setting is invalid.
-    pub fn settings(&self) -> Result<Settings, Failure> {
+    pub fn settings(&self) -> Result<Settings, Fault> {
         let file = Given::read(self.file.as_deref())?;
         let given = self.flags.clone().with_fallback(file);
         Ok(Settings {
@@ -304,7 +304,7 @@ impl Start {
 
 impl Given {
     /// Reads the settings file. At the default path the file may be missing.
-    pub fn read(file: Option<&Path>) -> Result<Self, Failure> {
+    pub fn read(file: Option<&Path>) -> Result<Self, Fault> {
         let path = file.unwrap_or(Path::new(FILE));
         let text = match std::fs::read_to_string(path) {
             Ok(text) => text,
@@ -312,7 +312,7 @@ impl Given {
                 return Ok(Self::default());
             }
             Err(e) => {
-                return Err(Failure::failed(format!(
+                return Err(Fault::failed(format!(
                     "cannot read the settings in {}: {e}",
                     path.display()
                 )));
@@ -322,11 +322,11 @@ impl Given {
     }
 
     /// Parses the text of a settings file. `path` is for messages.
-    pub fn parse(text: &str, path: &Path) -> Result<Self, Failure> {
+    pub fn parse(text: &str, path: &Path) -> Result<Self, Fault> {
         toml::from_str(text).map_err(|e| {
             // The error's text quotes the line and marks the column.
             let text = e.to_string();
-            Failure::usage(format!("{}: {}", path.display(), text.trim_end()))
+            Fault::usage(format!("{}: {}", path.display(), text.trim_end()))
                 .help("`wharfie agent --help` lists the settings; each is a key of the file")
         })
     }
@@ -377,12 +377,12 @@ impl Given {
     }
 
     /// Parses and checks the settings, and fills in defaults.
-    pub fn resolve(self, socket: PathBuf) -> Result<Settings, Failure> {
+    pub fn resolve(self, socket: PathBuf) -> Result<Settings, Fault> {
         let default_backoff = Backoff::default();
         let millis = |key: &str, text: &Option<String>, default: i64| match text {
             None => Ok(default),
             Some(text) => duration(text).ok_or_else(|| {
-                Failure::usage(format!("{key}: {text:?} is not a duration"))
+                Fault::usage(format!("{key}: {text:?} is not a duration"))
                     .help("write it as in 500ms, 30s or 1m30s")
             }),
         };
@@ -424,9 +424,9 @@ impl Given {
 impl Given {
     /// Returns the address that accepts DockerMod requests. Such requests have full control of
     /// every node, so an address that other hosts can reach requires a token.
-    fn dockermod_address(&self) -> Result<Option<SocketAddr>, Failure> {
+    fn dockermod_address(&self) -> Result<Option<SocketAddr>, Fault> {
         if let Some(fault) = self.dockermod_token.as_ref().and_then(Token::fault) {
-            return Err(Failure::usage(format!("dockermod-token: {fault}"))
+            return Err(Fault::usage(format!("dockermod-token: {fault}"))
                 .help("`openssl rand -hex 32` generates one"));
         }
         let Some(text) = &self.dockermod_listen else {
@@ -434,12 +434,12 @@ impl Given {
         };
         let Some(address) = listen::parse_address(text) else {
             return Err(
-                Failure::usage(format!("dockermod-listen: {text:?} is not an address"))
+                Fault::usage(format!("dockermod-listen: {text:?} is not an address"))
                     .help("write a port, as in 8080, or address and port, as in 127.0.0.1:8080"),
             );
         };
         if !listen::is_local(address) && self.dockermod_token.is_none() {
-            return Err(Failure::usage(format!(
+            return Err(Fault::usage(format!(
                 "dockermod-listen: other hosts can reach {address}, and DockerMod requests have \
                  full control of every node"
             ))
@@ -450,14 +450,14 @@ impl Given {
 }
 
 /// Checks a setting with a URL to which paths are appended. An empty one counts as unset.
-fn base_url(key: &str, text: Option<&str>) -> Result<Option<String>, Failure> {
+fn base_url(key: &str, text: Option<&str>) -> Result<Option<String>, Fault> {
     let Some(text) = text.filter(|text| !text.is_empty()) else {
         return Ok(None);
     };
-    let url = text.parse::<hyper::Uri>().ok();
+    let url = text.parse::<http::Uri>().ok();
     let is_http = url.is_some_and(|url| matches!(url.scheme_str(), Some("http" | "https")));
     if !is_http || text.contains(['?', '#', '@']) {
-        return Err(Failure::usage(format!(
+        return Err(Fault::usage(format!(
             "{key}: the value must be a URL without credentials or a query"
         ))
         .help("write it as in https://host.example.org:4318"));

@@ -16,21 +16,11 @@ use wharfie_core::desired::Definition;
 use wharfie_host::{BoxedStream, Dialer, Engine};
 
 use crate::failure::{Failure, Message as Words};
-use crate::nodes::{ENGINE, PROTOCOL};
-use crate::routes::{self, Lines, Method, NoBody, Route, Upgrade};
-use crate::secrets::ProtectedProject;
-use crate::settings::listen::Token;
-use crate::{Fault, FaultKind, Info, Message, Node, Planned, Request};
-
-/// Encodes a text as one segment of a path, or as a value in a query (RFC 3986 section 2.1).
-#[must_use]
-pub fn percent_encode(text: &str) -> String {
-    let encode = |b: u8| match b.is_ascii_alphanumeric() || b"-_.~".contains(&b) {
-        true => char::from(b).to_string(),
-        false => format!("%{b:02X}"),
-    };
-    text.bytes().map(encode).collect()
-}
+use wharfie_api::nodes::{ENGINE, PROTOCOL};
+use wharfie_api::routes::{self, Lines, Method, NoBody, Route, Upgrade};
+use wharfie_api::secrets::ProtectedProject;
+use wharfie_api::{Fault, FaultKind, Info, Message, Node, Planned, Request};
+use wharfie_settings::listen::Token;
 
 /// A client for an agent. Each request opens a new connection.
 #[derive(Debug, Clone)]

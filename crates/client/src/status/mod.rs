@@ -7,15 +7,17 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
+use wharfie_api::counted;
+use wharfie_api::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding};
+use wharfie_api::routes;
+use wharfie_api::routes::Route;
+use wharfie_api::{Node, NodeState, StackInfo};
 use wharfie_core::desired::service_of;
 use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
 
+use crate::Client;
 use crate::failure::Failure;
-use crate::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding};
-use crate::routes;
-use crate::routes::Route;
-use crate::{Client, Node, NodeState, StackInfo};
 
 /// Most stacks whose failing containers are asked for their last lines.
 const MAX_EXPLAINED_STACKS: usize = 10;
@@ -269,12 +271,6 @@ async fn get_if_known<T: DeserializeOwned + Default>(
         Err(_) if !is_current => Ok(T::default()),
         answer => answer,
     }
-}
-
-/// A number with its noun: `1 node`, `2 nodes`.
-#[must_use]
-pub fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 /// The answer to "is all well": `All is well`, or the number of problems.

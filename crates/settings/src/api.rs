@@ -2,8 +2,9 @@
 
 use std::net::{Ipv6Addr, SocketAddr};
 
+use wharfie_api::Fault;
+
 use super::{Given, listen};
-use crate::failure::Failure;
 
 /// Default port of the REST API over HTTPS.
 pub const API_PORT: u16 = 7701;
@@ -20,7 +21,7 @@ pub struct ApiSettings {
 }
 
 impl ApiSettings {
-    pub(super) fn resolve(given: &Given) -> Result<Self, Failure> {
+    pub(super) fn resolve(given: &Given) -> Result<Self, Fault> {
         let everywhere = SocketAddr::new(Ipv6Addr::UNSPECIFIED.into(), API_PORT);
         let names = given.api_names.iter().flat_map(|names| names.split(','));
         let names: Vec<String> = names
@@ -32,10 +33,10 @@ impl ApiSettings {
                 .all(|c| c.is_ascii_alphanumeric() || "-.:*".contains(c))
         };
         if let Some(name) = names.iter().find(|name| !is_plain(name)) {
-            return Err(Failure::usage(format!(
-                "api-names: {name:?} is not a host name or address"
-            ))
-            .help("separate them by commas, as in prod.example.org,203.0.113.7"));
+            return Err(
+                Fault::usage(format!("api-names: {name:?} is not a host name or address"))
+                    .help("separate them by commas, as in prod.example.org,203.0.113.7"),
+            );
         }
         Ok(Self {
             listen: address("api-listen", given.api_listen.as_deref(), Some(everywhere))?,
@@ -49,12 +50,12 @@ fn address(
     key: &str,
     text: Option<&str>,
     default: Option<SocketAddr>,
-) -> Result<Option<SocketAddr>, Failure> {
+) -> Result<Option<SocketAddr>, Fault> {
     match text {
         None => Ok(default),
         Some("none") => Ok(None),
         Some(text) => listen::parse_address(text).map(Some).ok_or_else(|| {
-            Failure::usage(format!("{key}: {text:?} is not an address")).help(
+            Fault::usage(format!("{key}: {text:?} is not an address")).help(
                 "write ADDRESS:PORT, as in 0.0.0.0:7701; a port alone, for this host only; or none",
             )
         }),

@@ -20,7 +20,8 @@ impl Token {
     }
 
     /// The value of the header `Authorization`.
-    pub(crate) fn header(&self) -> String {
+    #[must_use]
+    pub fn header(&self) -> String {
         format!("Bearer {}", self.0)
     }
 

@@ -2,8 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
+use wharfie_api::Fault;
+
 use super::{FILE, Given, Start, default_socket, is_root};
-use crate::failure::Failure;
 
 /// Extension of the file beside the agent's socket which says that the boot hook has run.
 pub const PREPARED_MARKER: &str = "prepared";
@@ -24,7 +25,7 @@ pub struct BootSettings {
 }
 
 impl BootSettings {
-    pub(super) fn resolve(start: &Start, given: &Given) -> Result<Self, Failure> {
+    pub(super) fn resolve(start: &Start, given: &Given) -> Result<Self, Fault> {
         let flags = &start.flags;
         let is_asked = start.file.is_some()
             || flags.stacks_dir.is_some()
@@ -40,8 +41,8 @@ impl BootSettings {
         Ok(Self {
             enabled: !start.background && (is_asked || is_of_host()),
             stacks_dir: std::path::absolute(dir)
-                .map_err(|e| Failure::usage(format!("stacks-dir: {e}")))?,
-            dom0: dom0.map_err(|why| Failure::usage(format!("dom0: {why}")))?,
+                .map_err(|e| Fault::usage(format!("stacks-dir: {e}")))?,
+            dom0: dom0.map_err(|why| Fault::usage(format!("dom0: {why}")))?,
         })
     }
 }

@@ -3,8 +3,9 @@
 use std::net::{Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use wharfie_api::Fault;
+
 use super::{Given, duration};
-use crate::failure::Failure;
 
 /// Default UDP port for traffic between nodes.
 const DEFAULT_PORT: u16 = 7700;
@@ -28,7 +29,7 @@ pub struct ClusterSettings {
 
 impl ClusterSettings {
     /// Parses and checks the settings, and fills in defaults.
-    pub fn resolve(given: &Given) -> Result<Self, Failure> {
+    pub fn resolve(given: &Given) -> Result<Self, Fault> {
         let listen = match &given.cluster_listen {
             None => (Ipv6Addr::UNSPECIFIED, DEFAULT_PORT).into(),
             Some(text) => parse_address("cluster-listen", text)?,
@@ -50,7 +51,7 @@ impl ClusterSettings {
                 Duration::from_millis(millis.unsigned_abs())
             }
             Some((text, _)) => {
-                return Err(Failure::usage(format!(
+                return Err(Fault::usage(format!(
                     "cluster-failure-timeout: {text:?} is not a duration of at least \
                      {MIN_FAILURE_TIMEOUT_MS}ms"
                 ))
@@ -67,9 +68,9 @@ impl ClusterSettings {
     }
 }
 
-fn parse_address(key: &str, text: &str) -> Result<SocketAddr, Failure> {
+fn parse_address(key: &str, text: &str) -> Result<SocketAddr, Fault> {
     text.parse().map_err(|_| {
-        Failure::usage(format!("{key}: {text:?} is not an address with a port"))
+        Fault::usage(format!("{key}: {text:?} is not an address with a port"))
             .help("write it as in 192.168.1.2:7700, or [fd00::2]:7700")
     })
 }

@@ -3,6 +3,7 @@
 use std::io;
 use std::process::ExitCode;
 
+use wharfie_api::{Fault, FaultKind};
 use wharfie_compose::Faults;
 
 /// Why a command failed.
@@ -50,6 +51,11 @@ impl Failure {
     /// A [`Failure::Usage`] without advice.
     pub fn usage(what: impl Into<String>) -> Self {
         Self::Usage(Message::new(what))
+    }
+
+    /// The failure of a request to a node or an Engine that does not answer.
+    pub fn unreachable(what: impl Into<String>) -> Self {
+        Self::NoEngine(Message::new(what))
     }
 
     /// Adds advice to a failure that has a single message. Leaves the others unchanged.
@@ -181,34 +187,46 @@ impl From<rustix::io::Errno> for Failure {
     }
 }
 
-impl From<wharfie_cluster::Error> for Failure {
-    fn from(error: wharfie_cluster::Error) -> Self {
-        Self::Failed(Message {
-            what: error.to_string(),
-            help: error.help().map(str::to_owned),
-        })
+impl From<wharfie_host::Error> for Failure {
+    fn from(error: wharfie_host::Error) -> Self {
+        let (what, help) = error.message_and_advice();
+        if error.is_engine_lost() {
+            return Self::NoEngine(Message { what, help });
+        }
+        Self::Failed(Message { what, help })
     }
 }
 
-impl From<wharfie_host::Error> for Failure {
-    fn from(error: wharfie_host::Error) -> Self {
-        use wharfie_host::Error;
-        let text = error.to_string();
-        // Messages of the host crate have their advice after the last semicolon.
-        let (what, help) = match text.rsplit_once("; ") {
-            Some((what, help)) if !matches!(error, Error::Refused { .. } | Error::Build(_)) => {
-                (what, Some(help))
-            }
-            _ => (text.as_str(), None),
+impl From<Failure> for Fault {
+    fn from(failure: Failure) -> Self {
+        let (kind, message) = match failure {
+            Failure::NoEngine(message) => (FaultKind::Engine, message),
+            Failure::Usage(message) => (FaultKind::Usage, message),
+            Failure::Failed(message)
+            | Failure::TimedOut(message)
+            | Failure::Interrupted(message) => (FaultKind::Failed, message),
+            Failure::NoAgent => (FaultKind::Engine, no_agent()),
+            other => (FaultKind::Failed, Message::new(other.text())),
         };
+        Self {
+            kind,
+            what: message.what,
+            help: message.help,
+            path: None,
+        }
+    }
+}
+
+impl From<Fault> for Failure {
+    fn from(fault: Fault) -> Self {
         let message = Message {
-            what: what.to_owned(),
-            help: help.map(str::to_owned),
+            what: fault.what,
+            help: fault.help,
         };
-        match error {
-            Error::Gone { .. } => Self::NoEngine(message),
-            e if e.is_engine_away() => Self::NoEngine(message),
-            _ => Self::Failed(message),
+        match fault.kind {
+            FaultKind::Failed => Self::Failed(message),
+            FaultKind::Usage => Self::Usage(message),
+            FaultKind::Engine => Self::NoEngine(message),
         }
     }
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use instant_acme::{
-    Account, AuthorizationStatus, CertificateIdentifier, ChallengeType, Error, Identifier,
-    KeyAuthorization, NewOrder, OrderStatus, Problem, RetryPolicy,
+    Account, AuthorizationStatus, CertificateIdentifier, ChallengeStatus, ChallengeType, Error,
+    Identifier, KeyAuthorization, NewOrder, OrderStatus, Problem, RetryPolicy,
 };
 use rcgen::{CertificateParams, CustomExtension, DistinguishedName, KeyPair};
 use tracing::info;
@@ -20,7 +20,8 @@ const AUTHORITY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(12
 /// Why there is no certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum OrderError {
-    /// The authority did not answer, or this node cannot store the order. It is continued soon.
+    /// The authority did not answer or wants another attempt, or this node cannot store the order. It is
+    /// continued soon.
     #[error("{0}")]
     Delayed(String),
     /// The authority does not know the account any more. The next attempt creates one.
@@ -31,15 +32,20 @@ pub(super) enum OrderError {
     Refused(String),
 }
 
-fn is_about_account(problem: &Problem) -> bool {
+/// Whether a problem has one of the types of RFC 8555 section 6.7.
+fn has_type(problem: &Problem, name: &str) -> bool {
     let kind = problem.r#type.as_deref();
-    kind.is_some_and(|kind| kind.ends_with(":accountDoesNotExist"))
+    kind.and_then(|kind| kind.rsplit(':').next()) == Some(name)
 }
 
 impl From<Error> for OrderError {
     fn from(error: Error) -> Self {
         match error {
-            Error::Api(problem) if is_about_account(&problem) => Self::NoAccount,
+            Error::Api(problem) if has_type(&problem, "accountDoesNotExist") => Self::NoAccount,
+            // An authority may reject any nonce (RFC 8555 section 6.5), and the library tries only three.
+            Error::Api(problem) if has_type(&problem, "badNonce") => Self::Delayed(
+                "the certificate authority rejected several nonces in a row".to_owned(),
+            ),
             Error::Api(problem) => {
                 let detail = problem.detail.clone().or_else(|| problem.r#type.clone());
                 let more = problem.subproblems.iter().filter_map(|p| p.detail.clone());
@@ -64,6 +70,15 @@ impl From<rcgen::Error> for OrderError {
 impl From<AgentError> for OrderError {
     fn from(failure: AgentError) -> Self {
         Self::Delayed(failure.text())
+    }
+}
+
+/// The answer to a request that may be refused. A delay stays an error, so that no second order replaces a valid one.
+fn unless_refused<T>(answer: Result<T, Error>) -> Result<Option<T>, OrderError> {
+    match answer.map_err(OrderError::from) {
+        Ok(value) => Ok(Some(value)),
+        Err(delay @ OrderError::Delayed(_)) => Err(delay),
+        Err(_) => Ok(None),
     }
 }
 
@@ -104,7 +119,7 @@ impl CertificateManager {
         }
         let mut begun = match order.url.is_empty() {
             true => None,
-            false => account.order(order.url.clone()).await.ok(),
+            false => unless_refused(account.order(order.url.clone()).await)?,
         };
         if let Some(known) = &mut begun
             && known.state().status == OrderStatus::Invalid
@@ -119,7 +134,7 @@ impl CertificateManager {
                 let renewed = match replaces {
                     Some(id) => {
                         let renewal = NewOrder::new(&identifiers).replaces(id);
-                        account.new_order(&renewal).await.ok()
+                        unless_refused(account.new_order(&renewal).await)?
                     }
                     None => None,
                 };
@@ -185,7 +200,10 @@ impl CertificateManager {
             if authorization.status == AuthorizationStatus::Valid {
                 continue;
             }
-            if let Some(mut challenge) = authorization.challenge(wanted.clone()) {
+            // An earlier attempt may have started the validation.
+            if let Some(mut challenge) = authorization.challenge(wanted.clone())
+                && challenge.status == ChallengeStatus::Pending
+            {
                 challenge.set_ready().await?;
             }
         }
@@ -220,5 +238,28 @@ impl CertificateManager {
             self.await_answers(name, challenge).await;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn problem(name: &str) -> Error {
+        let kind = format!("urn:ietf:params:acme:error:{name}");
+        let problem = serde_json::json!({"type": kind, "detail": "no"});
+        Error::Api(serde_json::from_value(problem).unwrap())
+    }
+
+    #[test]
+    fn a_rejected_nonce_delays_an_order_and_does_not_end_it() {
+        let delayed = OrderError::from(problem("badNonce"));
+        assert!(matches!(delayed, OrderError::Delayed(_)), "{delayed:?}");
+        assert_eq!(unless_refused::<()>(Err(problem("badNonce"))), Err(delayed));
+        let refused = OrderError::from(problem("unauthorized"));
+        assert_eq!(refused, OrderError::Refused("no".to_owned()));
+        assert_eq!(unless_refused::<()>(Err(problem("malformed"))), Ok(None));
+        let unknown = OrderError::from(problem("accountDoesNotExist"));
+        assert_eq!(unknown, OrderError::NoAccount);
     }
 }

@@ -105,6 +105,7 @@ impl StackManager {
             warn!("{}", e.text());
         }
         self.context.announce_all_ledgers();
+        self.secrets.notify_changed();
         let keys = names.into_iter().map(|name| STACK.key(name));
         self.read_changed(keys.collect());
         self.context.notify.repair_stacks();

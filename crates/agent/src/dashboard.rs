@@ -15,7 +15,7 @@ use wharfie_client::{Client, Remote};
 use wharfie_dashboard::Credentials;
 use wharfie_host::{BoxedStream, Dialer};
 
-use crate::Agent;
+use crate::agent::Agent;
 use crate::error::AgentError;
 use crate::handler::Origin;
 use crate::nodes::PIPE_BYTES;

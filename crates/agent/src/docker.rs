@@ -25,7 +25,7 @@ use crate::context::Context;
 use crate::error::AgentError;
 use crate::handler::ActiveRequest;
 use crate::nodes::proxy::{forward_request, serve_as};
-use crate::{accept, http};
+use crate::{accept, socket};
 
 /// Name of the socket, in the directory of the agent's own.
 const SOCKET_NAME: &str = "docker.sock";
@@ -216,7 +216,7 @@ impl DockerSocket {
                 path.display()
             );
         }
-        let listener = match http::bind(&path, settings.socket_group.as_deref()).await {
+        let listener = match socket::bind(&path, settings.socket_group.as_deref()).await {
             Ok(listener) => listener,
             Err(failure) => {
                 return warn!(
@@ -255,7 +255,7 @@ impl DockerSocket {
         }
         match new.socket_group == old.socket_group {
             true => Ok(()),
-            false => http::set_group(path, new.socket_group.as_deref()),
+            false => socket::set_group(path, new.socket_group.as_deref()),
         }
     }
 

@@ -1,7 +1,5 @@
-//! The agent's socket, and the routes of its API. The permissions of the socket decide who may use it.
+//! The router of the agent's API, and the routes that concern the agent as a whole.
 
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,81 +10,24 @@ use axum::response::{IntoResponse, Response};
 use axum::{Extension, Router};
 use futures_util::{Stream, StreamExt};
 use hyper::body::Body as _;
-use tokio::net::{UnixListener, UnixStream};
 use wharfie_access::Caller;
 use wharfie_api::nodes::{AGENT, ENGINE};
 use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, RotateKeys};
 use wharfie_api::{Info, Node};
 
+use crate::agent::Agent;
 use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, reply};
 use crate::json::Json;
 use crate::nodes::proxy;
 use crate::{
-    Agent, guards, images, ingress, lan, members, network, secrets, stacks, templates, volumes,
-    zone,
+    guards, images, ingress, lan, members, network, secrets, stacks, templates, volumes, zone,
 };
 
 /// Longest pause within a request body.
 const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// Creates the socket, and its directory if necessary. Replaces a socket on which no agent listens.
-pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, AgentError> {
-    let failed = |what: &str, e: std::io::Error| {
-        AgentError::failed(format!("cannot {what} {}: {e}", path.display()))
-            .help("choose another path with --socket, or run as root")
-    };
-    if let Some(dir) = path.parent().filter(|d| !d.as_os_str().is_empty()) {
-        crate::runtime_dir::create(dir).map_err(|e| failed("create the directory of", e))?;
-    }
-    if path.exists() {
-        if UnixStream::connect(path).await.is_ok() {
-            return Err(
-                AgentError::failed(format!("another agent listens on {}", path.display()))
-                    .help("stop it, or choose another path with --socket"),
-            );
-        }
-        std::fs::remove_file(path).map_err(|e| failed("replace", e))?;
-    }
-    let listener = UnixListener::bind(path).map_err(|e| failed("listen on", e))?;
-    let set = std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660));
-    set.map_err(|e| failed("set the permissions of", e))?;
-    // Without the setting, the directory determines the group.
-    if group.is_some() {
-        set_group(path, group)?;
-    }
-    Ok(listener)
-}
-
-/// Sets the group of the socket. None for the agent's own group, which revokes the access of the previous
-/// one.
-pub(crate) fn set_group(path: &Path, group: Option<&str>) -> Result<(), AgentError> {
-    let own = rustix::process::getegid().as_raw();
-    let id = group.map_or(Ok(own), group_id)?;
-    let group = group.unwrap_or("of the agent");
-    std::os::unix::fs::chown(path, None, Some(id)).map_err(|e| {
-        AgentError::failed(format!(
-            "cannot give {} to group {group}: {e}",
-            path.display()
-        ))
-    })
-}
-
-/// The id of a group, from `/etc/group`.
-fn group_id(group: &str) -> Result<u32, AgentError> {
-    if let Ok(id) = group.parse() {
-        return Ok(id);
-    }
-    let file = std::fs::read_to_string("/etc/group").unwrap_or_default();
-    let line = file.lines().find(|l| l.split(':').next() == Some(group));
-    let id = line.and_then(|l| l.split(':').nth(2)?.parse().ok());
-    id.ok_or_else(|| {
-        AgentError::invalid(format!("socket-group: there is no group {group:?}"))
-            .help("`groupadd` creates one")
-    })
-}
 
 /// The routes.
 pub(crate) fn router(agent: Arc<Agent>) -> Router {
@@ -233,7 +174,6 @@ async fn connect_service(
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
 
     use super::*;
 
@@ -247,20 +187,5 @@ mod tests {
         );
         let error = read.await.unwrap_err().to_string();
         assert!(error.contains("timed out waiting for the rest"), "{error}");
-    }
-
-    #[test]
-    fn a_group_that_is_no_longer_set_loses_access() {
-        let root = rustix::process::geteuid().is_root();
-        let missing = (!root).then_some("giving a file to another group needs root");
-        if !wharfie_lab::prerequisites::ready_if(missing) {
-            return;
-        }
-        let socket = tempfile::NamedTempFile::new().unwrap();
-        let group = || std::fs::metadata(socket.path()).unwrap().gid();
-        set_group(socket.path(), Some("4711")).unwrap();
-        assert_eq!(group(), 4711);
-        set_group(socket.path(), None).unwrap();
-        assert_eq!(group(), rustix::process::getegid().as_raw());
     }
 }

@@ -1,22 +1,10 @@
 //! The agent: keeps the containers of its node as they are desired, together with the other nodes.
 //!
-//! Each part owns its state and depends only on those below it:
-//!
-//! ```text
-//! http, members, dockermod, dashboard ─▶ rest, access, docker    what clients ask for; the check of each call, logins, Docker's API
-//! observe    the Engine's events and the node's report      volumes    moves of local volumes
-//! metrics    metrics, discovery of targets, export of traces
-//! jobs       schedules, runs and notifications
-//! stacks     requests, reconcile loops, placement, rollouts
-//! ingress ─▶ secrets, zone, network      the HTTP proxy and its certificates      secrets ─▶ identity    tokens of tasks
-//! lan ─▶ zone ─▶ network      LAN addresses, DNS zone, overlay networks      images      boot    stack files, dom0
-//! context    store, settings, nodes, Engine, cached state, notifications
-//! nodes      the other nodes, and streams to them      handler, json    parts of HTTP handlers      detached    other processes
-//! traces     spans      supervisor    owns the loops      executors    threads, their lag, the watchdog
-//! ```
+//! Each part owns its state and uses only parts below it: ARCHITECTURE.md lists them, and the test `layers` checks that.
 
 mod accept;
 mod access;
+mod agent;
 mod boot;
 mod context;
 mod dashboard;
@@ -46,6 +34,7 @@ mod observe;
 mod rest;
 mod runtime_dir;
 mod secrets;
+mod socket;
 mod stacks;
 mod supervisor;
 mod templates;
@@ -59,7 +48,6 @@ mod volumes;
 mod zone;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -73,6 +61,7 @@ use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store};
 use wharfie_settings::{Settings, Start};
 
 use crate::access::AccessManager;
+use crate::agent::Agent;
 use crate::context::Context;
 use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
@@ -97,36 +86,6 @@ use crate::zone::ZoneManager;
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time that another agent has to release the store.
 const TAKE_OVER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// A running agent.
-pub(crate) struct Agent {
-    start: Start,
-    context: Arc<Context>,
-    networks: Arc<NetworkManager>,
-    zone: Arc<ZoneManager>,
-    lan: Arc<LanManager>,
-    images: Arc<ImageManager>,
-    ingress: Arc<IngressManager>,
-    stacks: Arc<StackManager>,
-    jobs: Arc<JobManager>,
-    volumes: Arc<VolumeManager>,
-    metrics: Arc<MetricsManager>,
-    access: Arc<AccessManager>,
-    rest: Arc<Rest>,
-    log: log::Log,
-    /// The cluster. Tests may connect agents in another way.
-    cluster: Option<Arc<Cluster>>,
-    /// Listener for DockerMod's protocol.
-    dockermod: DockermodListener,
-    /// Docker's API, for all of its listeners.
-    docker: axum::Router,
-    /// Socket for Docker's API.
-    docker_socket: docker::DockerSocket,
-    /// Signalled when a client stops the agent.
-    end: Notify,
-    /// Held while the settings are reloaded.
-    reloading: Mutex<()>,
-}
 
 impl Agent {
     /// Starts all parts of the agent, and returns it with its REST API. Must be called in a Tokio runtime.
@@ -228,109 +187,6 @@ impl Agent {
         loops.spawn("the node's report", observer.run(report));
         Ok((agent, api))
     }
-
-    /// The nodes.
-    #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn nodes(&self) -> &Arc<Nodes> {
-        &self.context.nodes
-    }
-
-    /// Reloads the settings, and returns the names of those that changed.
-    async fn reload(&self) -> Result<Vec<String>, AgentError> {
-        let _one = self.reloading.lock().await;
-        let new = self.start.settings()?;
-        let old = self.context.settings.borrow().clone();
-        if new.state_dir != old.state_dir {
-            return Err(AgentError::invalid(format!(
-                "state-dir: a running agent cannot move its state from {}",
-                old.state_dir.display()
-            ))
-            .help("stop the agent, move the directory, and start it again"));
-        }
-        let mut changed = Vec::new();
-        let mut note = |name: &str, differs: bool| {
-            if differs {
-                changed.push(name.to_owned());
-            }
-        };
-        note("engine", new.engine != old.engine);
-        note("stacks-dir", new.boot.stacks_dir != old.boot.stacks_dir);
-        note("dom0", new.boot.dom0 != old.boot.dom0);
-        note("log-level", new.log_level != old.log_level);
-        note("log-format", new.log_format != old.log_format);
-        note("resync", new.resync != old.resync);
-        note("backoff-first", new.backoff.first != old.backoff.first);
-        note("backoff-most", new.backoff.most != old.backoff.most);
-        note("stable-after", new.backoff.stable != old.backoff.stable);
-        note("history", new.history != old.history);
-        note("idle-exit", new.idle_exit != old.idle_exit);
-        note(
-            "traces-endpoint",
-            new.traces_endpoint != old.traces_endpoint,
-        );
-        note(
-            "identity-issuer",
-            new.identity_issuer != old.identity_issuer,
-        );
-        note("network-pool", new.network.pools != old.network.pools);
-        note("network-prefix", new.network.prefix != old.network.prefix);
-        note(
-            "network-address",
-            new.network.address != old.network.address,
-        );
-        note(
-            "network-encrypt",
-            new.network.encrypt != old.network.encrypt,
-        );
-        note(
-            "network-private",
-            new.network.private != old.network.private,
-        );
-        note(
-            "network-key-lifetime",
-            new.network.key_lifetime != old.network.key_lifetime,
-        );
-        note(
-            "dockermod-listen",
-            new.dockermod_listen != old.dockermod_listen,
-        );
-        note(
-            "dockermod-token",
-            new.dockermod_token != old.dockermod_token,
-        );
-        note(
-            "node-name and cluster-… (after a restart of the agent)",
-            new.cluster != old.cluster,
-        );
-        note("api-listen, docker-listen or api-names", new.api != old.api);
-        note("socket-group", new.socket_group != old.socket_group);
-        self.docker_socket.reload(&old, &new)?;
-        if new.socket_group != old.socket_group {
-            http::set_group(&new.socket, new.socket_group.as_deref())?;
-        }
-        self.open_dockermod(&new).await?;
-        self.log.apply(new.log_level, new.log_format);
-        kinds::limit_history(&self.context.replica, new.history);
-        self.context.settings.send_replace(new);
-        self.context.notify.repair_stacks();
-        // The report says which encryption this node demands.
-        self.context.notify.report();
-        self.context.notify.planes();
-        info!(?changed, "settings reloaded");
-        Ok(changed)
-    }
-}
-
-impl Agent {
-    /// Listens for DockerMod's protocol as the settings say.
-    async fn open_dockermod(&self, settings: &Settings) -> Result<(), AgentError> {
-        let (listen, token) = (settings.dockermod_listen, guards::token(settings)?);
-        guards::warn(&self.start, settings);
-        let engine = self.context.engine().ok();
-        self.dockermod
-            .configure(listen, token, engine.as_ref())
-            .await
-    }
 }
 
 /// Runs an agent until a signal or a client stops it.
@@ -375,7 +231,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     let replica = Arc::new(Replica::open(store, NodeId::NONE, time)?);
     replica.keep_unstored(kinds::ACCESS.name);
     kinds::limit_history(&replica, settings.history);
-    let listener = http::bind(&socket, settings.socket_group.as_deref()).await?;
+    let listener = socket::bind(&socket, settings.socket_group.as_deref()).await?;
     boot::start_dom0(&settings).await;
     let streams = Arc::new(IncomingConnections::default());
     let config = cluster_config(&settings);
@@ -473,37 +329,6 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     };
     let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, drained).await;
     reason.map(drop).map_err(crashed)
-}
-
-impl Agent {
-    /// Returns when the agent has had nothing to do for as long as `idle-exit` says.
-    async fn idle(&self) {
-        let tick = Duration::from_millis(500);
-        let mut idle = Duration::ZERO;
-        loop {
-            let Some(limit) = self.context.settings.borrow().idle_exit else {
-                // The settings may change.
-                tokio::time::sleep(Duration::from_secs(5)).await;
-                continue;
-            };
-            tokio::time::sleep(tick).await;
-            // Agents of a cluster keep running.
-            let others = self.cluster.as_ref().is_some_and(|c| c.mesh().is_some());
-            if others
-                || self.context.active_requests.load(Ordering::SeqCst) > 0
-                || !self.stacks.is_idle()
-                || self.dockermod.is_open()
-                || self.access.has_listeners()
-            {
-                idle = Duration::ZERO;
-                continue;
-            }
-            idle += tick;
-            if idle >= Duration::from_millis(limit) {
-                return;
-            }
-        }
-    }
 }
 
 /// Stops an agent that a command started in the background, since this one replaces it.

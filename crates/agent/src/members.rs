@@ -12,7 +12,7 @@ use wharfie_api::{JoinRequest, Joined, Labels, TokenReply, TokenRequest};
 use wharfie_cluster::transport::BindError;
 use wharfie_cluster::{Cluster, ClusterError, NodeId, Token};
 
-use crate::Agent;
+use crate::agent::Agent;
 use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::error_response;

@@ -16,9 +16,10 @@ use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 use wharfie_settings::Given;
 
+use crate::agent::Agent;
 use crate::error::AgentError;
 use crate::nodes::{Nodes, Peers, SingleNode};
-use crate::{Agent, Start, accept, http, log};
+use crate::{Start, accept, log, socket};
 pub use engine::FakeEngine;
 
 /// In-memory network between agents.
@@ -201,7 +202,7 @@ impl Cluster {
             .unwrap();
             let nodes = Arc::downgrade(agent.nodes());
             net.agents.lock().unwrap().insert(id, nodes);
-            let listener = http::bind(&socket, None).await.unwrap();
+            let listener = socket::bind(&socket, None).await.unwrap();
             let idle = accept::LOCAL_IDLE_TIMEOUT;
             tokio::spawn(accept::serve_local(listener, router, idle, Arc::default()));
             members.push(Member {

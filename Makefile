@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock sim bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -54,6 +54,7 @@ test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 	@scripts/prerequisites nodes
 	$(CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
 
+test-packages: ARCHS ?= amd64 arm64
 test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation
 	@scripts/prerequisites test-packages
 	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
@@ -84,6 +85,9 @@ sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for 
 	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES))
 	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --jobs --seeds $(SEEDS)
 
+fuzz: ## run every fuzz target for a minute (FUZZ="--seconds 300 load" for longer, or only some)
+	@scripts/fuzz $(FUZZ)
+
 docs: ## write the documents that are generated from the code
 	WHARFIE_WRITE_DOCS=1 $(CARGO) test --locked --workspace --lib the_document
 	WHARFIE_UPDATE=1 $(CARGO) test --locked --workspace --test help every_command_has_its_help
@@ -106,7 +110,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
 
-package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS=amd64 PROFILE=release is quicker)
+package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package
 	@scripts/package $(ARCHS)
 

@@ -1,0 +1,186 @@
+//! Crates, and the modules of the largest ones, use only what stands below them. So there are no circles.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The modules of `agent`, from the top to the bottom.
+const AGENT: &str = "
+    http dashboard members agent
+    metrics templates dockermod jobs observe rest volumes
+    access stacks ingress lan zone images network secrets
+    boot docker forward identity volume_ties
+    context accept nodes
+    handler guards json log socket detached http_client runtime_dir executors supervisor traces kinds error";
+
+/// Modules that only tests use. They may use all others.
+const OF_TESTS: [&str; 2] = ["testing", "tests"];
+
+/// What each crate or module uses.
+type Uses = BTreeMap<String, BTreeSet<String>>;
+
+fn crates() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+}
+
+fn stem(path: &Path) -> String {
+    path.file_stem().unwrap().to_str().unwrap().to_owned()
+}
+
+/// Says where the uses contradict an order, which begins at the top.
+fn violations(order: &[&str], uses: &Uses) -> Vec<String> {
+    let position = |name: &str| order.iter().position(|listed| *listed == name);
+    let gone = order.iter().filter(|name| !uses.contains_key(**name));
+    let mut found: Vec<String> = gone.map(|name| format!("{name} does not exist")).collect();
+    for (user, used) in uses {
+        if position(user).is_none() {
+            found.push(format!("{user} has no place in the order"));
+        }
+        let above = used.iter().filter(|used| position(used) < position(user));
+        found.extend(above.map(|used| format!("{user} uses {used}, which is not below it")));
+    }
+    found
+}
+
+fn first_name(path: &str) -> &str {
+    let path = path.trim_start();
+    let end = path.find(|c: char| !c.is_alphanumeric() && c != '_');
+    &path[..end.unwrap_or(path.len())]
+}
+
+/// The first name of a path, or of each path in a group: `a` and `d` for `{a::{b, c}, d}`.
+fn first_names(tree: &str) -> Vec<&str> {
+    if !tree.starts_with('{') {
+        return vec![first_name(tree)];
+    }
+    let (mut names, mut depth) = (Vec::new(), 0);
+    for (at, c) in tree.char_indices() {
+        match c {
+            '{' => depth += 1,
+            '}' if depth == 1 => break,
+            '}' => depth -= 1,
+            _ => {}
+        }
+        if depth == 1 && matches!(c, '{' | ',') {
+            names.push(first_name(&tree[at + 1..]));
+        }
+    }
+    names.retain(|name| !name.is_empty());
+    names
+}
+
+/// The names at the root of its crate that a file refers to, outside of comments and tests. The file's module is `depth`
+/// levels below the root.
+fn names_in(text: &str, depth: usize) -> BTreeSet<String> {
+    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
+    let lines = code
+        .lines()
+        .filter(|line| !line.trim_start().starts_with("//"));
+    let code = lines.collect::<Vec<_>>().join("\n");
+    let code = code.replace(&"super::".repeat(depth), "crate::");
+    let paths = code.split("crate::").skip(1);
+    paths.flat_map(first_names).map(str::to_owned).collect()
+}
+
+/// The same for a module: one file, or a directory.
+fn names_in_module(path: &Path, depth: usize) -> BTreeSet<String> {
+    if path.is_dir() {
+        let inner = entries(path).filter(|inner| stem(inner) != "tests");
+        let depth_of = |inner: &Path| depth + usize::from(stem(inner) != "mod");
+        return inner
+            .flat_map(|inner| names_in_module(&inner, depth_of(&inner)))
+            .collect();
+    }
+    if path.extension().is_none_or(|extension| extension != "rs") {
+        return BTreeSet::new();
+    }
+    names_in(&fs::read_to_string(path).unwrap(), depth)
+}
+
+/// What the modules of a crate use. A name that its root exports again counts as the module that it is from.
+fn uses_of_modules(name: &str) -> Uses {
+    let source = crates().join(name).join("src");
+    let root = fs::read_to_string(source.join("lib.rs")).unwrap();
+    let mut exported = BTreeMap::new();
+    for export in root.split("\npub use ").skip(1) {
+        let (module, names) = export.split_once("::").unwrap();
+        exported.extend(first_names(names).into_iter().map(|name| (name, module)));
+    }
+    let mut uses = Uses::new();
+    for path in entries(&source) {
+        let module = stem(&path);
+        if module == "lib" || OF_TESTS.contains(&module.as_str()) {
+            continue;
+        }
+        let names = names_in_module(&path, 1);
+        let used = names
+            .iter()
+            .map(|n| exported.get(n.as_str()).copied().unwrap_or(n));
+        let used = used.filter(|used| *used != module).map(str::to_owned);
+        uses.entry(module.clone()).or_default().extend(used);
+    }
+    uses
+}
+
+#[track_caller]
+fn assert_layered(order: &[&str], uses: &Uses) {
+    let found = violations(order, uses);
+    assert!(found.is_empty(), "{}", found.join("\n"));
+}
+
+#[test]
+fn crates_use_only_those_below_them_in_the_architecture() {
+    let manual = fs::read_to_string(crates().join("../ARCHITECTURE.md")).unwrap();
+    let section = manual.split("\n## ").find(|s| s.starts_with("Crates"));
+    let rows = section
+        .unwrap()
+        .lines()
+        .filter_map(|l| l.strip_prefix("| `"));
+    let order: Vec<&str> = rows.map(first_name).collect();
+    let mut uses = Uses::new();
+    for dir in entries(&crates()) {
+        let manifest = fs::read_to_string(dir.join("Cargo.toml")).unwrap();
+        let section = manifest
+            .split("\n[")
+            .find(|s| s.starts_with("dependencies]"));
+        let own = section
+            .unwrap()
+            .lines()
+            .filter_map(|l| l.strip_prefix("wharfie-"));
+        uses.insert(stem(&dir), own.map(|l| first_name(l).to_owned()).collect());
+    }
+    assert_layered(&order, &uses);
+    assert_eq!(
+        uses["api"],
+        ["access", "compose", "core"].map(str::to_owned).into()
+    );
+}
+
+#[test]
+fn modules_of_the_agent_use_only_those_below_them() {
+    let order: Vec<&str> = AGENT.split_whitespace().collect();
+    assert_layered(&order, &uses_of_modules("agent"));
+}
+
+#[test]
+fn every_form_of_an_import_is_noticed() {
+    let file = "use crate::{a::{x, y}, b};\nuse super::super::c::z;\nuse super::own;\n// crate::comment\nfn f() { crate::d::g() }";
+    assert_eq!(
+        names_in(file, 2),
+        ["a", "b", "c", "d"].map(str::to_owned).into()
+    );
+    let uses_of = |user: &str, used: &str| (user.to_owned(), [used.to_owned()].into());
+    let circle = [uses_of("top", "bottom"), uses_of("bottom", "top")].into();
+    assert_eq!(
+        violations(&["top", "bottom"], &circle),
+        ["bottom uses top, which is not below it"]
+    );
+}

@@ -75,6 +75,15 @@ impl Space {
         command
     }
 
+    /// All addresses but the link-local ones, which the kernel adds and verifies in its own time.
+    pub(crate) fn configured_addresses(&self) -> String {
+        let listed = self.ip("-o addr show");
+        let lines = listed
+            .lines()
+            .filter(|line| !line.contains(" inet6 fe80::"));
+        lines.map(|line| format!("{line}\n")).collect()
+    }
+
     pub(crate) fn ip(&self, arguments: &str) -> String {
         run(self.command("ip").args(arguments.split_whitespace()))
     }

@@ -47,7 +47,7 @@ fn only_our_addresses_are_changed() {
     let (host, client) = (lan.host(), lan.host());
     host.space.ip("addr add 192.0.2.50/32 dev eth0");
     host.space.ip("addr add 2001:db8::50/128 dev eth0 nodad");
-    let before = host.space.ip("addr show") + &host.space.ip("-6 route");
+    let before = host.space.configured_addresses() + &host.space.ip("-6 route");
     let mut addresses = LanAddresses::open(&host.space.namespace()).unwrap();
     let changes = addresses.apply(&on("eth0", &OURS)).unwrap();
     assert_eq!(changes.added, OURS.map(ip), "{changes:?}");
@@ -108,7 +108,7 @@ fn only_our_addresses_are_changed() {
     addresses.apply(&on("eth0", &OURS)).unwrap();
     assert_eq!(addresses.remove_all().unwrap(), OURS.map(ip));
     assert_eq!(
-        host.space.ip("addr show") + &host.space.ip("-6 route"),
+        host.space.configured_addresses() + &host.space.ip("-6 route"),
         before
     );
 }

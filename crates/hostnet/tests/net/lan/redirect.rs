@@ -479,7 +479,7 @@ fn invalid_input_is_refused_and_purge_leaves_nothing() {
         .unwrap()
         .remove_all()
         .unwrap();
-    let state = |host: &Host| host.space.nft("list ruleset") + &host.space.ip("addr show");
+    let state = |host: &Host| host.space.nft("list ruleset") + &host.space.configured_addresses();
     let before = state(host);
     let mut wrong = to(&[t1]);
     wrong.addresses[0].tasks = vec![t1.address6()];

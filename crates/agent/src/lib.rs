@@ -57,7 +57,7 @@ use tracing::{error, info, warn};
 use wharfie_api::Fault;
 use wharfie_api::routes;
 use wharfie_cluster::swim::Timing;
-use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store};
+use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store, now_millis};
 use wharfie_settings::{Settings, Start};
 
 use crate::access::AccessManager;
@@ -227,7 +227,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     }
     let store = open(&settings.state_dir).await?;
     let socket = settings.socket.clone();
-    let time = u64::try_from(context::now()).unwrap_or(0);
+    let time = now_millis();
     let replica = Arc::new(Replica::open(store, NodeId::NONE, time)?);
     replica.keep_unstored(kinds::ACCESS.name);
     kinds::limit_history(&replica, settings.history);

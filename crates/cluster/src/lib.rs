@@ -27,7 +27,7 @@ pub mod wire;
 /// again, with everything it calls. That took half of the program's build time.
 use async_recursion::async_recursion as compiled_here;
 
-pub use clock::{Clock, MAX_AHEAD_MS, Stamp};
+pub use clock::{Clock, MAX_AHEAD_MS, Stamp, now_millis};
 pub use cluster::{Cluster, ClusterError, Config, Node, Place, State, open_store};
 pub use id::{NodeId, NotAnId};
 pub use identity::Identity;

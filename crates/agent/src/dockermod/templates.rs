@@ -5,8 +5,9 @@ use std::sync::Arc;
 use serde_json::{Map, Value};
 use wharfie_api::TemplateInfo;
 use wharfie_api::template;
-use wharfie_cluster::{Record, Replica};
+use wharfie_cluster::{Record, Replica, now_millis};
 
+use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::TEMPLATE;
 use crate::nodes::Nodes;
@@ -29,7 +30,7 @@ impl Templates {
     /// # Errors
     /// The store cannot be read.
     pub(crate) async fn list(&self) -> Result<Vec<TemplateInfo>, AgentError> {
-        let list = self.with(|replica| replica.list(TEMPLATE.name)).await?;
+        let list = with_replica(&self.replica, |replica| replica.list(TEMPLATE.name)).await?;
         Ok(list.into_iter().map(|record| info(&record)).collect())
     }
 
@@ -39,7 +40,7 @@ impl Templates {
     /// The store cannot be read.
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Map<String, Value>>, AgentError> {
         let name = name.to_owned();
-        self.with(move |replica| TEMPLATE.get(replica, &name)).await
+        with_replica(&self.replica, move |replica| TEMPLATE.get(replica, &name)).await
     }
 
     /// Writes a template and returns its description.
@@ -57,9 +58,9 @@ impl Templates {
         template::check(&body)
             .map_err(|f| AgentError::invalid(f.of(&format!("template {name}"))))?;
         let name = name.to_owned();
-        let written = self.with(move |replica| {
+        let written = with_replica(&self.replica, move |replica| {
             let value = Some(Value::Object(body));
-            let of = ("template put", now());
+            let of = ("template put", now_millis());
             replica.put((TEMPLATE.name, &name), value, of, None)
         });
         let record = written.await?;
@@ -74,12 +75,12 @@ impl Templates {
     /// The store cannot be written.
     pub(crate) async fn remove(&self, name: &str) -> Result<bool, AgentError> {
         let name = name.to_owned();
-        let removed = self.with(move |replica| {
+        let removed = with_replica(&self.replica, move |replica| {
             let current = replica.get(TEMPLATE.name, &name)?;
             if current.is_none_or(|o| o.value.is_none()) {
                 return Ok(None);
             }
-            let of = ("template rm", now());
+            let of = ("template rm", now_millis());
             replica
                 .put((TEMPLATE.name, &name), None, of, None)
                 .map(Some)
@@ -89,22 +90,6 @@ impl Templates {
         self.nodes.send_records(removed.into_iter().collect());
         Ok(existed)
     }
-
-    /// Uses the store on a thread that may wait for the disk.
-    async fn with<T: Send + 'static>(
-        &self,
-        f: impl FnOnce(&Replica) -> Result<T, wharfie_cluster::Error> + Send + 'static,
-    ) -> Result<T, AgentError> {
-        let replica = Arc::clone(&self.replica);
-        let done = tokio::task::spawn_blocking(move || f(&replica)).await;
-        let done =
-            done.map_err(|e| AgentError::internal(format!("the store cannot be used: {e}")))?;
-        done.map_err(AgentError::from)
-    }
-}
-
-fn now() -> u64 {
-    u64::try_from(jiff::Timestamp::now().as_millisecond()).unwrap_or(0)
 }
 
 fn info(record: &Record) -> TemplateInfo {

@@ -8,13 +8,13 @@ use base64::engine::general_purpose::STANDARD;
 use wharfie_api::secrets::{
     PutReply, PutSecret, RemoveSecrets, RollBackSecret, SecretInfo, SecretVersion,
 };
-use wharfie_cluster::Record;
+use wharfie_cluster::{Record, now_millis};
 use wharfie_compose::model::SealedContent;
 use wharfie_core::ingress::certificates::purpose;
 use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 
 use super::SecretManager;
-use crate::context::{now, with_replica};
+use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::{SecretObject, of_secrets};
 
@@ -48,7 +48,7 @@ impl SecretManager {
     ) -> Result<(), AgentError> {
         let put = of_secrets(kind).put_or_delete(name, object);
         let records = with_replica(&self.context.replica, move |r| {
-            r.put_all(vec![put], (&word, u64::try_from(now()).unwrap_or(0)))
+            r.put_all(vec![put], (&word, now_millis()))
         })
         .await?;
         self.notify_changed();

@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use wharfie_api::Node;
 use wharfie_api::routes;
 use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
-use wharfie_cluster::{Record, Stamp};
+use wharfie_cluster::{Record, Stamp, now_millis};
 use wharfie_compose::model::{SealedContent, StoredContent};
 use wharfie_core::assignment::Assignments;
 use wharfie_core::ingress::CERTIFICATE;
@@ -19,7 +19,7 @@ use wharfie_core::{ClusterSnapshot, Stack};
 
 use super::SecretManager;
 use super::keys::recovery_name;
-use crate::context::{Puts, now, with_replica};
+use crate::context::{Puts, with_replica};
 use crate::error::AgentError;
 use crate::kinds::{MoreKeys, SECRET_KEY, of_secrets};
 
@@ -288,7 +288,7 @@ impl SecretManager {
         let batch = batch.ok_or_else(|| AgentError::failed("the answer cannot be read"))?;
         let records = batch.records.clone();
         with_replica(&self.context.replica, move |r| {
-            r.merge(batch, u64::try_from(now()).unwrap_or(0)).map(drop)
+            r.merge(batch, now_millis()).map(drop)
         })
         .await?;
         Ok(records)

@@ -15,13 +15,13 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use wharfie_api::routes;
 use wharfie_api::{Fault, LocalTasksRequest, Message, Node};
-use wharfie_cluster::Record;
+use wharfie_cluster::{Record, now_millis};
 use wharfie_core::Intent;
 use wharfie_core::assignment::Assignments;
 
+use super::StackManager;
 use super::local::Work;
 use super::store::unfinished;
-use super::{StackManager, stamp};
 use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::handler::{ActiveRequest, stream_lines};
@@ -171,7 +171,7 @@ impl StackManager {
             return Err(failed(AgentError::failed("the change cannot be read")));
         };
         let merged = with_replica(&self.context.replica, move |r| {
-            r.merge(batch, stamp()).map(drop)
+            r.merge(batch, now_millis()).map(drop)
         });
         merged.await.map_err(failed)?;
         // The change may include ties of volumes, which are read from the cache.

@@ -38,8 +38,8 @@ use wharfie_api::routes;
 use wharfie_core::heal::TaskHistory;
 use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 
+use crate::context::Context;
 use crate::context::cache::{self};
-use crate::context::{Context, now};
 
 use crate::error::AgentError;
 use crate::handler::Serve;
@@ -288,9 +288,4 @@ pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
         .serve(routes::NODE_DRAIN, maintenance::drain)
         .serve(routes::REBALANCE, maintenance::rebalance)
         .with_state(Arc::clone(manager))
-}
-
-/// The current time in the form that the store uses, in milliseconds since 1970.
-fn stamp() -> u64 {
-    u64::try_from(now()).unwrap_or(0)
 }

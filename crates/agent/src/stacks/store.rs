@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tracing::info;
 use wharfie_api::Durable;
-use wharfie_cluster::{Key, Record};
+use wharfie_cluster::{Key, Record, now_millis};
 use wharfie_compose::model::Project;
 use wharfie_core::assignment::{self, Assignment, Assignments};
 use wharfie_core::desired::Definition;
@@ -15,7 +15,7 @@ use wharfie_core::snapshot::Placement;
 use wharfie_core::{Intent, Stack};
 
 use super::worker::StackState;
-use super::{StackManager, UNFINISHED, stamp};
+use super::{StackManager, UNFINISHED};
 use crate::context::{Puts, with_replica};
 use crate::error::AgentError;
 use crate::kinds::{STACK, VOLUME, VolumePlace};
@@ -165,7 +165,7 @@ impl StackManager {
         let written = with_replica(&self.context.replica, move |r| {
             let key = format!("{UNFINISHED}{name}");
             let local = Some((key.as_str(), note.as_deref()));
-            r.put((STACK.name, &name), value, (word, stamp()), local)
+            r.put((STACK.name, &name), value, (word, now_millis()), local)
         });
         written.await
     }

@@ -8,13 +8,11 @@ use axum::http::header::HOST;
 use axum::http::{HeaderValue, Request, Response, Uri};
 use bytes::Bytes;
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
-use wharfie_host::BoxedStream;
+use wharfie_host::{BoxedStream, http1};
 
 /// Time for a connection to one of the server's addresses.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -74,9 +72,6 @@ where
         Some(tls) => Box::new(tls.connect(ServerName::try_from(host)?, stream).await?),
         None => Box::new(stream),
     };
-    let (mut sender, connection) = handshake(TokioIo::new(stream)).await?;
-    // The task ends with the response.
-    tokio::spawn(connection);
     let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();
     request
         .headers_mut()
@@ -85,5 +80,5 @@ where
         .path_and_query()
         .cloned()
         .map_or(Uri::from_static("/"), Uri::from);
-    Ok(sender.send_request(request).await?)
+    Ok(http1::send(stream, request).await?)
 }

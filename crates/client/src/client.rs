@@ -13,7 +13,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::net::UnixStream;
 use wharfie_core::desired::Definition;
-use wharfie_host::{BoxedStream, Dialer, Engine};
+use wharfie_host::{BoxedStream, Dialer, Engine, http1};
 
 use crate::failure::{Failure, Message as Words};
 use wharfie_api::nodes::{ENGINE, PROTOCOL};
@@ -326,12 +326,6 @@ impl Client {
         body: Vec<u8>,
     ) -> Result<Response<Incoming>, RequestError> {
         let stream = self.connect().await?;
-        let disconnected = |e: hyper::Error| RequestError::Disconnected(e.to_string());
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(disconnected)?;
-        // This task ends with the answer.
-        tokio::spawn(connection.with_upgrades());
         if let Some(token) = self
             .remote
             .as_ref()
@@ -343,7 +337,8 @@ impl Client {
             .header("host", "agent")
             .body(Full::new(Bytes::from(body)))
             .map_err(|e| RequestError::Disconnected(e.to_string()))?;
-        sender.send_request(request).await.map_err(disconnected)
+        let response = http1::send(stream, request).await;
+        response.map_err(|e| RequestError::Disconnected(e.to_string()))
     }
 
     fn failure(&self, error: RequestError) -> Failure {

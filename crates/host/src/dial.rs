@@ -10,7 +10,6 @@ use bollard::{BollardRequest, ClientVersion, Docker};
 use http::header::HOST;
 use http::{HeaderValue, Uri};
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 
@@ -86,18 +85,13 @@ async fn request_over(
     mut request: BollardRequest,
 ) -> Result<http::Response<Incoming>, ClientError> {
     let stream = dialer.dial().await?;
-    let failed = |e: hyper::Error| ClientError::from(io::Error::other(e));
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(failed)?;
-    // The task ends with the response.
-    tokio::spawn(connection.with_upgrades());
     if let Some(path) = request.uri().path_and_query() {
         *request.uri_mut() = Uri::from(path.clone());
     }
     let host = HeaderValue::from_static("engine");
     request.headers_mut().insert(HOST, host);
-    sender.send_request(request).await.map_err(failed)
+    let response = crate::http1::send(stream, request).await;
+    response.map_err(|e| io::Error::other(e).into())
 }
 
 #[cfg(test)]

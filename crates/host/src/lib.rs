@@ -20,6 +20,7 @@ pub mod doctor;
 mod error;
 mod execute;
 mod followed_files;
+pub mod http1;
 mod image;
 mod inject;
 mod internal_networks;

@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::Method;
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
+use wharfie_host::http1;
 
 use super::nodes::{AGENT, ENGINE, Node, NodeAccess};
 
@@ -83,25 +83,12 @@ async fn with_timeout(
     }
 }
 
-/// Aborts the task of a connection when it is dropped.
-struct AbortOnDrop(tokio::task::AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 async fn exchange(
     nodes: &dyn NodeAccess,
     (node, service): (&Node, &str),
     request: &EngineRequest,
 ) -> io::Result<EngineResponse> {
     let stream = nodes.open(&node.id, service).await?;
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(io::Error::other)?;
-    let _abort = AbortOnDrop(tokio::spawn(connection).abort_handle());
     let body = request
         .body
         .as_ref()
@@ -115,8 +102,9 @@ async fn exchange(
         .header("Content-Type", "application/json")
         .body(Full::new(Bytes::from(body)))
         .map_err(io::Error::other)?;
-    let answer = sender.send_request(request).await;
-    let (head, body) = answer.map_err(io::Error::other)?.into_parts();
+    let answer = http1::send_held(stream, request).await;
+    let (answer, _connection) = answer.map_err(io::Error::other)?;
+    let (head, body) = answer.into_parts();
     let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await;
     Ok(EngineResponse {
         status: head.status.as_u16(),

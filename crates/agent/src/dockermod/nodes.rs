@@ -3,16 +3,12 @@
 use std::io;
 
 use futures_util::future::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
+
 use wharfie_core::report::ReportedContainer;
+use wharfie_host::BoxedStream;
 
 use crate::nodes::Nodes;
 pub(crate) use wharfie_api::nodes::{AGENT, ENGINE};
-
-/// A connection to a service.
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
 /// A node of the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -44,7 +40,7 @@ pub(crate) trait NodeAccess: Send + Sync + 'static {
         &'a self,
         node: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>>;
+    ) -> BoxFuture<'a, io::Result<BoxedStream>>;
 }
 
 impl NodeAccess for Nodes {
@@ -70,12 +66,12 @@ impl NodeAccess for Nodes {
         &'a self,
         node: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+    ) -> BoxFuture<'a, io::Result<BoxedStream>> {
         Box::pin(async move {
             let node = self.by_id(node).ok_or(io::ErrorKind::NotFound)?;
             let opened = Self::open(self, &node, service).await;
             let stream = opened.map_err(|failure| io::Error::other(failure.text()))?;
-            Ok(Box::new(stream) as Box<dyn Stream>)
+            Ok(Box::new(stream) as BoxedStream)
         })
     }
 }

@@ -8,8 +8,9 @@ use futures_util::future::BoxFuture;
 use wharfie_access::directory::{CredentialKind, Proof};
 use wharfie_access::{Caller, Object};
 use wharfie_core::report::ReportedContainer;
+use wharfie_host::BoxedStream;
 
-use super::nodes::{ENGINE, Node, NodeAccess, Stream};
+use super::nodes::{ENGINE, Node, NodeAccess};
 use crate::access::Guesses;
 use crate::context::{Context, now};
 
@@ -77,12 +78,12 @@ impl NodeAccess for CheckedNodes {
         &'a self,
         node: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+    ) -> BoxFuture<'a, io::Result<BoxedStream>> {
         if service != ENGINE {
             // Only to fetch the image of a container whose creation has passed the checks.
             return NodeAccess::open(&*self.context.nodes, node, service);
         }
         let stream = crate::docker::checked_engine(&self.docker, self.caller.clone(), node);
-        Box::pin(async { Ok(Box::new(stream) as Box<dyn Stream>) })
+        Box::pin(async { Ok(Box::new(stream) as BoxedStream) })
     }
 }

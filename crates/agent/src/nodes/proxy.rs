@@ -16,6 +16,7 @@ use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
 use wharfie_api::routes::{Opaque, Route};
 use wharfie_api::{Fault, Node};
+use wharfie_host::http1;
 use wharfie_host::{BoxedStream, Dialer, Engine};
 
 use crate::error::{AgentError, engine_fault};
@@ -143,15 +144,6 @@ pub(crate) fn switch_to(
     (StatusCode::SWITCHING_PROTOCOLS, headers).into_response()
 }
 
-/// Aborts a task when it is dropped.
-struct AbortOnDrop(tokio::task::JoinHandle<()>);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Forwards a request to the agent of another node. If the client disconnects, the connection to that node is
 /// closed.
 ///
@@ -186,13 +178,6 @@ async fn exchange(
     let connection_lost = |e: hyper::Error| {
         AgentError::node_unreachable(format!("node {} went away: {e}", node.name))
     };
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(connection_lost)?;
-    let connection = AbortOnDrop(tokio::spawn(async move {
-        // If the connection breaks, the response fails too.
-        let _ = connection.await;
-    }));
     let (mut parts, body) = request.into_parts();
     if let Some(path) = parts.uri.path_and_query() {
         parts.uri = Uri::from(path.clone());
@@ -204,8 +189,9 @@ async fn exchange(
     let by = by.unwrap_or_else(|_| HeaderValue::from_static("another"));
     parts.headers.insert(FORWARDED_BY, by);
     crate::traces::propagate(&mut parts.headers);
-    let answer = sender.send_request(Request::from_parts(parts, body)).await;
-    let (parts, body) = answer.map_err(connection_lost)?.into_parts();
+    let answer = http1::send_held(stream, Request::from_parts(parts, body)).await;
+    let (answer, connection) = answer.map_err(connection_lost)?;
+    let (parts, body) = answer.into_parts();
     let chunks = Body::new(body).into_data_stream();
     // Keeps the connection open until the response is complete.
     let chunks = chunks.map(move |chunk| {

@@ -8,8 +8,9 @@ use futures_util::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use wharfie_core::report::ReportedContainer;
+use wharfie_host::BoxedStream;
 
-use crate::dockermod::nodes::{Node, NodeAccess, Stream};
+use crate::dockermod::nodes::{Node, NodeAccess};
 
 /// How a node behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -117,7 +118,7 @@ impl NodeAccess for FakeNodes {
         &'a self,
         node: &'a str,
         service: &'a str,
-    ) -> BoxFuture<'a, io::Result<Box<dyn Stream>>> {
+    ) -> BoxFuture<'a, io::Result<BoxedStream>> {
         assert!(matches!(service, "engine" | "agent"));
         let nodes = self.nodes.lock().unwrap();
         let health = nodes.iter().find(|(n, _)| n.id == node).unwrap().1;
@@ -130,7 +131,7 @@ impl NodeAccess for FakeNodes {
             }
             let (ours, theirs) = tokio::io::duplex(64);
             tokio::spawn(serve(theirs, health, engine));
-            Ok(Box::new(ours) as Box<dyn Stream>)
+            Ok(Box::new(ours) as BoxedStream)
         })
     }
 }

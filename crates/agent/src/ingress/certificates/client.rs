@@ -9,13 +9,12 @@ use axum::http::Request;
 use axum::http::header::HOST;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1::handshake;
-use hyper_util::rt::TokioIo;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use wharfie_host::http1;
 
 use crate::http_client::{self, AnyError};
 
@@ -68,16 +67,10 @@ impl HttpClient for HttpsClient {
 /// Gets a text over HTTP from an address.
 pub(super) async fn get(address: SocketAddr, host: &str, path: &str) -> io::Result<Bytes> {
     let stream = TcpStream::connect(address).await?;
-    let (mut sender, connection) = handshake(TokioIo::new(stream))
-        .await
-        .map_err(io::Error::other)?;
-    tokio::spawn(connection);
     let request = Request::get(path)
         .header(HOST, host)
         .body(Empty::<Bytes>::new());
-    let response = sender
-        .send_request(request.map_err(io::Error::other)?)
-        .await;
+    let response = http1::send(Box::new(stream), request.map_err(io::Error::other)?).await;
     let body = Limited::new(
         response.map_err(io::Error::other)?.into_body(),
         MAX_RESPONSE_BYTES,

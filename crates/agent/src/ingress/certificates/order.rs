@@ -73,12 +73,14 @@ impl From<AgentError> for OrderError {
     }
 }
 
-/// The answer to a request that may be refused. A delay stays an error, so that no second order replaces a valid one.
+/// The answer to a request for which a new order is the way out. A rejected nonce stays an error: it says nothing about
+/// the request.
 fn unless_refused<T>(answer: Result<T, Error>) -> Result<Option<T>, OrderError> {
-    match answer.map_err(OrderError::from) {
-        Ok(value) => Ok(Some(value)),
-        Err(delay @ OrderError::Delayed(_)) => Err(delay),
-        Err(_) => Ok(None),
+    match answer {
+        Err(Error::Api(problem)) if has_type(&problem, "badNonce") => {
+            Err(Error::Api(problem).into())
+        }
+        answer => Ok(answer.ok()),
     }
 }
 
@@ -259,6 +261,8 @@ mod tests {
         let refused = OrderError::from(problem("unauthorized"));
         assert_eq!(refused, OrderError::Refused("no".to_owned()));
         assert_eq!(unless_refused::<()>(Err(problem("malformed"))), Ok(None));
+        let ignored = Error::Other("replaces field mismatch".into());
+        assert_eq!(unless_refused::<()>(Err(ignored)), Ok(None));
         let unknown = OrderError::from(problem("accountDoesNotExist"));
         assert_eq!(unknown, OrderError::NoAccount);
     }

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use wharfie_compose::model::{Extensions, Project, StoredContent};
 
 use crate::desired::{Stack, service_of};
-use crate::jobs::before_rollout;
+use crate::names;
 use crate::{extension, shared};
 
 /// Describes how the image of a service differs between two versions of a stack; `None` if it is
@@ -88,7 +88,7 @@ pub fn setting_changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<Str
     };
     // The agent adds these jobs when it carries out a request, so a plan lacks them.
     let implied = old.active.union(&new.active);
-    let implied: BTreeSet<String> = implied.map(|s| before_rollout::job_name(s)).collect();
+    let implied: BTreeSet<String> = implied.map(|s| names::job_name(s)).collect();
     changes.extend(job_changes(old, new, |name| !implied.contains(name)));
     changes.extend(definition_changes(old, new));
     for name in old.active.union(&new.active) {

@@ -13,7 +13,7 @@ use wharfie_compose::model::Project;
 
 use crate::assignment::{self, Assignment, Assignments, Part};
 use crate::desired::{Definition, Stack, service_of};
-use crate::heal::{self, Backoff, EngineEvents, Healing, Millis, TaskHistory};
+use crate::heal::{self, Backoff, EngineEvents, Healing, TaskHistory};
 use crate::ingress::sleep;
 use crate::intent::{Change, Intent};
 use crate::observed::Observed;
@@ -23,6 +23,7 @@ use crate::reconcile::{DownOptions, Refusal};
 use crate::rollout::{self, Memory};
 use crate::share::LocalTasks;
 use crate::snapshot::{ClusterSnapshot, Placement};
+use crate::time::Millis;
 
 /// Time after which a stack is checked even if nothing changed.
 const IDLE_MS: Millis = 60_000;

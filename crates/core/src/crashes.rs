@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Number of crashes in a row that make a loop.
 const MIN_CRASHES: u32 = 3;

@@ -41,3 +41,9 @@ pub fn split_image(name: &str) -> (&str, &str) {
         .filter(|(_, tag)| !tag.contains('/'))
         .unwrap_or((name, "latest"))
 }
+
+/// Name of the job of a service.
+#[must_use]
+pub fn job_name(service: &str) -> String {
+    format!("{service}-before-rollout")
+}

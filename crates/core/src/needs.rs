@@ -10,8 +10,8 @@ use wharfie_compose::model::{Condition, MountKind, Project, Service};
 
 use crate::desired::service_of;
 use crate::extension::{self, Heal};
+use crate::firewall;
 use crate::heal::Healing;
-use crate::network::firewall;
 use crate::reason::Cause;
 use crate::{LocalTasks, Operation};
 

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 
-use crate::network::Attachment;
+use crate::attachment::Attachment;
 
 /// Everything that an Engine has of one project.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::director::Confidence;
-use crate::heal::Millis;
 use crate::report::Report;
 use crate::schedule::Readiness;
+use crate::time::Millis;
 
 /// Grace period in which a peer can refute that it is down.
 const REFUTE_GRACE_MS: Millis = 100;

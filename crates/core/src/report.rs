@@ -8,15 +8,16 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 
+use crate::attachment::{Attachment, Mac};
 use crate::boot::BootReport;
 use crate::builds;
+use crate::cidr;
 use crate::crashes::CrashLoop;
 use crate::director;
+use crate::encrypt::Encryption;
 use crate::heal::Trouble;
 use crate::labels;
 use crate::listing::Listing;
-use crate::network::encrypt::Encryption;
-use crate::network::{Attachment, Mac, cidr};
 use crate::observed::{Container, Health, PortBinding, State};
 use crate::scrape::Scrape;
 use crate::shared_list::SharedList;

@@ -178,7 +178,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::network::Attachment;
+    use crate::attachment::Attachment;
     use crate::report::{ReportedContainer, ReportedImage};
 
     fn reports() -> impl Strategy<Value = Report> {

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::labels;
-use crate::network::publish::PublishedPort;
 use crate::observed::Container;
+use crate::published_port::PublishedPort;
 
 /// Beginnings of the labels. The second one is common in Kubernetes.
 const PREFIXES: [&str; 2] = ["prometheus.", "prometheus.io/"];

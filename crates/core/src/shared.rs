@@ -8,7 +8,7 @@ use wharfie_compose::model::{Project, Service, StoredContent};
 
 use crate::builds;
 use crate::extension::{self, OnSecretChange};
-use crate::network::firewall::is_started_by_agent;
+use crate::firewall::is_started_by_agent;
 use crate::pod;
 
 /// Services whose namespaces or volumes a service uses. Their first container must exist before a

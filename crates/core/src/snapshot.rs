@@ -7,13 +7,13 @@ use std::sync::Arc;
 use crate::assignment::{self, Assignment, Assignments, Reported};
 use crate::desired::{Stack, task};
 use crate::displaced::{self, DISPLACED_LEVEL};
-use crate::heal::Millis;
 use crate::observed::{Container, State};
 use crate::presence::{Availability, Describe, Liveness, Member, Partition, Presence, Times};
 use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
 use crate::schedule::{self, Cluster, Port, Readiness, Tasks};
 use crate::share::LocalTasks;
+use crate::time::Millis;
 use crate::{extension, pod, shared, volumes};
 
 /// A stack as the store has it.

@@ -1,6 +1,7 @@
 //! Supervision of dom0, the privileged container that a host starts first.
 
-use crate::heal::{Backoff, Millis};
+use crate::heal::Backoff;
+use crate::time::Millis;
 
 /// Name of the container.
 pub const CONTAINER: &str = "wharfie-dom0";

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{Project, Service};
 
-use crate::network::firewall::has_firewall;
+use crate::firewall::has_firewall;
 
 /// The part of a node's report about stack files, dom0 and the boot hook.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

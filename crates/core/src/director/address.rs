@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
 
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Kind of the objects that store an [`Address`]. The text form of its [`Owner`] is the object's
 /// name.

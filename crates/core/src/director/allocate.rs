@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 
 use super::{Address, Addresses, Candidate, Claim, Director, Owner, Range, choose_holder};
-use crate::heal::Millis;
-use crate::network::IpNetExt;
-use crate::schedule::hash;
+use crate::cidr::IpNetExt;
+use crate::hash;
+use crate::time::Millis;
 
 /// Number of addresses in a range that the search tries at most. An IPv6 range is too large to try
 /// all.

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// How sure a node is that an address is still its own, by the partition that it is in. The most
 /// certain value comes first.

@@ -1,6 +1,6 @@
 //! Choice of the node that holds a LAN address.
 
-use crate::schedule::hash;
+use crate::hash;
 
 /// A live node on the LAN that can hold the address.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -7,7 +7,7 @@ use std::str::FromStr;
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
-use crate::network::{IpNetExt, parse_cidr};
+use crate::cidr::{IpNetExt, parse_cidr};
 
 /// All addresses from the first to the last, of one family.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,7 +6,8 @@
 use wharfie_compose::model::{self, Project, Service};
 
 use super::Address;
-use crate::network::{Attachment, Network};
+use crate::attachment::Attachment;
+use crate::network::Network;
 
 /// Whether an owner is reachable by one address family.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -5,9 +5,9 @@ use std::net::IpAddr;
 
 use super::{Address, Addresses, Owner};
 use crate::desired::Stack;
-use crate::heal::Millis;
 use crate::network::publish;
 use crate::network::{NetworkSnapshot, Node, NodeContainer};
+use crate::time::Millis;
 
 /// A LAN address and the tasks behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,7 +169,7 @@ fn on_cluster_network<'a>(
         let ready = own.clone().filter(|(n, c)| there(n) && c.is_ready());
         ready
             .filter_map(|(_, c)| c.networks.get(network))
-            .flat_map(crate::network::Attachment::addresses)
+            .flat_map(crate::attachment::Attachment::addresses)
             .collect()
     };
     // On a silent node, only the agent may be down and the tasks still run.
@@ -194,7 +194,7 @@ fn on_this_node(containers: Vec<&NodeContainer>) -> (Vec<IpAddr>, bool, Option<&
                 .networks
                 .values()
                 .filter(|at| !at.inside)
-                .flat_map(crate::network::Attachment::addresses);
+                .flat_map(crate::attachment::Attachment::addresses);
             tasks.extend(all.filter(|a| a.is_ipv6() == ipv6).take(1));
         }
     }

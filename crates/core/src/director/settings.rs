@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
 use super::Range;
-use crate::heal::Millis;
-use crate::network::cidr;
+use crate::cidr;
+use crate::time::Millis;
 
 /// Kind of the object that stores the [`Director`]. There is only one, named [`SETTINGS`].
 pub const DIRECTOR: &str = "director";

@@ -6,12 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use super::Policy;
 use crate::desired::{Stack, service_of, task};
+use crate::exit_code::{KILLED, UNSEEN};
 use crate::observed::{Container, Health, Observed, State};
 use crate::reason::Reason;
 use crate::share::LocalTasks;
-
-/// Milliseconds since 1970.
-pub type Millis = i64;
+use crate::time::Millis;
 
 /// Pauses between attempts to repair a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -112,16 +111,6 @@ pub struct EngineEvents {
     pub resumed: bool,
     /// This is the agent's first observation, so no events tell how containers ended.
     pub fresh: bool,
-}
-
-/// Exit codes of processes that were ended by SIGKILL and SIGTERM.
-const KILLED: [i64; 2] = [137, 143];
-/// Exit code that an Engine reports for a container whose end it missed.
-const UNSEEN: i64 = 255;
-
-/// Whether an exit code is one that containers get when their host or Engine stops.
-pub(crate) fn is_ended_by_host(code: i64) -> bool {
-    code == UNSEEN || KILLED.contains(&code)
 }
 
 impl TaskHistory {

@@ -8,8 +8,7 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(crate) use history::is_ended_by_host;
-pub use history::{Backoff, End, EngineEvents, Millis, Record, TaskHistory};
+pub use history::{Backoff, End, EngineEvents, Record, TaskHistory};
 pub use policy::Policy;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -22,6 +21,7 @@ use crate::plan::{Operation, Plan};
 use crate::reason::{Cause, Reason};
 use crate::reconcile::{Refusal, UpOptions, lifecycle, up};
 use crate::share::LocalTasks;
+pub use crate::time::Millis;
 
 /// Reason for a task that was not on this node before.
 const NEW: &str = "it is new on this node";

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{CERTIFICATE, Route, Tls};
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Begins the names of the secrets with certificates from files.
 pub const FROM_FILES: &str = "certificate.file:";

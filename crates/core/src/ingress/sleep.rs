@@ -22,9 +22,10 @@ use wharfie_compose::units::parse_duration;
 
 use crate::desired::{Stack, service_of};
 use crate::extension::KEY;
-use crate::heal::{Millis, Policy};
-use crate::network::{VipKey, Vips};
+use crate::heal::Policy;
 use crate::pod;
+use crate::service_address::{VipKey, Vips};
+use crate::time::Millis;
 
 pub(crate) use tasks::{mark_tasks, with_stopped_tasks};
 

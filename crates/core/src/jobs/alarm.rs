@@ -8,10 +8,10 @@ use wharfie_compose::model::Project;
 
 use super::{Job, Ledger, Outcome, RunState, Trigger};
 use crate::desired::{service_of, task};
-use crate::heal::Millis;
 use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
 use crate::report::Report;
 use crate::schedule::Readiness;
+use crate::time::Millis;
 use crate::{ClusterSnapshot, Health, State, extension};
 
 /// The event of a job that should have started a run.

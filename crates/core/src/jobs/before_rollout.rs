@@ -4,6 +4,7 @@ use serde::Deserialize;
 use serde_json::json;
 use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
 
+pub use crate::names::job_name;
 use crate::reconcile::{Refusal, UpOptions, dependents_first, selection};
 use crate::{ClusterSnapshot, Health, Intent, Stack, builds, extension, pre_start, shared};
 
@@ -13,12 +14,6 @@ pub fn command(project: &Project, service: &Service) -> Option<Vec<String>> {
     Vec::deserialize(extension::setting(project, service, "before-rollout")?)
         .ok()
         .filter(|words| !words.is_empty())
-}
-
-/// Name of the job of a service.
-#[must_use]
-pub fn job_name(service: &str) -> String {
-    format!("{service}-before-rollout")
 }
 
 /// Adds the jobs to a project. Returns the services whose jobs an `up` waits for, each after its dependencies.

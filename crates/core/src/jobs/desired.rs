@@ -7,8 +7,8 @@ use wharfie_compose::job::{has_job_mode, is_job, jobs_of};
 use wharfie_compose::model::{Project, Service};
 
 use super::{Ledger, RunState};
-use crate::heal::Millis;
 use crate::reconcile::Refusal;
+use crate::time::Millis;
 use crate::{Intent, Stack, builds, extension, shared};
 
 /// The schedule or revision that a job has, and since when. Earlier instants are not due.

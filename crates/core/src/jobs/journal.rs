@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ledger::KEPT_RUNS;
 use super::{Ledger, Outcome, RunState, TaskId};
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// The latest attempt of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Kind of the objects that hold ledgers. Their names are the keys of jobs.
 pub const LEDGER: &str = "job";
@@ -85,7 +85,7 @@ impl Outcome {
     pub fn of_exit(code: i64, unwatched: bool) -> Self {
         let outcome = match code {
             0 => Self::new(RunState::Succeeded, ""),
-            _ if unwatched && crate::heal::is_ended_by_host(code) => Self::new(
+            _ if unwatched && crate::exit_code::is_ended_by_host(code) => Self::new(
                 RunState::Missed,
                 "its host or Engine stopped during the run",
             ),

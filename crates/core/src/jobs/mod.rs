@@ -29,8 +29,8 @@ pub use scheduler::{Obstacle, Scheduler, Step, Surroundings};
 use wharfie_compose::job::{self, Guarantee, JobSettings, Missed, Schedule};
 
 use crate::Stack;
-use crate::heal::Millis;
-use crate::schedule::hash;
+use crate::hash;
+use crate::time::Millis;
 
 /// Default of `deadline`. It covers the restart of an agent and the failure of a coordinator.
 const DEADLINE_MS: Millis = 60_000;

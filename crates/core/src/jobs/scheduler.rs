@@ -7,7 +7,7 @@ use wharfie_compose::job::{Overlap, Schedule, format_instant};
 
 use super::vote::Verdict;
 use super::{Job, Ledger, Ledgers, Outcome, Reported, Run, RunState, TaskId, Trigger};
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Interval of the checks while a run has not ended.
 const RECHECK_MS: Millis = 1_000;

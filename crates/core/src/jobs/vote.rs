@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{Ledger, Ledgers, Step};
-use crate::heal::Millis;
 use crate::presence::MAX_CLOCK_SKEW_MS;
+use crate::time::Millis;
 
 /// Number of grants that a node keeps for each job. Older runs are refused.
 const KEPT_GRANTS: usize = 16;

@@ -7,8 +7,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::IpNet;
 use wharfie_compose::model;
 
-use super::{IpNetExt, Network, Networks, Pool, parse_cidr};
-use crate::schedule::hash;
+use super::{Network, Networks, Pool};
+use crate::cidr::{IpNetExt, parse_cidr};
+use crate::hash;
 
 /// Number of VXLAN identifiers (RFC 7348 section 5).
 const VNI_COUNT: u64 = 1 << 24;
@@ -136,13 +137,6 @@ pub enum Refusal {
         /// What is wrong.
         why: String,
     },
-}
-
-/// Whether a network of a compose file spans nodes. Those of the bridge and overlay drivers do.
-/// External networks are defined elsewhere.
-#[must_use]
-pub fn spans_nodes(network: &model::Network) -> bool {
-    !network.external && matches!(network.driver.as_str(), "" | "bridge" | "overlay")
 }
 
 /// A request to allocate a network of a stack.

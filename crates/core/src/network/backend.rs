@@ -5,7 +5,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use wharfie_compose::model::Service;
 
 use super::publish::ingress_network;
-use super::snapshot::{Attachment, Member, NetworkSnapshot, NodeContainer, TaskReadiness};
+use super::snapshot::{Member, NetworkSnapshot, NodeContainer, TaskReadiness};
+use crate::attachment::Attachment;
 use crate::desired::Stack;
 
 /// A task behind a service address or an ingress port.

@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use super::NetworkSnapshot;
 pub use super::backend::Backend;
 use super::backend::backend;
 use super::snapshot::Index;
-use super::{NetworkSnapshot, Vip, VipKey};
 use crate::extension::{self, Affinity};
+use crate::service_address::{Vip, VipKey};
 
 /// A service address and the tasks behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use ipnet::IpNet;
 
 use super::allocate::{Route, Settings};
-use super::{IpNetExt, Network, NetworkRequest, Networks, allocate_network};
+use super::{Network, NetworkRequest, Networks, allocate_network};
+use crate::cidr::IpNetExt;
 
 /// Two networks that cannot both keep what they have.
 #[derive(Debug, Clone, PartialEq, Eq)]

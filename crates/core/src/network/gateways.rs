@@ -7,7 +7,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::{Attachment, Networks, NodeContainer};
+use super::{Networks, NodeContainer};
+use crate::attachment::Attachment;
 use crate::desired::Stack;
 
 /// The gateways of a container that is on internal and on other networks.

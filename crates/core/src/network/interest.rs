@@ -123,7 +123,7 @@ mod tests {
 
     use super::*;
     use crate::assignment::Assignment;
-    use crate::network::Attachment;
+    use crate::attachment::Attachment;
     use crate::report::ReportedContainer;
 
     fn interest() -> Interest {

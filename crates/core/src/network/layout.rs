@@ -13,7 +13,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 
-use super::{IpNetExt, Network, Pool};
+use super::{Network, Pool};
+use crate::cidr::IpNetExt;
 
 /// Maximum size of a slice, in bits: 64 addresses.
 const MAX_SLICE_BITS: u8 = 6;

@@ -11,9 +11,10 @@ use wharfie_compose::model::{IpamPool, Network as Definition, Project};
 use super::layout::Layout;
 use super::mtu::MTU_OPTION;
 use super::slice::{node_addresses, slices_of};
-use super::{Claims, Network, Networks, Pool, Slices, StaticAddresses, spans_nodes};
+use super::{Claims, Network, Networks, Pool, Slices, StaticAddresses};
 use crate::desired::Stack;
 use crate::labels;
+use crate::published_port::spans_nodes;
 
 /// Option of the Engine's bridge driver that sets the name of the device.
 pub const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";

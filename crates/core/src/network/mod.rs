@@ -23,9 +23,7 @@ mod allocate;
 mod backend;
 pub use backend::reachable_tasks;
 pub mod balance;
-pub(crate) mod cidr;
 mod conflict;
-pub mod encrypt;
 pub mod firewall;
 mod gateways;
 pub mod interest;
@@ -45,8 +43,7 @@ pub mod trace;
 pub mod underlay;
 pub mod vip;
 
-pub use allocate::{NetworkRequest, Refusal, Route, Settings, allocate_network, spans_nodes};
-pub use cidr::{IpNetExt, parse_cidr};
+pub use allocate::{NetworkRequest, Refusal, Route, Settings, allocate_network};
 pub use conflict::{Clash, Conflict, conflicts, may_conflict, renumber, route_overlaps};
 pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
@@ -56,14 +53,20 @@ pub use local::{
 pub use mtu::{link_mtu, mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};
 pub use object::{
-    Claims, NETWORK, Network, Networks, Pool, SLICE, Slice, Slices, VIP, Vip, VipKey, Vips,
-    slice_name, slice_of_name, vip_name, vip_of_name,
+    Claims, NETWORK, Network, Networks, Pool, SLICE, Slice, Slices, VIP, slice_name, slice_of_name,
+    vip_name, vip_of_name,
 };
 pub use service_ports::{ServicePort, service_ports};
 pub use slice::{
     NoSlice, NodeAddresses, Repairs, choose_addresses, claim_slice, find_repairs, left_to_engine,
     node_addresses, slices_of, stale_slices,
 };
-pub use snapshot::{Attachment, Local, Mac, NetworkSnapshot, Node, NodeContainer, mark_superseded};
+pub use snapshot::{Local, NetworkSnapshot, Node, NodeContainer, mark_superseded};
 pub use static_addresses::{Fault, Holder, StaticAddresses, static_addresses};
 pub use trace::trace;
+
+pub use crate::attachment::{Attachment, Mac};
+pub use crate::cidr::{IpNetExt, parse_cidr};
+pub use crate::encrypt;
+pub use crate::published_port::spans_nodes;
+pub use crate::service_address::{Vip, VipKey, Vips};

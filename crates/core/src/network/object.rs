@@ -1,13 +1,14 @@
 //! Objects of networks in the replicated store: networks, slices, and addresses of services.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Mapping;
 
-use super::cidr;
+use crate::cidr;
+use crate::service_address::VipKey;
 
 /// Kind of the objects that store a [`Network`]. Their name is that of the network on the Engine.
 pub const NETWORK: &str = "network";
@@ -22,9 +23,6 @@ pub type Networks = BTreeMap<String, Network>;
 pub type Slices = BTreeMap<String, Claims>;
 /// Slices of one network, by index.
 pub type Claims = BTreeMap<u32, Slice>;
-/// Addresses of services, by [`VipKey`].
-pub type Vips = BTreeMap<VipKey, Vip>;
-
 /// A network that spans nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -136,39 +134,6 @@ pub fn slice_name(network: &str, index: u32) -> String {
 pub fn slice_of_name(name: &str) -> Option<(&str, u32)> {
     let (network, index) = name.rsplit_once('/')?;
     Some((network, index.parse().ok()?))
-}
-
-/// The address of a service on a network.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Vip {
-    /// IPv4, if the network has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub v4: Option<Ipv4Addr>,
-    /// IPv6, if the network has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub v6: Option<Ipv6Addr>,
-    /// When the address was allocated, in milliseconds since 1970.
-    pub since: i64,
-}
-
-impl Vip {
-    /// The addresses, IPv4 first.
-    pub fn addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let (v4, v6) = (self.v4.map(IpAddr::V4), self.v6.map(IpAddr::V6));
-        v4.into_iter().chain(v6)
-    }
-}
-
-/// Identifies the address of a service on a network.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct VipKey {
-    /// Name of the network on the Engines.
-    pub network: String,
-    /// Stack.
-    pub stack: String,
-    /// Service.
-    pub service: String,
 }
 
 /// Returns the object name of a service address: `network/stack/service`.

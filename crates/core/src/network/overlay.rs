@@ -4,7 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Attachment, Mac, NetworkSnapshot, Node};
+use super::{NetworkSnapshot, Node};
+use crate::attachment::{Attachment, Mac};
 
 /// A network on this node that needs a VXLAN device, because it has containers on other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]

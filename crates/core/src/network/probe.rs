@@ -5,8 +5,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use super::overlay::used_by;
 use super::publish::ingress_networks;
-use super::{Mac, NetworkSnapshot, Node};
+use super::{NetworkSnapshot, Node};
 use crate::State;
+use crate::attachment::Mac;
 
 /// Silence is reported once it has lasted this long, and for this many rounds. The time covers a node
 /// that is still setting up, and a repeated handshake. The rounds cover a prober that was suspended.

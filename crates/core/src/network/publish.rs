@@ -8,64 +8,14 @@
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
-use wharfie_compose::model::{Port, Project, Service};
+use wharfie_compose::model::Service;
 
 use super::backend::{Backend, backend};
-use super::firewall::Protocol;
 use super::snapshot::Index;
 use super::{NetworkSnapshot, Networks};
 use crate::desired::Stack;
 use crate::extension::{self, Affinity};
-use crate::labels;
-
-/// A port that every node publishes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct PublishedPort {
-    /// Protocol.
-    pub protocol: Protocol,
-    /// Port number.
-    pub port: u16,
-}
-
-impl PublishedPort {
-    /// Returns the ingress port for a port of a compose file, if it is one (compose-spec, `ports`).
-    #[must_use]
-    pub fn of(port: &Port) -> Option<Self> {
-        let all = matches!(port.host_ip.as_str(), "" | "0.0.0.0" | "::");
-        let number = port.published.parse().ok().filter(|n| *n != 0)?;
-        let protocol = match port.protocol.as_str() {
-            "" => Protocol::Tcp,
-            text => Protocol::of(text)?,
-        };
-        (all && port.mode != "host").then_some(Self {
-            protocol,
-            port: number,
-        })
-    }
-}
-
-impl PublishedPort {
-    /// Formats the port for a container label, together with the port of the tasks.
-    #[must_use]
-    pub fn mapping(&self, target: u16) -> String {
-        format!("{}:{target}/{}", self.port, self.protocol.as_str())
-    }
-
-    /// Parses a container label into port of the nodes, port of the tasks, and protocol.
-    pub fn mappings(label: &str) -> impl Iterator<Item = (u16, u16, &str)> {
-        label.split(' ').filter_map(|text| {
-            let (ports, protocol) = text.split_once('/')?;
-            let (port, target) = ports.split_once(':')?;
-            Some((port.parse().ok()?, target.parse().ok()?, protocol))
-        })
-    }
-}
-
-impl std::fmt::Display for PublishedPort {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}/{}", self.port, self.protocol.as_str())
-    }
-}
+pub use crate::published_port::{PublishedPort, can_use_ingress, uses_ingress};
 
 /// Returns the message of a node that does not publish an ingress port. [`is_not_published`]
 /// recognises it.
@@ -104,23 +54,6 @@ pub struct Table {
     pub ports: BTreeMap<PublishedPort, Published>,
     /// Messages about ports that another service already publishes.
     pub clashes: Vec<String>,
-}
-
-/// Whether the cluster publishes the ingress ports of a service, rather than the Engine. The
-/// project must be one that [`localize`](super::localize) has translated for a node.
-#[must_use]
-pub fn uses_ingress(project: &Project, service: &Service) -> bool {
-    let networks = service.networks.keys();
-    let mut networks = networks.filter_map(|key| project.networks.get(key));
-    networks.any(|n| n.labels.contains_key(labels::RESOLVER))
-}
-
-/// Whether the cluster will publish the ingress ports of a service as soon as it has several nodes.
-#[must_use]
-pub fn can_use_ingress(project: &Project, service: &Service) -> bool {
-    let networks = service.networks.keys();
-    let mut networks = networks.filter_map(|key| project.networks.get(key));
-    networks.any(super::spans_nodes)
 }
 
 /// Returns the ingress ports of a service, with the port of its tasks.

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use super::{Network, Networks, Vips};
+use super::{Network, Networks};
 use crate::desired::Stack;
+use crate::service_address::{self, Vips};
 
 /// The task that a static address belongs to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -221,7 +222,7 @@ fn reserved_use(network: &Network, name: &str, address: IpAddr, vips: &Vips) -> 
             return Some(format!("reserved for {host} (`aux_addresses`)"));
         }
     }
-    let of_service = |(key, vip): &(&super::VipKey, &super::Vip)| {
+    let of_service = |(key, vip): &(&service_address::VipKey, &service_address::Vip)| {
         key.network == name && vip.addresses().any(|a| a == address)
     };
     let (key, _) = vips.iter().find(of_service)?;

@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use super::Networks;
 use super::layout::Layout;
-use super::{Networks, Vip, VipKey, Vips};
 use crate::desired::Stack;
-use crate::schedule::hash;
+use crate::hash;
+use crate::service_address::{Vip, VipKey, Vips};
 
 /// Changes to write to the store.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -6,8 +6,8 @@ use super::versions::extract_service;
 use super::{Rollout, Version, revision};
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
-use crate::heal::Millis;
 use crate::pod;
+use crate::time::Millis;
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and
 /// that has an `update_config`. Other services change at once. Call this on every change of a

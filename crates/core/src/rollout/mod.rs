@@ -33,7 +33,7 @@ pub(crate) use versions::{replace_service, revision};
 
 use crate::assignment::Assignments;
 use crate::desired::Stack;
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// The reason of a rollback that a user has caused with `up` or `undo`.
 pub const REDEPLOYED: &str = "the previous version was deployed again";

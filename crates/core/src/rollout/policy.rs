@@ -5,7 +5,7 @@ use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
 
 use super::Rollout;
 use crate::desired::Stack;
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// How long a task's node may be away before the rollout stops waiting for the task.
 pub(super) const AWAY_TIMEOUT_MS: Millis = 60_000;

@@ -4,7 +4,7 @@ use super::versions::replace_service;
 use super::{Phase, Rollout, Version};
 use crate::assignment::Assignment;
 use crate::desired::Stack;
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// The rollout that restores the previous version, and the stack with that version; `None` if there
 /// is no previous version. `stack` is the one that the current rollout leads to.

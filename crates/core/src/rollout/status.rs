@@ -10,7 +10,7 @@ use super::rollback::roll_back;
 use super::{ObservedTask, Phase, Rollout, Step, revision};
 use crate::assignment::Assignment;
 use crate::desired::{Stack, task};
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// Reason of a rollback that a user requested.
 pub const USER_REQUEST: &str = "it was asked for";

@@ -8,7 +8,7 @@ use super::rollback::roll_back;
 use super::{Memory, ObservedTask, Phase, Rollout, begin, replace_service, revision};
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::{Stack, task};
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// What the caller of [`step`] has to do now.
 #[derive(Debug, Clone, Default, PartialEq)]

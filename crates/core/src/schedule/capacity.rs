@@ -1,9 +1,9 @@
 //! Free capacity of the nodes while a stack is placed.
 
-use super::hash::Map;
 use super::needs::Usage;
 use super::spec::ServiceSpec;
 use super::{Cluster, Port, Readiness};
+use crate::hash::Map;
 
 /// Capacity of all nodes: what other stacks leave free, minus what this stack has reserved so far.
 #[derive(Debug)]

@@ -4,12 +4,13 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
+use super::Readiness;
 use super::capacity::Capacity;
-use super::hash;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE};
 use super::reasons;
 use super::spec::ServiceSpec;
-use super::{Readiness, hash::Map};
+use crate::hash;
+use crate::hash::Map;
 
 /// Rank of a node for a task. The fields are compared in order, and the lowest rank wins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

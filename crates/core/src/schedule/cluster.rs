@@ -3,10 +3,10 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use super::hash::{self, Map};
 use super::needs::{Needs, Usage};
 use super::{Load, Node, Port, Readiness, Tasks};
 use crate::desired::Stack;
+use crate::hash::{self, Map};
 
 /// Stack id of ports that are held by something other than a task.
 const NOT_A_STACK: u32 = u32::MAX;

@@ -20,7 +20,6 @@ mod capacity;
 mod choose;
 mod cluster;
 mod constraint;
-pub(crate) mod hash;
 mod holders;
 mod local_data;
 mod needs;
@@ -36,13 +35,13 @@ use std::collections::BTreeMap;
 pub use allowed::allowed_nodes;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
-pub use hash::coordinator;
 pub use holders::volume_holders;
 pub use local_data::{LocalData, is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
 
 use crate::desired::Stack;
+use crate::hash::{pair, text};
 use placer::{Placer, Reasons};
 
 /// The node of each task: service name, task number from 1, node id.
@@ -175,4 +174,13 @@ pub fn needs_placing(
     let mut placer = Placer::new(stack, current, running, cluster);
     placer.keep_existing();
     placer.has_work()
+}
+
+/// The node that places the tasks of a stack and coordinates its changes: the live node with the
+/// highest rendezvous hash. If a node dies, only the stacks that it coordinated get another
+/// coordinator.
+#[must_use]
+pub fn coordinator<'a>(stack: &str, live: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let stack = text(stack);
+    live.max_by_key(|node| (pair(stack, text(node)), std::cmp::Reverse(*node)))
 }

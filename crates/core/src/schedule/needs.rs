@@ -3,7 +3,7 @@
 use wharfie_compose::model::{DeviceCount, DeviceRequest, Project, Service};
 
 use super::{Load, Port};
-use crate::network::publish::{self, PublishedPort};
+use crate::published_port::{self, PublishedPort};
 
 /// Amount that stands for everything that a node declares.
 pub(super) const ALL: i64 = i64::MAX;
@@ -107,7 +107,7 @@ fn amount(request: &DeviceRequest) -> i64 {
 /// Host ports that only one task per node can bind. Port ranges are left out, since the Engine
 /// picks a free port. Ports that every node publishes are left out, since no task binds them.
 fn ports(project: &Project, service: &Service) -> Vec<Port> {
-    let clusters = publish::can_use_ingress(project, service);
+    let clusters = published_port::can_use_ingress(project, service);
     let fixed = service.ports.iter();
     let fixed = fixed.filter(|p| !clusters || PublishedPort::of(p).is_none());
     let fixed = fixed.filter_map(|p| {

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::heal::Millis;
+use crate::time::Millis;
 
 /// A node, as placement sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

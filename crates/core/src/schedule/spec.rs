@@ -6,11 +6,11 @@ use wharfie_compose::model::Service;
 
 use super::Cluster;
 use super::constraint::{Constraint, NodeAttribute};
-use super::hash;
 use super::local_data::LocalData;
 use super::needs::Needs;
 use crate::desired::Stack;
-use crate::heal::Millis;
+use crate::hash;
+use crate::time::Millis;
 use crate::{extension, names, pod, shared};
 
 /// Placement requirements of one service.

@@ -11,11 +11,12 @@ use super::{
     Task, ZONE,
 };
 use crate::desired::Stack;
+use crate::hash::Map;
 use crate::network::snapshot::{self, Index, Member, TaskReadiness};
 use crate::network::vip::has_vip;
-use crate::network::{NetworkSnapshot, Vip, VipKey, service_ports};
+use crate::network::{NetworkSnapshot, service_ports};
 use crate::observed::{Health, State};
-use crate::schedule::hash::Map;
+use crate::service_address::{Vip, VipKey};
 
 /// Number of digits of a container id that also serve as its name.
 const SHORT_ID: usize = 12;

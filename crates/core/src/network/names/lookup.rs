@@ -7,8 +7,8 @@ use super::{
     Answer, Catalog, ClientView, Container, Data, DnsClient, Kind, NetworkNames, OneOrMany, Record,
     Service, TASK_TTL_SECS, Target, VIP_TTL_SECS, ZONE,
 };
+use crate::hash::Map;
 use crate::network::ServicePort;
-use crate::schedule::hash::Map;
 
 /// Number of SRV records in a response at most. More would not fit.
 const MAX_SRV_RECORDS: usize = 256;

@@ -3,8 +3,9 @@
 use std::net::IpAddr;
 
 use crate::network::names::{Answer, Catalog, Data, ForwardedDomains, Kind};
-use crate::network::{NetworkSnapshot, Node, NodeContainer, VipKey};
+use crate::network::{NetworkSnapshot, Node, NodeContainer};
 use crate::observed::{Health, State};
+use crate::service_address::VipKey;
 
 /// A container and its node.
 pub(super) type Location<'a> = (&'a Node, &'a NodeContainer);
@@ -69,7 +70,7 @@ fn find_by_address<'a>(
     address: IpAddr,
     peer: Option<Location<'a>>,
 ) -> Endpoint<'a> {
-    let has = |vip: &crate::network::Vip| vip.addresses().any(|a| a == address);
+    let has = |vip: &crate::service_address::Vip| vip.addresses().any(|a| a == address);
     if let Some((key, _)) = snapshot.vips.iter().find(|(_, vip)| has(vip)) {
         return Endpoint::Service(key.clone());
     }

@@ -8,10 +8,12 @@ use super::endpoint::{
 };
 use super::ports::Client;
 use super::{Crossing, Step, Target, Tracer};
-use crate::network::encrypt::{Plan, Reason};
-use crate::network::firewall::{Action, Chain, Line, Match, Packet, Protocol};
+use crate::attachment::Attachment;
+use crate::encrypt::{Plan, Reason};
+use crate::firewall::{Action, Protocol};
+use crate::network::firewall::{Chain, Line, Match, Packet};
 use crate::network::snapshot::{Member, TaskReadiness};
-use crate::network::{Attachment, NetworkSnapshot, Node, NodeContainer};
+use crate::network::{NetworkSnapshot, Node, NodeContainer};
 
 /// Number of addresses of a rule that a message lists at most.
 const MAX_LISTED_ADDRESSES: usize = 4;
@@ -61,7 +63,8 @@ impl<'a> Tracer<'a> {
             ),
             Some(found) if found.iter().any(is_own) => format!("{word} is {}", list(found)),
             Some(found) => {
-                let has = |vip: &crate::network::Vip| vip.addresses().any(|a| found.contains(&a));
+                let has =
+                    |vip: &crate::service_address::Vip| vip.addresses().any(|a| found.contains(&a));
                 match snapshot.vips.values().any(has) {
                     true => format!("{word} is {}, the service's own address", list(found)),
                     false => format!(

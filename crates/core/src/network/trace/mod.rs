@@ -13,11 +13,14 @@ use std::net::IpAddr;
 use serde::{Deserialize, Serialize};
 
 use super::balance::{Balanced, balance};
-use super::encrypt::Plan;
-use super::firewall::{Protocol, Ruleset};
-use super::{Attachment, NetworkSnapshot, Node, NodeContainer, VipKey};
+use super::firewall::Ruleset;
+use super::{NetworkSnapshot, Node, NodeContainer};
+use crate::attachment::Attachment;
+use crate::encrypt::Plan;
+use crate::firewall::Protocol;
 use crate::observed::State;
 use crate::report::NetworkFault;
+use crate::service_address::VipKey;
 use endpoint::{
     Endpoint, Location, describe, find_endpoint, namespace_owner, task_name, uses_host_network,
 };

@@ -7,8 +7,9 @@ use super::hops::why_not_ready;
 use super::{Stopped, Tracer};
 use crate::extension::Affinity;
 use crate::network::balance::Backend;
-use crate::network::publish::{PublishedPort, is_not_published, publish};
+use crate::network::publish::{is_not_published, publish};
 use crate::network::{Node, NodeContainer};
+use crate::published_port::PublishedPort;
 
 /// The client that connects to a port of a node.
 #[derive(Debug, Clone, Copy)]

@@ -19,11 +19,11 @@ use super::select::{dependencies_first, selection};
 use super::{Refusal, UpOptions};
 use crate::labels;
 use crate::names;
-use crate::network::publish::{self, PublishedPort};
 use crate::observed::{Container, Observed};
 use crate::plan::{Operation, Plan};
 use crate::pod;
 use crate::pre_start;
+use crate::published_port::{self, PublishedPort};
 use crate::reason::Reason;
 use crate::shared;
 
@@ -574,7 +574,7 @@ impl<'a> Planner<'a> {
 /// is impossible if only one container at a time can have what the service needs.
 fn starts_first(project: &Project, task: &Task) -> bool {
     let service = task.service;
-    let clusters = publish::uses_ingress(project, service);
+    let clusters = published_port::uses_ingress(project, service);
     let holds = |p: &Port| !(p.published.is_empty() || clusters && PublishedPort::of(p).is_some());
     let update = service
         .deploy

@@ -52,12 +52,3 @@ impl Hasher for WordHasher {
 }
 
 pub(crate) type Map<K, V> = std::collections::HashMap<K, V, BuildHasherDefault<WordHasher>>;
-
-/// The node that places the tasks of a stack and coordinates its changes: the live node with the
-/// highest rendezvous hash. If a node dies, only the stacks that it coordinated get another
-/// coordinator.
-#[must_use]
-pub fn coordinator<'a>(stack: &str, live: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let stack = text(stack);
-    live.max_by_key(|node| (pair(stack, text(node)), std::cmp::Reverse(*node)))
-}

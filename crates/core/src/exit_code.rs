@@ -1,0 +1,12 @@
+//! The exit codes of containers that ended with their host or Engine.
+
+/// Exit codes of processes that were ended by SIGKILL and SIGTERM.
+pub(crate) const KILLED: [i64; 2] = [137, 143];
+
+/// Exit code that an Engine reports for a container whose end it missed.
+pub(crate) const UNSEEN: i64 = 255;
+
+/// Whether an exit code is one that containers get when their host or Engine stops.
+pub(crate) fn is_ended_by_host(code: i64) -> bool {
+    code == UNSEEN || KILLED.contains(&code)
+}

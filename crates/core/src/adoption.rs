@@ -9,7 +9,7 @@ use wharfie_compose::model::{Project, Service};
 use wharfie_compose::network_hash;
 
 use crate::observed::{Container, Network, Observed};
-use crate::{builds, shared};
+use crate::shared;
 
 /// [`Report::level`](crate::report::Report::level) of agents that keep adopted containers.
 pub const ADOPTION_LEVEL: u32 = 6;
@@ -72,5 +72,5 @@ impl Adopted {
 /// The revision without the id of a rebuilt image: images are compared on their own.
 fn revision(project: &Project, service: &Service) -> String {
     let revision = shared::revision(project, service);
-    builds::split_revision(&revision).0.to_owned()
+    shared::split_revision(&revision).0.to_owned()
 }

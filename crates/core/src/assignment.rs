@@ -9,9 +9,9 @@ use crate::extension::{self, WhenIsolated};
 use crate::observed::{Container, State};
 use crate::pod;
 use crate::report::ReportedContainer;
-use crate::rollout::{self, Rollout};
-use crate::schedule::Tasks;
+use crate::rollout_state::Rollout;
 use crate::share::LocalTasks;
+use crate::versions;
 
 /// The tasks of one service, and its rollout.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -267,7 +267,7 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
         let Some(rollout) = assignment.rollout.as_ref().filter(|r| !r.is_over()) else {
             continue;
         };
-        let wanted = rollout::revision(stack, service);
+        let wanted = versions::revision(stack, service);
         let late = wanted.is_some_and(|r| r != rollout.revision);
         let held: BTreeSet<u32> = whole
             .here(service)
@@ -300,7 +300,7 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
             if kept.is_empty() {
                 continue;
             }
-            let mut old = rollout::replace_service(stack, &version.stack, service);
+            let mut old = versions::replace_service(stack, &version.stack, service);
             old.active.clone_from(&version.stack.active);
             let mut share = LocalTasks::default();
             for name in &old.active {
@@ -314,3 +314,6 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
     parts.insert(0, new);
     parts
 }
+
+/// The node of each task: service name, task number from 1, node id.
+pub type Tasks = BTreeMap<String, BTreeMap<u32, String>>;

@@ -13,14 +13,17 @@ use wharfie_compose::model::Project;
 
 use crate::assignment::{self, Assignment, Assignments, Part};
 use crate::desired::{Definition, Stack, service_of};
-use crate::heal::{self, Backoff, EngineEvents, Healing, TaskHistory};
+use crate::heal::{self, Backoff, EngineEvents, TaskHistory};
 use crate::ingress::sleep;
 use crate::intent::{Change, Intent};
 use crate::observed::Observed;
 use crate::plan::Plan;
 use crate::presence::Partition;
-use crate::reconcile::{DownOptions, Refusal};
+use crate::reconcile::DownOptions;
+use crate::refusal::Refusal;
+use crate::repair::Healing;
 use crate::rollout::{self, Memory};
+use crate::rollout_state;
 use crate::share::LocalTasks;
 use crate::snapshot::{ClusterSnapshot, Placement};
 use crate::time::Millis;
@@ -338,7 +341,7 @@ impl StackController {
         rollouts.any(|r| {
             matches!(
                 r.phase,
-                rollout::Phase::Updating | rollout::Phase::RollingBack(_)
+                rollout_state::Phase::Updating | rollout_state::Phase::RollingBack(_)
             )
         })
     }

@@ -12,11 +12,12 @@
 //!
 //! No task returns while the report of either node may be outdated.
 
-use crate::assignment::{Assignment, Assignments, runs_isolated};
+use crate::assignment::{Assignment, Assignments, Tasks, runs_isolated};
 use crate::desired::{Stack, task};
-use crate::schedule::{Readiness, Tasks};
+use crate::pod;
+use crate::schedule::Readiness;
 use crate::snapshot::ClusterSnapshot;
-use crate::{pod, rollout};
+use crate::versions;
 
 /// [`crate::report::Report::level`] of agents that decide about displaced tasks when they coordinate.
 pub const DISPLACED_LEVEL: u32 = 7;
@@ -87,7 +88,7 @@ fn decide(
     }
     match observe(former) {
         old if !old.serves() => Verdict::Release,
-        old if rollout::revision(stack, owner).as_ref() == Some(&old.revision) => Verdict::Return,
+        old if versions::revision(stack, owner).as_ref() == Some(&old.revision) => Verdict::Return,
         _ => Verdict::Wait,
     }
 }

@@ -9,9 +9,12 @@ use crate::desired::{Definition, Stack, service_of, task};
 use crate::names;
 use crate::observed::{Container, Observed};
 use crate::plan::{Operation, Plan};
-use crate::reconcile::{DownOptions, Refusal, UpOptions, down, lifecycle, selection, up};
+use crate::reconcile::{DownOptions, down, lifecycle, up};
+use crate::refusal::Refusal;
+use crate::select::selection;
 use crate::share::LocalTasks;
 use crate::unused_resources;
+use crate::up_options::UpOptions;
 
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

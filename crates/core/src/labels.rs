@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{Condition, Project, Service};
 
-use crate::observed::Image;
+use crate::observed::{Container, Image};
 
 /// Project that an object belongs to.
 pub const PROJECT: &str = "com.docker.compose.project";
@@ -163,3 +163,16 @@ pub fn conditions(label: &str) -> impl Iterator<Item = (&str, Condition)> {
 pub fn dependencies(label: &str) -> impl Iterator<Item = &str> {
     conditions(label).map(|(name, _)| name)
 }
+
+impl Container {
+    /// The project that it belongs to; empty if it has none.
+    #[must_use]
+    pub fn project(&self) -> &str {
+        let project = self.labels.get(PROJECT);
+        project.map_or("", String::as_str)
+    }
+}
+
+/// Container label that requests or refuses an address, like `x-wharfie.address` does for a
+/// service.
+pub const ADDRESS_LABEL: &str = "io.wharfie.address";

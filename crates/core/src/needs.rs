@@ -11,8 +11,8 @@ use wharfie_compose::model::{Condition, MountKind, Project, Service};
 use crate::desired::service_of;
 use crate::extension::{self, Heal};
 use crate::firewall;
-use crate::heal::Healing;
 use crate::reason::Cause;
+use crate::repair::Healing;
 use crate::{LocalTasks, Operation};
 
 /// Begins the reason of a task that waits.

@@ -103,13 +103,6 @@ pub struct Container {
 }
 
 impl Container {
-    /// The project that it belongs to; empty if it has none.
-    #[must_use]
-    pub fn project(&self) -> &str {
-        let project = self.labels.get(crate::labels::PROJECT);
-        project.map_or("", String::as_str)
-    }
-
     /// Whether it is a task of its service. A container from an image that docker compose has built inherits the labels
     /// of project and service, even if `docker run` created it, but has neither a number nor a hash.
     #[must_use]
@@ -120,7 +113,7 @@ impl Container {
     /// Names of its anonymous volumes.
     pub fn anonymous_volumes(&self) -> impl Iterator<Item = &String> {
         let sources = self.mounts.iter().map(|(source, _)| source);
-        sources.filter(|source| crate::volumes::is_anonymous(source))
+        sources.filter(|source| crate::observed::is_anonymous(source))
     }
 
     /// Whether its main process runs. A paused container counts as running.
@@ -246,7 +239,7 @@ impl Image {
     /// Whether it is this build.
     #[must_use]
     pub fn is(&self, build: &ImageBuild) -> bool {
-        crate::builds::is_build(build, &self.id, &self.fingerprint)
+        crate::image_identity::is_build(build, &self.id, &self.fingerprint)
     }
 
     /// Whether a container runs this image, or one with the same content.
@@ -271,4 +264,10 @@ impl From<&ImageBuild> for Image {
             ..Self::with_id(build.id.clone())
         }
     }
+}
+
+/// Whether an Engine has chosen the name of a volume.
+#[must_use]
+pub fn is_anonymous(name: &str) -> bool {
+    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
 }

@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::director::Confidence;
 use crate::report::Report;
 use crate::schedule::Readiness;
 use crate::time::Millis;
@@ -357,6 +356,21 @@ fn is_lately(since: Millis, now: Millis) -> bool {
 /// Until when nodes are expected back that have not answered since this agent started.
 fn expected_until(began: Millis, booted: Millis) -> Millis {
     (began + STARTUP_GRACE_MS).max(booted + BOOT_GRACE_MS)
+}
+
+/// How sure a node is that an address is still its own, by the partition that it is in. The most
+/// certain value comes first.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Confidence {
+    /// It is in the majority, so no other node can have taken over.
+    Majority,
+    /// It is in one of two equal halves.
+    Half,
+    /// It is in a minority.
+    Minority,
+    /// It regained the majority a moment ago, or just started. It may not know yet what the others
+    /// decided.
+    Rejoined,
 }
 
 #[cfg(test)]

@@ -9,16 +9,15 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 
 use crate::attachment::{Attachment, Mac};
-use crate::boot::BootReport;
-use crate::builds;
+use crate::boot_report::BootReport;
 use crate::cidr;
 use crate::crashes::CrashLoop;
-use crate::director;
 use crate::encrypt::Encryption;
-use crate::heal::Trouble;
+use crate::image_identity;
 use crate::labels;
 use crate::listing::Listing;
 use crate::observed::{Container, Health, PortBinding, State};
+use crate::repair::Trouble;
 use crate::scrape::Scrape;
 use crate::shared_list::SharedList;
 
@@ -94,7 +93,7 @@ pub struct Report {
     pub encryption: Option<Encryption>,
     /// Ends of runs that the ledgers do not have yet, by job.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    pub runs: BTreeMap<String, Vec<crate::jobs::Reported>>,
+    pub runs: BTreeMap<String, Vec<crate::job_task::Reported>>,
     /// Failing tasks, by stack.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub troubles: BTreeMap<String, Vec<Trouble>>,
@@ -241,7 +240,7 @@ impl Report {
     #[must_use]
     pub fn build(&self, build: &ImageBuild) -> Option<&ReportedImage> {
         let mut images = self.images.iter();
-        images.find(|image| builds::is_build(build, &image.id, &image.fingerprint))
+        images.find(|image| image_identity::is_build(build, &image.id, &image.fingerprint))
     }
 
     /// Whether the node keeps the image with this fingerprint for a version of a stack.
@@ -349,7 +348,7 @@ pub struct ReportedContainer {
     pub joined: String,
     /// Ports, exposed or published.
     pub ports: Vec<PortBinding>,
-    /// Value of the label that asks for an address of the LAN ([`director::ADDRESS_LABEL`]); empty if it
+    /// Value of the label that asks for an address of the LAN ([`labels::ADDRESS_LABEL`]); empty if it
     /// has none.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub address: String,
@@ -381,7 +380,7 @@ impl From<Container> for ReportedContainer {
     fn from(c: Container) -> Self {
         let label = |key: &str| c.labels.get(key).cloned().unwrap_or_default();
         let (project, revision) = (label(labels::PROJECT), label(labels::REVISION));
-        let address = label(director::ADDRESS_LABEL);
+        let address = label(labels::ADDRESS_LABEL);
         let scrape = Scrape::of(&c).map(Box::new);
         let listing = Listing::of(&c.labels).map(Box::new);
         let anonymous = c
@@ -449,16 +448,17 @@ pub struct ReportedImage {
     pub tags: Vec<String>,
     /// Size in bytes.
     pub size: u64,
-    /// Its [fingerprint](builds::fingerprint). Empty from older versions.
+    /// Its [fingerprint](crate::builds::fingerprint). Empty from older versions.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub fingerprint: String,
 }
 
 impl ReportedImage {
-    /// Whether it has its [keep name](builds::keep_name).
+    /// Whether it has its [keep name](crate::builds::keep_name).
     #[must_use]
     pub fn is_kept(&self) -> bool {
-        let is_own = |tag: &String| builds::is_keep_name(tag) && tag.ends_with(&self.fingerprint);
+        let is_own =
+            |tag: &String| image_identity::is_keep_name(tag) && tag.ends_with(&self.fingerprint);
         !self.fingerprint.is_empty() && self.tags.iter().any(is_own)
     }
 }

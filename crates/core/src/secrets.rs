@@ -6,12 +6,11 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{FileObject, FileReference, Project, Service, StoredContent};
 
 use crate::assignment::Assignments;
-use crate::builds::split_revision;
 use crate::desired::Stack;
 use crate::extension::{self, OnSecretChange, content_command};
 use crate::pod;
 use crate::schedule;
-use crate::shared::revision;
+use crate::shared::{revision, split_revision};
 use crate::snapshot::{ClusterSnapshot, tasks};
 
 /// Largest content, in bytes.

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use wharfie_compose::limits::{self, TooManyTasks};
 use wharfie_compose::model::{Project, Service, StoredContent};
 
-use crate::builds;
 use crate::extension::{self, OnSecretChange};
 use crate::firewall::is_started_by_agent;
+use crate::image_identity::digits;
 use crate::pod;
 
 /// Services whose namespaces or volumes a service uses. Their first container must exist before a
@@ -122,7 +122,7 @@ pub fn revision(project: &Project, service: &Service) -> String {
     if let Some(held) = project.revisions.get(&format!("{HELD}{hash}")) {
         hash.clone_from(held);
     }
-    hash + &builds::revision_suffix(project, service)
+    hash + &revision_suffix(project, service)
 }
 
 /// Begins the entries of `Project::revisions` that hold only until the next `up`.
@@ -172,4 +172,22 @@ pub(crate) fn check_task_limits<'a>(
         let tasks = requested_tasks(project, scale, name);
         (pod::owner(project, name), tasks.into())
     }))
+}
+
+/// Number of digits of an image id in a revision.
+const ID_DIGITS: usize = 8;
+
+/// The end of a service's revision that identifies a rebuilt image; empty for the first image of a
+/// name.
+pub(crate) fn revision_suffix(project: &Project, service: &Service) -> String {
+    let build = project.builds.get(&service.name).filter(|b| b.anew);
+    build.map_or_else(String::new, |build| {
+        let id = digits(&build.id);
+        format!("-{}", id.get(..ID_DIGITS).unwrap_or(id))
+    })
+}
+
+/// Splits a revision into the hash of the service's definition and the id of a rebuilt image.
+pub(crate) fn split_revision(revision: &str) -> (&str, &str) {
+    revision.split_once('-').unwrap_or((revision, ""))
 }

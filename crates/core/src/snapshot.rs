@@ -4,17 +4,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::assignment::{self, Assignment, Assignments, Reported};
+use crate::assignment::{Assignments, Reported, Tasks};
 use crate::desired::{Stack, task};
-use crate::displaced::{self, DISPLACED_LEVEL};
 use crate::observed::{Container, State};
 use crate::presence::{Availability, Describe, Liveness, Member, Partition, Presence, Times};
 use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
-use crate::schedule::{self, Cluster, Port, Readiness, Tasks};
-use crate::share::LocalTasks;
+use crate::schedule::{self, Cluster, Port, Readiness};
 use crate::time::Millis;
-use crate::{extension, pod, shared, volumes};
+use crate::{extension, pod, shared};
 
 /// A stack as the store has it.
 #[derive(Debug, Clone, Default)]
@@ -162,13 +160,6 @@ impl ClusterSnapshot {
         schedule::coordinator(stack, self.coordinators.iter().map(String::as_str))
     }
 
-    /// The feature level of a stack's coordinator, if that is another node and has reported.
-    fn coordinator_level(&self, stack: &str) -> Option<u32> {
-        let id = self.coordinator(stack)?;
-        let node = self.nodes.iter().find(|n| n.id == id && !n.me)?;
-        Some(node.report.as_ref()?.level)
-    }
-
     /// Whether a node may run tasks again soon but has not reported what it runs.
     #[must_use]
     pub fn is_silent(&self, node: &str) -> bool {
@@ -226,7 +217,7 @@ impl ClusterSnapshot {
         others.map(|r| r.to_container()).collect()
     }
 
-    fn reported<'a>(&'a self, stack: &'a str) -> Vec<Reported<'a>> {
+    pub(crate) fn reported<'a>(&'a self, stack: &'a str) -> Vec<Reported<'a>> {
         let others = self.nodes.iter().filter(|n| !n.me);
         let each = others.flat_map(|node| {
             let live = node.has_engine();
@@ -238,52 +229,6 @@ impl ClusterSnapshot {
             })
         });
         each.collect()
-    }
-
-    /// Decides where the tasks of a stack run from now on.
-    #[must_use]
-    pub fn place(&self, stack: &Stack, current: &Assignments) -> Placement {
-        if self.is_alone() {
-            return Placement {
-                assignments: self.all_here(stack, current),
-                ..Placement::default()
-            };
-        }
-        let name = &stack.project.name;
-        let mut cluster = self.cluster();
-        cluster.anchor(name, current);
-        let running = self.running(name);
-        let mut returns = displaced::returns(self, stack, current);
-        let placed = loop {
-            let mut assigned = tasks(current);
-            returns.iter().for_each(|task| task.apply(&mut assigned));
-            cluster.add(stack, &assigned);
-            let placed = schedule::place_if_needed(stack, &assigned, &running, &cluster);
-            // A task that does not fit its former node stays where it is now.
-            let count = returns.len();
-            returns.retain(|task| placed.as_ref().is_none_or(|p| task.is_in(&p.tasks)));
-            if returns.len() == count {
-                let returned = (count > 0).then(|| schedule::Placement {
-                    tasks: assigned,
-                    ..schedule::Placement::default()
-                });
-                break placed.or(returned);
-            }
-        };
-        let majority = self.partition == Partition::Majority;
-        let mut placement = match placed {
-            Some(placed) => Placement {
-                assignments: assignment::merged(stack, current, &placed.tasks, majority),
-                volumes: placed.volumes,
-            },
-            None => Placement {
-                assignments: current.clone(),
-                ..Placement::default()
-            },
-        };
-        displaced::update(self, stack, current, &mut placement.assignments);
-        volumes::anchor(self, stack, current, &mut placement.assignments);
-        placement
     }
 
     /// Whether every service of a stack would still wait for a silent node that has all of its tasks.
@@ -299,83 +244,6 @@ impl ClusterSnapshot {
         for place in others.filter(|p| p.readiness == schedule::Readiness::Ready) {
             place.readiness = schedule::Readiness::Closed(why.to_owned());
         }
-    }
-
-    /// Assigns all tasks to this node, since there is no other.
-    #[must_use]
-    pub fn all_here(&self, stack: &Stack, current: &Assignments) -> Assignments {
-        let me = self.me();
-        let others = |a: &Assignment| a.tasks.values().any(|n| *n != me);
-        if self.expelled && current.values().any(others) {
-            // The former cluster runs the stack without this node.
-            return current.clone();
-        }
-        let held = volumes::held_services(self, stack);
-        let services = stack.active.iter().filter(|s| !held.contains_key(*s));
-        let services = services.map(|service| {
-            let tasks = (1..=stack.count(service)).map(|n| (n, me.to_owned()));
-            let rollout = current.get(service).and_then(|a| a.rollout.clone());
-            let assignment = Assignment {
-                tasks: tasks.collect(),
-                rollout,
-                ..Assignment::default()
-            };
-            (service.clone(), assignment)
-        });
-        services.collect()
-    }
-
-    /// The tasks of a stack that this node runs or waits for.
-    #[must_use]
-    pub fn local_tasks(&self, stack: &Stack, assignments: &Assignments) -> LocalTasks {
-        let name = &stack.project.name;
-        let me = self.nodes.iter().find(|n| n.me);
-        let own: Vec<_> = me.into_iter().flat_map(|n| n.containers(name)).collect();
-        let placed;
-        let assignments = match self.partition {
-            _ if self.is_alone() => {
-                placed = self.all_here(stack, assignments);
-                &placed
-            }
-            // A minority writes no assignments. Its nodes compute the same ones instead.
-            Partition::Minority => {
-                placed = self.place(stack, assignments).assignments;
-                &placed
-            }
-            // A released coordinator would leave the tasks displaced for ever.
-            _ if assignments.values().any(|a| !a.displaced.is_empty())
-                && self
-                    .coordinator_level(name)
-                    .is_some_and(|l| l < DISPLACED_LEVEL) =>
-            {
-                let mut released = assignments.clone();
-                released.values_mut().for_each(|a| a.displaced.clear());
-                placed = released;
-                &placed
-            }
-            Partition::Majority | Partition::Half => assignments,
-        };
-        let mut local =
-            assignment::share(stack, assignments, self.me(), &own, &self.reported(name));
-        // Until the node has reported its containers, it may have some of these.
-        for service in volumes::held_services(self, stack).into_keys() {
-            let all = (1..=stack.count(&service)).collect();
-            local.aside.insert(service, all);
-        }
-        if self.partition != Partition::Majority {
-            let stays = |service: &String| assignment::runs_isolated(stack, service);
-            local.here.retain(|service, _| stays(service));
-        }
-        local
-    }
-
-    /// The tasks of [`Self::local_tasks`] that run at the stack's current version. The others are updated by rollouts.
-    #[must_use]
-    pub fn current_tasks(&self, stack: &Stack, assignments: &Assignments) -> LocalTasks {
-        let all = self.local_tasks(stack, assignments);
-        let parts = assignment::parts(stack, assignments, &all);
-        // The first part is the current version.
-        parts.into_iter().next().map_or(all, |part| part.share)
     }
 
     /// The snapshot from the point of view of another node. It is only valid for decisions about that node's tasks.

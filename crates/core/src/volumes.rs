@@ -10,18 +10,11 @@ use wharfie_compose::model::{MountKind, Project};
 
 use crate::assignment::Assignments;
 use crate::desired::{service_of, task};
+pub use crate::observed::is_anonymous;
 use crate::report::AnonymousVolumes;
+pub use crate::schedule::GIVEN_UP;
 use crate::schedule::LocalData;
 use crate::{ClusterSnapshot, LocalTasks, Observed, Stack, extension, pod};
-
-/// In place of a node's id in a tie: the volume was given up with its node, and the stack may start with a new one.
-pub const GIVEN_UP: &str = "";
-
-/// Whether an Engine has chosen the name of a volume.
-#[must_use]
-pub fn is_anonymous(name: &str) -> bool {
-    name.len() == 64 && name.bytes().all(|b| b.is_ascii_hexdigit())
-}
 
 /// Updates what is remembered of the anonymous volumes of local tasks. A task without a container keeps its entry.
 pub fn remember_anonymous(

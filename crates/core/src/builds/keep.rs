@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use wharfie_compose::model::ImageBuild;
 
-use super::keep_name;
 use crate::assignment::Assignments;
 use crate::desired::Stack;
+use crate::image_identity::keep_name;
 use crate::names;
 use crate::report::{Report, ReportedImage};
 

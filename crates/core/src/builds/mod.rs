@@ -1,7 +1,6 @@
 //! Which image each service is created from. A rebuilt image keeps its name but gets another id.
 
 mod choose;
-mod identity;
 mod keep;
 
 use std::collections::BTreeMap;
@@ -9,14 +8,13 @@ use std::collections::BTreeMap;
 use wharfie_compose::model::{ImageBuild, Project, Service};
 
 pub use choose::{Candidates, Choice, choose};
-pub use identity::{fingerprint, is_keep_name, keep_name, runs_on};
 pub use keep::Needed;
 
+use crate::image_identity::{digits, is_build};
+pub use crate::image_identity::{fingerprint, is_keep_name, keep_name, runs_on};
 use crate::names;
 use crate::observed::Image;
 
-/// Number of digits of an image id in a revision.
-const ID_DIGITS: usize = 8;
 /// Number of digits of an image id in a message.
 const SHOWN_DIGITS: usize = 12;
 
@@ -64,14 +62,6 @@ pub fn resolve(
         Some((name.clone(), build))
     });
     each.collect()
-}
-
-/// Whether the image with this id and fingerprint is a build. Ids decide only if a fingerprint is unknown.
-pub(crate) fn is_build(build: &ImageBuild, id: &str, fingerprint: &str) -> bool {
-    match build.fingerprint.is_empty() || fingerprint.is_empty() {
-        true => build.id == id,
-        false => build.fingerprint == fingerprint,
-    }
 }
 
 /// The builds of a project by image name. If services of one name have different builds, it is the latest.
@@ -125,25 +115,6 @@ pub fn describe_missing(name: &str, build: &ImageBuild) -> String {
     let id = digits(&build.id);
     let id = id.get(..SHOWN_DIGITS).unwrap_or(id);
     format!("no reachable node has build {id} of image {name}")
-}
-
-fn digits(id: &str) -> &str {
-    id.strip_prefix("sha256:").unwrap_or(id)
-}
-
-/// The end of a service's revision that identifies a rebuilt image; empty for the first image of a
-/// name.
-pub(crate) fn revision_suffix(project: &Project, service: &Service) -> String {
-    let build = project.builds.get(&service.name).filter(|b| b.anew);
-    build.map_or_else(String::new, |build| {
-        let id = digits(&build.id);
-        format!("-{}", id.get(..ID_DIGITS).unwrap_or(id))
-    })
-}
-
-/// Splits a revision into the hash of the service's definition and the id of a rebuilt image.
-pub(crate) fn split_revision(revision: &str) -> (&str, &str) {
-    revision.split_once('-').unwrap_or((revision, ""))
 }
 
 #[cfg(test)]

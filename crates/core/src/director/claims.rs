@@ -10,12 +10,9 @@ use super::{Candidate, Families, Owner};
 use crate::assignment::Assignments;
 use crate::desired::Stack;
 use crate::extension::{self, LanAddress};
+use crate::labels::ADDRESS_LABEL;
 use crate::network::{NetworkSnapshot, Node, publish};
 use crate::report::ReportedContainer;
-
-/// Container label that requests or refuses an address, like `x-wharfie.address` does for a
-/// service.
-pub const ADDRESS_LABEL: &str = "io.wharfie.address";
 
 /// The entitlement of a service, task or container to a LAN address.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -8,22 +8,8 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use crate::presence::Confidence;
 use crate::time::Millis;
-
-/// How sure a node is that an address is still its own, by the partition that it is in. The most
-/// certain value comes first.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Confidence {
-    /// It is in the majority, so no other node can have taken over.
-    Majority,
-    /// It is in one of two equal halves.
-    Half,
-    /// It is in a minority.
-    Minority,
-    /// It regained the majority a moment ago, or just started. It may not know yet what the others
-    /// decided.
-    Rejoined,
-}
 
 /// Another node that claims an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -26,10 +26,10 @@ mod settings;
 pub use address::{ADDRESS, Address, Addresses, Owner};
 pub use allocate::{Changes, Lan, allocate_addresses};
 pub use claims::{
-    ADDRESS_LABEL, Claim, address_claims, container_claim, families_of, families_of_container,
-    label_fault, unpublished_services,
+    Claim, address_claims, container_claim, families_of, families_of_container, label_fault,
+    unpublished_services,
 };
-pub use conflicts::{AddressConflicts, ClaimSource, Confidence, Peer, Verdict};
+pub use conflicts::{AddressConflicts, ClaimSource, Peer, Verdict};
 pub use holder::{Candidate, choose_holder};
 pub use range::Range;
 pub use reachability::{Families, Reachability};
@@ -40,3 +40,6 @@ pub use settings::{
     AddressPolicy, DEFAULT_KEEP_MS, DIRECTOR, DNS_PORT, Director, NodeRange, SETTINGS, Secondary,
     Transfer, TsigKey,
 };
+
+pub use crate::labels::ADDRESS_LABEL;
+pub use crate::presence::Confidence;

@@ -10,8 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use history::{Backoff, End, EngineEvents, Record, TaskHistory};
 pub use policy::Policy;
-use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Condition;
 
 use crate::desired::{Stack, service_of, task};
@@ -19,68 +17,17 @@ use crate::names;
 use crate::observed::{Container, Health, Observed, State};
 use crate::plan::{Operation, Plan};
 use crate::reason::{Cause, Reason};
-use crate::reconcile::{Refusal, UpOptions, lifecycle, up};
+use crate::reconcile::{lifecycle, up};
+use crate::refusal::Refusal;
+pub use crate::repair::{Healing, Trouble};
 use crate::share::LocalTasks;
 pub use crate::time::Millis;
+use crate::up_options::UpOptions;
 
 /// Reason for a task that was not on this node before.
 const NEW: &str = "it is new on this node";
 /// Reason for a container that shares the network namespace of another one, which has a new namespace since.
 const STRANDED: &str = "the container whose network it shares was started again";
-
-/// A plan that repairs tasks.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct Healing {
-    /// The plan.
-    pub plan: Plan,
-    /// Tasks that the plan repairs, with the reason.
-    pub attempts: BTreeMap<String, Reason>,
-    /// The earliest time at which a task that has to wait may be repaired.
-    pub wake: Option<Millis>,
-}
-
-/// A task that differs from the desired state, for people.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct Trouble {
-    /// The task, as `service/number`.
-    pub task: String,
-    /// Attempts since it last ran well; none if its restart policy leaves it ended.
-    pub attempts: u32,
-    /// The reason for the last attempt, or why that failed.
-    pub reason: String,
-    /// Whether the last attempt failed.
-    #[serde(default)]
-    pub failed: bool,
-    /// When the next attempt may be made, in milliseconds since 1970.
-    pub next: Millis,
-    /// When it was started again, if it runs, in milliseconds since 1970.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub since: Option<Millis>,
-    /// Whether the task waits for a dependency or for something of its host.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub waits: bool,
-}
-
-impl Trouble {
-    /// Describes it in one sentence.
-    #[must_use]
-    pub fn told(&self, now: Millis) -> String {
-        let Self {
-            task,
-            attempts,
-            reason,
-            ..
-        } = self;
-        match (self.since, attempts) {
-            (Some(since), _) if !self.failed => {
-                let ago = (now - since).max(0) / 1000;
-                format!("{task} was restarted {ago} s ago: {reason}")
-            }
-            (_, 0 | 1) => format!("{task}: {reason}"),
-            _ => format!("{task}: {reason} (attempt {attempts})"),
-        }
-    }
-}
 
 /// Plans a repair of all tasks of a stack, or of the local ones. `history` must already include the observation `seen`.
 ///

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::job::format_instant;
 use wharfie_compose::model::Project;
 
-use super::{Job, Ledger, Outcome, RunState, Trigger};
+use super::{Job, Ledger, Trigger};
 use crate::desired::{service_of, task};
+use crate::job_task::{Outcome, RunState};
 use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
 use crate::report::Report;
 use crate::schedule::Readiness;

@@ -5,8 +5,10 @@ use serde_json::json;
 use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
 
 pub use crate::names::job_name;
-use crate::reconcile::{Refusal, UpOptions, dependents_first, selection};
-use crate::{ClusterSnapshot, Health, Intent, Stack, builds, extension, pre_start, shared};
+use crate::refusal::Refusal;
+use crate::select::{dependents_first, selection};
+use crate::up_options::UpOptions;
+use crate::{ClusterSnapshot, Health, Intent, Stack, extension, pre_start, shared};
 
 /// The command that runs before a service is rolled out.
 #[must_use]
@@ -161,7 +163,7 @@ fn hold_revisions(project: &mut Project, before: &Stack, options: &UpOptions) {
     others.sort_by_key(|service| extension::pod(service).is_none());
     for service in others {
         let [old, new] = [&before.project, &after].map(|p| {
-            builds::split_revision(&shared::revision(p, service))
+            shared::split_revision(&shared::revision(p, service))
                 .0
                 .to_owned()
         });

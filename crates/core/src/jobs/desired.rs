@@ -2,27 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-use wharfie_compose::job::{has_job_mode, is_job, jobs_of};
+use wharfie_compose::job::{has_job_mode, jobs_of};
 use wharfie_compose::model::{Project, Service};
 
-use super::{Ledger, RunState};
-use crate::reconcile::Refusal;
+use super::Ledger;
+use crate::desired::JobVersion;
+use crate::job_task::RunState;
 use crate::time::Millis;
-use crate::{Intent, Stack, builds, extension, shared};
-
-/// The schedule or revision that a job has, and since when. Earlier instants are not due.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct JobVersion {
-    /// The schedule, or the revision of a job that runs once for each.
-    pub of: String,
-    /// Id of the image of that revision, if it is known.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    pub image: String,
-    /// When the job got it; 0 for a revision that is not to run.
-    pub since: Millis,
-}
+use crate::{Intent, Stack, extension, shared};
 
 /// Sets the versions of a stack's jobs after a request. `ledger` finds a job's ledger.
 pub fn update_versions(
@@ -35,7 +22,7 @@ pub fn update_versions(
     let project = &stack.project;
     let selected = match intent {
         Intent::Up { options, .. } => {
-            crate::reconcile::selection(project, &options.services, options.no_deps)
+            crate::select::selection(project, &options.services, options.no_deps)
                 .unwrap_or_default()
         }
         _ => BTreeMap::new(),
@@ -58,7 +45,7 @@ pub fn update_versions(
                 })
             } else if selected.contains_key(service.name.as_str()) {
                 let ledger = ledger(&super::key(&project.name, &job.name));
-                builds::split_revision(&shared::revision(project, service))
+                shared::split_revision(&shared::revision(project, service))
                     .0
                     .clone_into(&mut new.of);
                 let build = project.builds.get(&service.name);
@@ -81,34 +68,6 @@ pub fn update_versions(
         }
     }
     stack.job_versions = versions;
-}
-
-/// Refuses a service that needs a job to have a container.
-pub(crate) fn check(project: &Project, service: &Service) -> Result<(), Refusal> {
-    let refuse = |why: String| {
-        Err(Refusal::Job {
-            service: service.name.clone(),
-            why,
-        })
-    };
-    if is_job(service) && extension::pod(service).is_some() {
-        return refuse(
-            "is a job, and cannot be a sidecar: use `network_mode: service:NAME`".to_owned(),
-        );
-    }
-    let needed = service
-        .depends_on
-        .keys()
-        .map(String::as_str)
-        .filter(|_| !is_job(service));
-    let mut needed = needed.chain(shared::joined_services(service));
-    match needed.find(|other| project.any_service(other).is_some_and(is_job)) {
-        Some(job) => refuse(format!(
-            "depends on {job}, which is a job and has no container between its runs: use `x-wharfie.before-rollout`, \
-             or remove the `deploy.mode` or `schedule` of {job}"
-        )),
-        None => Ok(()),
-    }
 }
 
 /// A job's service as an ordinary one, for placement and for the creation of a container.

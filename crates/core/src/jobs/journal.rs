@@ -3,8 +3,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Ledger;
 use super::ledger::KEPT_RUNS;
-use super::{Ledger, Outcome, RunState, TaskId};
+use crate::job_task::{Outcome, Reported, RunState, TaskId};
 use crate::time::Millis;
 
 /// The latest attempt of a task.
@@ -21,15 +22,6 @@ pub struct Attempt {
     pub exec: String,
     /// The end of the task.
     pub outcome: Option<Outcome>,
-}
-
-/// The end of a task, in the report of its node.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Reported {
-    /// The task.
-    pub task: TaskId,
-    /// Its end.
-    pub outcome: Outcome,
 }
 
 /// The tasks of a job that a node has started.

@@ -19,17 +19,18 @@ pub mod vote;
 
 use std::collections::BTreeMap;
 
-pub(crate) use desired::check;
 pub use desired::stack_with;
-pub use desired::{JobVersion, as_task, project_with, update_versions};
-pub use journal::{Attempt, Journal, Reported};
-pub use ledger::{LEDGER, Ledger, Ledgers, Outcome, Run, RunState, TaskId};
+pub use desired::{as_task, project_with, update_versions};
+pub use journal::{Attempt, Journal};
+pub use ledger::{LEDGER, Ledger, Ledgers, Run};
 pub use placement::{SnapshotSurroundings, close_unfit_nodes, other_scheduler};
 pub use scheduler::{Obstacle, Scheduler, Step, Surroundings};
 use wharfie_compose::job::{self, Guarantee, JobSettings, Missed, Schedule};
 
 use crate::Stack;
+pub use crate::desired::JobVersion;
 use crate::hash;
+pub use crate::job_task::{Outcome, Reported, RunState, TaskId};
 use crate::time::Millis;
 
 /// Default of `deadline`. It covers the restart of an agent and the failure of a coordinator.

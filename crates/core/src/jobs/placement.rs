@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
 
-use super::{Job, Ledger, Ledgers, Obstacle, Reported, RunState, Surroundings, stack_with};
+use super::{Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
+use crate::assignment::Tasks;
+use crate::job_task::{Reported, RunState};
 use crate::presence::Partition;
 use crate::reconcile::meets_condition;
 use crate::report::{JOBS_LEVEL, ReportedContainer};
-use crate::schedule::{self, Cluster, Readiness, Tasks, Verdict};
+use crate::schedule::{self, Cluster, Readiness, Verdict};
 use crate::snapshot::{NodeSnapshot, StackEntry, tasks};
 use crate::{ClusterSnapshot, State, assignment};
 

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use wharfie_compose::job::{Overlap, Schedule, format_instant};
 
 use super::vote::Verdict;
-use super::{Job, Ledger, Ledgers, Outcome, Reported, Run, RunState, TaskId, Trigger};
+use super::{Job, Ledger, Ledgers, Run, Trigger};
+use crate::job_task::{Outcome, Reported, RunState, TaskId};
 use crate::time::Millis;
 
 /// Interval of the checks while a run has not ended.

@@ -14,7 +14,7 @@ use crate::service_address::VipKey;
 pub const NETWORK: &str = "network";
 /// Kind of the objects that store a [`Slice`]. [`slice_name`] makes their names.
 pub const SLICE: &str = "slice";
-/// Kind of the objects that store a [`Vip`]. [`vip_name`] makes their names.
+/// Kind of the objects that store a [`Vip`](super::Vip). [`vip_name`] makes their names.
 pub const VIP: &str = "vip";
 
 /// All networks of the cluster, by their names on the Engines.

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
 
-use super::select::dependencies_first;
 use crate::labels;
 use crate::names;
 use crate::observed::{Container, Observed};
 use crate::plan::{Operation, Plan};
+use crate::select::dependencies_first;
 
 /// Which images `down` removes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]

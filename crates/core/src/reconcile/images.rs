@@ -2,10 +2,11 @@
 
 use wharfie_compose::model::{Project, Service};
 
-use super::{Refusal, UpOptions};
 use crate::names;
 use crate::observed::Observed;
 use crate::plan::Operation;
+use crate::refusal::Refusal;
+use crate::up_options::UpOptions;
 
 /// A parsed pull policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

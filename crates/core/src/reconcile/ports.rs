@@ -2,8 +2,10 @@
 
 use wharfie_compose::model::{Port, Project};
 
-use super::{Refusal, UpOptions, selection};
+use crate::refusal::Refusal;
+use crate::select::selection;
 use crate::shared;
+use crate::up_options::UpOptions;
 
 /// Checks the services that are about to start on a single host.
 ///

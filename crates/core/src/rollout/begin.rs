@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use super::versions::extract_service;
-use super::{Rollout, Version, revision};
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
 use crate::pod;
+use crate::rollout_state::{Rollout, Version};
 use crate::time::Millis;
+use crate::versions::{extract_service, revision};
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and
 /// that has an `update_config`. Other services change at once. Call this on every change of a

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::Rollout;
 use super::policy::{AWAY_TIMEOUT_MS, REPORT_GRACE_MS, UpdatePolicy};
 use crate::assignment::Assignment;
 use crate::observed::Health;
+use crate::rollout_state::Rollout;
 use crate::time::Millis;
 
 /// Observed state of one task on the node that it is assigned to.

@@ -3,8 +3,8 @@
 
 use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
 
-use super::Rollout;
 use crate::desired::Stack;
+use crate::rollout_state::Rollout;
 use crate::time::Millis;
 
 /// How long a task's node may be away before the rollout stops waiting for the task.

@@ -7,10 +7,12 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::observe::NO_CONTAINER;
 use super::rollback::roll_back;
-use super::{ObservedTask, Phase, Rollout, Step, revision};
+use super::{ObservedTask, Step};
 use crate::assignment::Assignment;
 use crate::desired::{Stack, task};
+use crate::rollout_state::{Phase, Rollout};
 use crate::time::Millis;
+use crate::versions::revision;
 
 /// Reason of a rollback that a user requested.
 pub const USER_REQUEST: &str = "it was asked for";

@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::Cluster;
 use super::pinned::RequiredNode;
 use super::placer::Placer;
-use super::{Cluster, Tasks};
+use crate::assignment::Tasks;
 use crate::desired::Stack;
 
 /// Ids of the nodes that constraints, platforms and local data allow, for each service that has tasks. Whether a node is

@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use super::needs::{Needs, Usage};
-use super::{Load, Node, Port, Readiness, Tasks};
+use super::{Load, Node, Port, Readiness};
+use crate::assignment::Tasks;
 use crate::desired::Stack;
 use crate::hash::{self, Map};
 
@@ -112,7 +113,7 @@ impl<'a> Cluster<'a> {
     /// Id of the node that a volume is tied to.
     pub(super) fn tie(&self, volume: &str) -> Option<&'a str> {
         let node = self.volumes.get(volume).map(String::as_str);
-        node.filter(|node| *node != crate::volumes::GIVEN_UP)
+        node.filter(|node| *node != super::GIVEN_UP)
     }
 
     /// Notes which tasks of a stack have written to anonymous volumes.

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::placer::{Placer, REMOVED_NODE};
-use super::{Cluster, Readiness, Tasks};
+use super::{Cluster, Readiness};
+use crate::assignment::Tasks;
 use crate::desired::Stack;
 use crate::extension::{self, Volumes};
 

@@ -97,3 +97,6 @@ pub fn is_data_path(path: &Path) -> bool {
     let common = COMMON.iter().any(|c| path.starts_with(c));
     !common && path != Path::new("/") && !path.as_os_str().is_empty()
 }
+
+/// In place of a node's id in a tie: the volume was given up with its node, and the stack may start with a new one.
+pub const GIVEN_UP: &str = "";

@@ -36,16 +36,14 @@ pub use allowed::allowed_nodes;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
 pub use holders::volume_holders;
-pub use local_data::{LocalData, is_data_path, is_shared_volume};
+pub use local_data::{GIVEN_UP, LocalData, is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
 
+pub use crate::assignment::Tasks;
 use crate::desired::Stack;
 use crate::hash::{pair, text};
 use placer::{Placer, Reasons};
-
-/// The node of each task: service name, task number from 1, node id.
-pub type Tasks = BTreeMap<String, BTreeMap<u32, String>>;
 
 /// Result of placing the tasks of a stack.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

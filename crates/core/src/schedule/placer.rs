@@ -7,7 +7,8 @@ use wharfie_compose::units::format_duration;
 use super::capacity::Capacity;
 use super::pinned::RequiredNode;
 use super::spec::{Group, ServiceSpec};
-use super::{Cluster, Placement, Readiness, Tasks};
+use super::{Cluster, Placement, Readiness};
+use crate::assignment::Tasks;
 use crate::desired::Stack;
 
 /// In place of a node index: the task has no node.

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BinaryHeap};
 
 use super::choose::Branches;
 use super::placer::{Placer, REMOVED_NODE};
-use super::{Cluster, Move, Tasks};
+use super::{Cluster, Move};
+use crate::assignment::Tasks;
 use crate::desired::Stack;
 
 /// The fewest moves that spread the tasks of a stack evenly. Tasks with local data and services

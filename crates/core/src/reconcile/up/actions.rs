@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::job::is_job;
-use wharfie_compose::model::{MountKind, Service};
+use wharfie_compose::model::{MountKind, Project, Service};
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, State};
 use crate::reason::Reason;
-use crate::reconcile::Refusal;
-use crate::{builds, labels, names, pod, pre_start, shared};
+use crate::refusal::Refusal;
+use crate::{extension, labels, names, pod, pre_start, shared};
 
 impl<'a> Planner<'a> {
     pub(super) fn count_replicas(&self, service: &Service) -> Result<u32, Refusal> {
@@ -73,7 +73,7 @@ impl<'a> Planner<'a> {
         if service.provider.is_some() {
             return Ok(Vec::new());
         }
-        crate::jobs::check(self.project, service)?;
+        check(self.project, service)?;
         let hash = |number| self.hash(service, number, before);
         // Only a sidecar's hash depends on the number. For other services it is computed once.
         let is_sidecar = pod::owner(self.project, &service.name) != service.name;
@@ -174,7 +174,7 @@ impl<'a> Planner<'a> {
         let hash = wharfie_compose::config_hash(of);
         let is_current = |c: &Container| match c.labels.get(labels::REVISION) {
             Some(revision) => {
-                builds::split_revision(revision).0 == builds::split_revision(&desired).0
+                shared::split_revision(revision).0 == shared::split_revision(&desired).0
             }
             None => c.config_hash == hash,
         };
@@ -250,7 +250,7 @@ impl<'a> Planner<'a> {
             None => {
                 hash.is_some_and(|h| container.config_hash != h)
                     || revision.is_some_and(|r| {
-                        builds::split_revision(r).0 != builds::split_revision(desired).0
+                        shared::split_revision(r).0 != shared::split_revision(desired).0
                     })
             }
         };
@@ -267,11 +267,11 @@ impl<'a> Planner<'a> {
         if let Some(path) = container.replaced.first() {
             return Some(format!("{path} was replaced").into());
         }
-        let build = revision.map_or("", |r| builds::split_revision(r).1);
+        let build = revision.map_or("", |r| shared::split_revision(r).1);
         if self.is_of_another_image(
             service,
             container,
-            build != builds::split_revision(desired).1,
+            build != shared::split_revision(desired).1,
         ) {
             return Some(Reason::update("its image changed"));
         }
@@ -377,5 +377,33 @@ impl<'a> Planner<'a> {
             .filter_map(|m| self.project.volumes.get(&m.source))
             .map(|v| v.name.as_str())
             .find(|name| !container.mounts.iter().any(|(source, _)| source == name))
+    }
+}
+
+/// Refuses a service that needs a job to have a container.
+fn check(project: &Project, service: &Service) -> Result<(), Refusal> {
+    let refuse = |why: String| {
+        Err(Refusal::Job {
+            service: service.name.clone(),
+            why,
+        })
+    };
+    if is_job(service) && extension::pod(service).is_some() {
+        return refuse(
+            "is a job, and cannot be a sidecar: use `network_mode: service:NAME`".to_owned(),
+        );
+    }
+    let needed = service
+        .depends_on
+        .keys()
+        .map(String::as_str)
+        .filter(|_| !is_job(service));
+    let mut needed = needed.chain(shared::joined_services(service));
+    match needed.find(|other| project.any_service(other).is_some_and(is_job)) {
+        Some(job) => refuse(format!(
+            "depends on {job}, which is a job and has no container between its runs: use `x-wharfie.before-rollout`, \
+             or remove the `deploy.mode` or `schedule` of {job}"
+        )),
+        None => Ok(()),
     }
 }

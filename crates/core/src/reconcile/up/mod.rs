@@ -15,8 +15,6 @@ use wharfie_compose::model::{Condition, Port, Project, Service};
 use wharfie_compose::{network_hash, volume_hash};
 
 use super::images;
-use super::select::{dependencies_first, selection};
-use super::{Refusal, UpOptions};
 use crate::labels;
 use crate::names;
 use crate::observed::{Container, Observed};
@@ -25,7 +23,10 @@ use crate::pod;
 use crate::pre_start;
 use crate::published_port::{self, PublishedPort};
 use crate::reason::Reason;
+use crate::refusal::Refusal;
+use crate::select::{dependencies_first, selection};
 use crate::shared;
+use crate::up_options::UpOptions;
 
 /// What to do with the container of a task.
 #[derive(Debug, Clone, PartialEq)]

@@ -1,5 +1,7 @@
 //! Desired state of a stack, in the form in which it is stored and sent.
 
+mod changes;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
@@ -8,12 +10,15 @@ use wharfie_compose::job::is_job;
 use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
 
+pub use changes::{changes, setting_changes};
+
 use crate::adoption::Adopted;
-pub use crate::changes::{changes, setting_changes};
-use crate::jobs::JobVersion;
 use crate::observed::Observed;
-use crate::reconcile::{Refusal, UpOptions, selection};
+use crate::refusal::Refusal;
+use crate::select::selection;
 use crate::shared;
+use crate::time::Millis;
+use crate::up_options::UpOptions;
 
 /// A project with everything that the model's JSON leaves out, except variables that nothing refers
 /// to.
@@ -341,4 +346,17 @@ impl Stack {
             ..UpOptions::default()
         }
     }
+}
+
+/// The schedule or revision that a job has, and since when. Earlier instants are not due.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JobVersion {
+    /// The schedule, or the revision of a job that runs once for each.
+    pub of: String,
+    /// Id of the image of that revision, if it is known.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub image: String,
+    /// When the job got it; 0 for a revision that is not to run.
+    pub since: Millis,
 }

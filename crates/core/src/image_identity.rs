@@ -8,6 +8,7 @@ use std::fmt::Write as _;
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
+use wharfie_compose::model::ImageBuild;
 
 /// Repository of the names that keep images from being deleted. No registry can have this domain (RFC 2606).
 const KEEP_REPOSITORY: &str = "wharfie.invalid/kept";
@@ -87,6 +88,18 @@ pub fn is_keep_name(name: &str) -> bool {
 pub fn runs_on(image: &str, node: &str) -> bool {
     let smaller = [("linux/386", "linux/amd64"), ("linux/arm", "linux/arm64")];
     image.is_empty() || node.is_empty() || image == node || smaller.contains(&(image, node))
+}
+
+/// Whether the image with this id and fingerprint is a build. Ids decide only if a fingerprint is unknown.
+pub(crate) fn is_build(build: &ImageBuild, id: &str, fingerprint: &str) -> bool {
+    match build.fingerprint.is_empty() || fingerprint.is_empty() {
+        true => build.id == id,
+        false => build.fingerprint == fingerprint,
+    }
+}
+
+pub(crate) fn digits(id: &str) -> &str {
+    id.strip_prefix("sha256:").unwrap_or(id)
 }
 
 #[cfg(test)]

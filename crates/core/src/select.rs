@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::model::{Project, Service};
 
-use super::Refusal;
+use crate::refusal::Refusal;
 
 /// The services that a list of names selects: these and, unless `no_deps` is set, their
 /// dependencies. An empty list selects every service of the project. A named service is selected
@@ -44,7 +44,7 @@ pub fn selection<'a>(
 
 /// Sorts names so that each comes after its dependencies. `depends_on` returns the dependencies of
 /// a name; those that are not in the list are ignored. A cycle is broken anywhere.
-pub(super) fn dependencies_first<'a>(
+pub(crate) fn dependencies_first<'a>(
     names: impl IntoIterator<Item = &'a str>,
     depends_on: impl Fn(&str) -> Vec<&'a str>,
 ) -> Vec<&'a str> {

@@ -15,7 +15,7 @@ pub(crate) fn revision(stack: &Stack, service: &str) -> Option<String> {
 }
 
 /// A stack that contains only one service, its sidecars, and what they refer to.
-pub(super) fn extract_service(stack: &Stack, service: &str) -> Stack {
+pub(crate) fn extract_service(stack: &Stack, service: &str) -> Stack {
     let mut only = Stack::default();
     only.project.name.clone_from(&stack.project.name);
     only.active.insert(service.to_owned());

@@ -15,6 +15,15 @@ const AGENT: &str = "
     context accept nodes
     handler guards json log socket detached http_client runtime_dir executors supervisor traces kinds error";
 
+/// The modules of `core`, from the top to the bottom.
+const CORE: &str = "
+    director controller network secrets boot ingress jobs heal intent placement reconcile concerned displaced
+    drain volumes snapshot presence builds rollout schedule assignment report_text report scrape
+    published_port labels needs outcome rollout_state versions desired up_options adoption pre_start shared
+    firewall identity pod repair share unused_resources crashes extension job_task observed plan select
+    attachment boot_report cidr encrypt exit_code hash image_identity listing names reason refusal
+    service_address shared_list time";
+
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];
 
@@ -168,6 +177,12 @@ fn crates_use_only_those_below_them_in_the_architecture() {
 fn modules_of_the_agent_use_only_those_below_them() {
     let order: Vec<&str> = AGENT.split_whitespace().collect();
     assert_layered(&order, &uses_of_modules("agent"));
+}
+
+#[test]
+fn modules_of_core_use_only_those_below_them() {
+    let order: Vec<&str> = CORE.split_whitespace().collect();
+    assert_layered(&order, &uses_of_modules("core"));
 }
 
 #[test]

@@ -188,7 +188,9 @@ fn fix_of(node: &Node, parts: &[&str]) -> Result<String> {
         lines.find(|line| line.starts_with('!') && parts.iter().all(|p| line.contains(p)));
     ensure!(problem.is_some(), "{parts:?} is not in {status}");
     status.never_says("All is well");
-    Ok(lines.next().context("there is no fix")?.to_owned())
+    // Problems with the same fix stand together, above it.
+    let fix = lines.find(|line| !line.starts_with('!'));
+    Ok(fix.context("there is no fix")?.to_owned())
 }
 
 #[track_caller]

@@ -21,7 +21,7 @@ const CORE: &str = "
     drain volumes snapshot presence builds rollout schedule assignment report_text report scrape
     published_port labels needs outcome rollout_state versions desired up_options adoption pre_start shared
     firewall identity pod repair share unused_resources crashes extension job_task observed plan select
-    attachment boot_report cidr encrypt exit_code hash image_identity listing names reason refusal
+    attachment boot_report encrypt cidr exit_code hash image_identity listing names reason refusal
     service_address shared_list time";
 
 /// Modules that only tests use. They may use all others.
@@ -94,9 +94,13 @@ fn names_in(text: &str, depth: usize) -> BTreeSet<String> {
         .lines()
         .filter(|line| !line.trim_start().starts_with("//"));
     let code = lines.collect::<Vec<_>>().join("\n");
-    let code = code.replace(&"super::".repeat(depth), "crate::");
-    let paths = code.split("crate::").skip(1);
-    paths.flat_map(first_names).map(str::to_owned).collect()
+    let after =
+        |prefix: &str| -> Vec<&str> { code.split(prefix).skip(1).flat_map(first_names).collect() };
+    let mut names = after(&"super::".repeat(depth));
+    // Modules inside of a file name the file's own types in this way.
+    names.retain(|name| name.starts_with(char::is_lowercase));
+    names.extend(after("crate::"));
+    names.into_iter().map(str::to_owned).collect()
 }
 
 /// The same for a module: one file, or a directory.

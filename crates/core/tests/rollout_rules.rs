@@ -333,6 +333,54 @@ fn deploying_the_previous_version_is_a_rollback() {
     assert_eq!(world.revisions(), [revision(&old)].into());
 }
 
+/// Deploys `old` again just after the update has begun with web/1. The coordinator then observes that
+/// task in each of `states`: revision, and exit code if it has ended.
+fn undo_at_once(states: &[(&str, Option<i64>)]) -> TestCluster {
+    let (mut world, old, new) = world(&config(1, ""), None);
+    let step = world.decide();
+    world.write(step);
+    world.up(old.clone());
+    for (version, exit_code) in states {
+        let mut seen = world.seen();
+        let first = seen.get_mut(&1).unwrap();
+        first.revision = revision(if *version == "old" { &old } else { &new });
+        (first.running, first.exit_code) = (exit_code.is_none(), *exit_code);
+        let step = world.decide_on(&seen);
+        world.write(step);
+        world.now += 31 * SECOND / 10;
+    }
+    world
+}
+
+#[test]
+fn a_container_that_the_update_stopped_is_no_failure_of_its_rollback() {
+    let stopped = ("old", Some(143));
+    for states in [
+        [("old", None), stopped, ("old", None)],
+        [stopped, stopped, ("old", None)],
+        [("new", None), stopped, stopped],
+    ] {
+        let mut world = undo_at_once(&states);
+        world.run();
+        let phase = &world.rollout().phase;
+        assert!(
+            matches!(phase, Phase::RolledBack(_)),
+            "{states:?}: {phase:?}"
+        );
+    }
+}
+
+#[test]
+fn a_restored_revision_that_fails_pauses_the_rollback() {
+    let (stopped, crashed) = (("old", Some(143)), ("old", Some(1)));
+    let paused = Phase::Paused("web/1: it exited with code 1".to_owned());
+    let world = undo_at_once(&[stopped, ("old", None), crashed]);
+    assert_eq!(world.rollout().phase, paused);
+    // It ends so quickly that no report shows it running.
+    let world = undo_at_once(&[crashed; 21]);
+    assert_eq!(world.rollout().phase, paused);
+}
+
 #[test]
 fn a_failed_change_midway_restores_the_last_version_that_all_tasks_ran() {
     let (mut world, old, _) = world(&config(1, "rollback"), None);

@@ -115,8 +115,19 @@ pub struct Memory {
     away: BTreeMap<u32, Millis>,
     /// Errors that tasks had before their update.
     trouble: BTreeMap<u32, String>,
+    /// Tasks that may still show a container of the target revision that an earlier rollout stops.
+    leftovers: BTreeMap<u32, Leftover>,
     /// Desired revision, target of the rollout, and since when the two differ.
     mismatch: Option<(String, String, Millis)>,
+}
+
+/// A container that the interrupted rollout was replacing when its revision became the target
+/// again. Its end says nothing about that revision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Leftover {
+    Running,
+    /// The next container that runs the target revision was started for this rollout.
+    Stopped,
 }
 
 /// Progress of an updated task.
@@ -167,6 +178,7 @@ impl Memory {
         self.healthy.retain(|n, _| assigned(n));
         self.away.retain(|n, _| assigned(n));
         self.trouble.retain(|n, _| assigned(n));
+        self.leftovers.retain(|n, _| assigned(n));
         for number in assignment.tasks.keys() {
             let task = tasks.get(number).unwrap_or(&NO_CONTAINER);
             let is_outdated = rollout.outdated_version(*number).is_some();
@@ -186,6 +198,28 @@ impl Memory {
                 self.trouble.remove(number);
                 let trouble = task.trouble.iter().cloned();
                 self.trouble.extend(trouble.map(|t| (*number, t)));
+            }
+            self.track_leftover(*number, task, rollout);
+        }
+    }
+
+    fn track_leftover(&mut self, number: u32, task: &ObservedTask, rollout: &Rollout) {
+        let is_at_target = task.revision == rollout.revision;
+        let state = if is_at_target && task.running {
+            Leftover::Running
+        } else {
+            Leftover::Stopped
+        };
+        if rollout.outdated_version(number).is_some() {
+            // In a rollback, the container that was to replace the leftover may hide it.
+            if is_at_target || rollout.back.is_some() {
+                self.leftovers.insert(number, state);
+            }
+        } else if let Some(known) = self.leftovers.get_mut(&number) {
+            if (*known, state) == (Leftover::Stopped, Leftover::Running) {
+                self.leftovers.remove(&number);
+            } else {
+                *known = state;
             }
         }
     }
@@ -210,9 +244,12 @@ impl Memory {
         policy: &UpdatePolicy,
         now: Millis,
     ) -> TaskProgress {
-        let by = |time: Millis, then: TaskProgress| match now >= time {
-            true => then,
-            false => TaskProgress::Waits(Some(time)),
+        let by = |time: Millis, then: TaskProgress| {
+            if now >= time {
+                then
+            } else {
+                TaskProgress::Waits(Some(time))
+            }
         };
         if let Some(time) = self.away_deadline(number) {
             return by(time, TaskProgress::Away);
@@ -221,6 +258,9 @@ impl Memory {
             return by(since + policy.monitor, TaskProgress::Done);
         }
         if let Some(why) = task.failure(&rollout.revision) {
+            if self.leftovers.contains_key(&number) {
+                return by(rollout.stepped + AWAY_TIMEOUT_MS, TaskProgress::Failed(why));
+            }
             return TaskProgress::Failed(why);
         }
         let Some(why) = task.describe_fault(&rollout.revision) else {

@@ -283,13 +283,17 @@ impl TestCluster {
 
     /// The coordinator's next step. It is not written yet.
     pub fn decide(&mut self) -> Step {
-        let seen = self.seen();
+        self.decide_on(&self.seen())
+    }
+
+    /// The same, if the coordinator observes `seen`.
+    pub fn decide_on(&mut self, seen: &BTreeMap<u32, ObservedTask>) -> Step {
         let assignment = &self.assignments["web"];
         step(
             &self.stack,
             "web",
             assignment,
-            &seen,
+            seen,
             &mut self.memory,
             self.now,
         )

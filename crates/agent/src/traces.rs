@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use axum::http::{HeaderMap, HeaderValue};
 use tokio::sync::Notify;
 use wharfie_core::{Operation, Plan};
 use wharfie_host::{Event, Progress};
 use wharfie_metrics::trace::{Attribute, Span, SpanContext, SpanKind, shorten};
+use wharfie_time::now_nanos;
 
 /// Header with the span that a request belongs to.
 pub(crate) const TRACEPARENT: &str = "traceparent";
@@ -29,11 +29,6 @@ type Parent = (Arc<Tracer>, SpanContext);
 
 fn current() -> Option<Parent> {
     CURRENT.try_with(Clone::clone).ok().flatten()
-}
-
-fn now_nanoseconds() -> u64 {
-    let time = SystemTime::now().duration_since(UNIX_EPOCH);
-    time.map_or(0, |time| time.as_nanos().try_into().unwrap_or(u64::MAX))
 }
 
 /// Keeps the current span for work that runs in another task.
@@ -123,7 +118,7 @@ impl Tracer {
             parent: parent.map(|p| p.span),
             name: shorten(name),
             kind,
-            start: now_nanoseconds(),
+            start: now_nanos().unsigned_abs(),
             end: 0,
             attributes: Vec::new(),
             error: None,
@@ -166,7 +161,7 @@ impl Drop for ActiveSpan {
         if let Some((tracer, mut span)) = self.0.take()
             && span.context.is_sampled
         {
-            span.end = now_nanoseconds().max(span.start);
+            span.end = now_nanos().unsigned_abs().max(span.start);
             tracer.record(*span);
         }
     }

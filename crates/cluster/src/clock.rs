@@ -121,11 +121,10 @@ impl Clock {
     }
 }
 
-/// The time, in milliseconds since 1970.
+/// The time in milliseconds since 1970, without a sign, as messages and records have it.
 #[must_use]
 pub fn now_millis() -> u64 {
-    let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    since.map_or(0, |d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX))
+    wharfie_time::now().unsigned_abs()
 }
 
 #[cfg(test)]

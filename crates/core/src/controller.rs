@@ -10,10 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharfie_compose::model::Project;
+use wharfie_time::Millis;
 
 use crate::assignment::{self, Assignment, Assignments, Part};
 use crate::desired::{Definition, Stack, service_of};
-use crate::heal::{self, Backoff, EngineEvents, TaskHistory};
+use crate::heal::{self, EngineEvents, RepairTiming, TaskHistory};
 use crate::ingress::sleep;
 use crate::intent::{Change, Intent};
 use crate::observed::Observed;
@@ -26,7 +27,6 @@ use crate::rollout::{self, Memory};
 use crate::rollout_state;
 use crate::share::LocalTasks;
 use crate::snapshot::{ClusterSnapshot, Placement};
-use crate::time::Millis;
 
 /// Time after which a stack is checked even if nothing changed.
 const IDLE_MS: Millis = 60_000;
@@ -81,7 +81,7 @@ pub struct Observation<'a> {
     /// Events that tell why containers ended.
     pub events: &'a EngineEvents,
     /// Pauses between attempts.
-    pub backoff: Backoff,
+    pub backoff: RepairTiming,
 }
 
 /// What the caller of a controller has to do next.
@@ -378,7 +378,7 @@ impl StackController {
     }
 
     /// Counts the attempts of a repair that is about to be executed.
-    pub fn begin(&mut self, repair: &Repair, backoff: &Backoff, now: Millis) {
+    pub fn begin(&mut self, repair: &Repair, backoff: &RepairTiming, now: Millis) {
         for (task, reason) in &repair.healing.attempts {
             self.history.attempt(task, reason, backoff, now);
         }

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
-
-use crate::time::Millis;
+use wharfie_time::Millis;
 
 /// Number of crashes in a row that make a loop.
 const MIN_CRASHES: u32 = 3;

@@ -5,8 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 use wharfie_compose::model::{Extensions, FileObject, Project, Service};
-
-use crate::time::Millis;
+use wharfie_time::Millis;
 
 /// Name of the extension attribute.
 pub const KEY: &str = "x-wharfie";

@@ -1,8 +1,7 @@
 //! The tasks of a job's runs and their ends, as ledgers store them and nodes report them.
 
 use serde::{Deserialize, Serialize};
-
-use crate::time::Millis;
+use wharfie_time::Millis;
 
 /// The state of a run or of a task. If two nodes know different ends of a task, the later variant wins.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

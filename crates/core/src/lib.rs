@@ -60,7 +60,6 @@ pub mod share;
 pub mod shared;
 pub mod shared_list;
 pub mod snapshot;
-mod time;
 pub mod unused_resources;
 mod up_options;
 mod versions;

@@ -4,11 +4,11 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::printable;
+use wharfie_time::Millis;
 
 use crate::desired::task;
 use crate::exit_code::is_ended_by_host;
 use crate::observed::State;
-use crate::time::Millis;
 
 /// Most characters of a container's output that one line of a message quotes.
 const MAX_QUOTED_CHARS: usize = 200;

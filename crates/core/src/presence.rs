@@ -5,9 +5,10 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use wharfie_time::Millis;
+
 use crate::report::Report;
 use crate::schedule::Readiness;
-use crate::time::Millis;
 
 /// Grace period in which a peer can refute that it is down.
 const REFUTE_GRACE_MS: Millis = 100;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use crate::plan::Plan;
 use crate::reason::Reason;
-use crate::time::Millis;
 
 /// A plan that repairs tasks.
 #[derive(Debug, Clone, Default, PartialEq)]

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use crate::desired::Stack;
-use crate::time::Millis;
 
 /// Progress of a rollout.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use wharfie_time::Millis;
+
 use crate::assignment::{Assignments, Reported, Tasks};
 use crate::desired::{Stack, task};
 use crate::observed::{Container, State};
@@ -11,7 +13,6 @@ use crate::presence::{Availability, Describe, Liveness, Member, Partition, Prese
 use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
 use crate::schedule::{self, Cluster, Port, Readiness};
-use crate::time::Millis;
 use crate::{extension, pod, shared};
 
 /// A stack as the store has it.

@@ -7,7 +7,7 @@ use crate::model::{Model, any_project, images, project, running, service};
 use proptest::prelude::*;
 use wharfie_compose::model::{Condition, Dependency, Project};
 use wharfie_core::desired::task;
-use wharfie_core::heal::{self, Backoff, End, EngineEvents, Policy, TaskHistory, heal};
+use wharfie_core::heal::{self, End, EngineEvents, Policy, RepairTiming, TaskHistory, heal};
 use wharfie_core::reconcile::{UpOptions, lifecycle, up};
 use wharfie_core::{Health, Observed, Operation, Stack, State};
 
@@ -37,7 +37,7 @@ impl Node {
 
     /// Observes and heals once. Returns the operations that were carried out.
     fn heal(&mut self, stack: &Stack) -> Vec<Operation> {
-        let backoff = Backoff::default();
+        let backoff = RepairTiming::default();
         let observed = &self.model.seen;
         self.history
             .observe((stack, None), observed, &self.events, &backoff, self.now);
@@ -198,7 +198,7 @@ fn the_cause_of_an_exit_is_determined_once_from_all_events() {
             (&stack, None),
             &node.model.seen,
             &events,
-            &Backoff::default(),
+            &RepairTiming::default(),
             node.now,
         );
         // Later events do not change the verdict.
@@ -207,7 +207,7 @@ fn the_cause_of_an_exit_is_determined_once_from_all_events() {
             (&stack, None),
             &node.model.seen,
             &later,
-            &Backoff::default(),
+            &RepairTiming::default(),
             node.now,
         );
         node.history.tasks["web/1"].end.unwrap()
@@ -402,7 +402,13 @@ fn a_dependent_of_a_failed_job_keeps_waiting() {
     }
     let mut history = TaskHistory::default();
     let events = EngineEvents::default();
-    history.observe((&stack, None), &observed, &events, &Backoff::default(), 0);
+    history.observe(
+        (&stack, None),
+        &observed,
+        &events,
+        &RepairTiming::default(),
+        0,
+    );
     let healing = heal((&stack, None), &observed, &history, &events, 0).unwrap();
     let done: Vec<String> = healing
         .plan

@@ -14,10 +14,11 @@ use wharfie_access::Principal;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_client::status::Status;
+use wharfie_time::now;
 
 use crate::sse::{self, Update};
 use crate::view::View;
-use crate::{lock, now, pages};
+use crate::{lock, pages};
 
 /// Debounce: all pages render a burst of changes once, at the same time.
 const DEBOUNCE_MS: i64 = 1000;

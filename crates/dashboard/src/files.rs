@@ -124,7 +124,7 @@ fn archive_of(name: &str, size: u64, content: Pieces) -> io::Result<Pieces> {
     header.set_mode(0o644);
     header.set_uid(0);
     header.set_gid(0);
-    header.set_mtime((crate::now() / 1000).unsigned_abs());
+    header.set_mtime(wharfie_time::now_seconds().unsigned_abs());
     let mut builder = tar::Builder::new(Vec::new());
     builder.append_data(&mut header, name, io::empty())?;
     // The content is padded to whole blocks, and two empty ones end the archive.

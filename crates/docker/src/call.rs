@@ -144,7 +144,7 @@ impl Call<'_> {
         });
         if reveals {
             let key = format!("{} {} {id}", self.who.name, self.route.path);
-            let minute = (jiff::Timestamp::now().as_second() / 60).to_string();
+            let minute = (wharfie_time::now_seconds() / 60).to_string();
             if self.gateway.revealed.get(&key).as_ref() != Some(&minute) {
                 self.gateway.revealed.insert(&key, &minute);
                 lock(self.notes).is_audited = true;

@@ -108,7 +108,7 @@ impl Engine {
             ),
             ("event".to_owned(), list(&SUBSCRIBED_EVENTS)),
         ]);
-        let since = jiff::Timestamp::now().as_second() - 1;
+        let since = wharfie_time::now_seconds() - 1;
         let query = EventsOptionsBuilder::default()
             .filters(&filters)
             .since(&since.to_string())

@@ -5,7 +5,7 @@ use std::io::{BufWriter, Write};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use wharfie_core::ingress::AccessLog;
 
@@ -106,9 +106,7 @@ fn protocol(version: Version) -> &'static str {
 }
 
 fn json(line: &Line<'_>) -> String {
-    let time = SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .unwrap_or_default();
+    let time = wharfie_time::since_epoch();
     let value = serde_json::json!({
         "time": time.as_secs_f64(),
         "client": line.client,

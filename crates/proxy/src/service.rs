@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
+use wharfie_time::{Backoff, millis};
 
 /// How long a task gets no requests after it refused a connection, in milliseconds. It doubles with each failure.
-const FIRST_PAUSE_MS: u64 = 500;
-const LONGEST_PAUSE_MS: u64 = 30_000;
+const PAUSES: Backoff = Backoff::from_millis(500, 30_000);
 
 /// A task, or a server outside of the cluster.
 #[derive(Debug)]
@@ -53,7 +53,7 @@ impl Drop for Open {
 }
 
 /// Milliseconds since the first call.
-fn now_ms() -> u64 {
+fn uptime_ms() -> u64 {
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
     u64::try_from(START.get_or_init(Instant::now).elapsed().as_millis()).unwrap_or(u64::MAX)
 }
@@ -79,9 +79,9 @@ impl Backend {
 
     /// Notes that it refused a connection or broke one.
     pub(crate) fn failed(&self) {
-        let failures = self.failures.fetch_add(1, Relaxed).min(16);
-        let pause = (FIRST_PAUSE_MS << failures).min(LONGEST_PAUSE_MS);
-        self.paused_until.store(now_ms() + pause, Relaxed);
+        let failures = self.failures.fetch_add(1, Relaxed).saturating_add(1);
+        let pause = millis(PAUSES.pause(failures)).unsigned_abs();
+        self.paused_until.store(uptime_ms() + pause, Relaxed);
     }
 
     /// Notes that it answered.
@@ -123,7 +123,7 @@ impl Service {
                 continue;
             }
             let until = backend.paused_until.load(Relaxed);
-            let paused = until != 0 && until > *now.get_or_insert_with(now_ms);
+            let paused = until != 0 && until > *now.get_or_insert_with(uptime_ms);
             let load = (paused, backend.open.load(Relaxed));
             if best.is_none_or(|(p, open, _)| load < (p, open)) {
                 best = Some((load.0, load.1, backend));

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, ValueEnum};
 use serde::{Deserialize, Serialize};
-use wharfie_core::heal::Backoff;
+use wharfie_core::heal::RepairTiming;
 
 use api::ApiSettings;
 use boot::BootSettings;
@@ -242,7 +242,7 @@ pub struct Settings {
     /// Interval of full checks, in milliseconds.
     pub resync: u64,
     /// Delays between attempts to heal a task.
-    pub backoff: Backoff,
+    pub backoff: RepairTiming,
     /// Number of earlier versions to keep of each stack.
     pub history: usize,
     /// Idle time after which the agent exits, in milliseconds.
@@ -378,7 +378,7 @@ impl Given {
 
     /// Parses and checks the settings, and fills in defaults.
     pub fn resolve(self, socket: PathBuf) -> Result<Settings, Fault> {
-        let default_backoff = Backoff::default();
+        let default_backoff = RepairTiming::default();
         let millis = |key: &str, text: &Option<String>, default: i64| match text {
             None => Ok(default),
             Some(text) => duration(text).ok_or_else(|| {
@@ -410,7 +410,7 @@ impl Given {
             resync: millis("resync", &self.resync, 30_000)?
                 .max(100)
                 .unsigned_abs(),
-            backoff: Backoff {
+            backoff: RepairTiming {
                 first: millis("backoff-first", &self.backoff_first, default_backoff.first)?,
                 most: millis("backoff-most", &self.backoff_most, default_backoff.most)?,
                 stable: millis("stable-after", &self.stable_after, default_backoff.stable)?,

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use rand::RngExt;
 use wharfie_compose::model::Project;
 use wharfie_core::controller::{Action, Event as Step, Observation, Outcome, StepFailure};
-use wharfie_core::heal::{Backoff, TaskHistory};
+use wharfie_core::heal::{RepairTiming, TaskHistory};
 use wharfie_core::{LocalTasks, Operation, State};
 
 use crate::engine;
@@ -95,7 +95,7 @@ impl Sim {
         if local.is_empty() && !runs_any {
             return;
         }
-        let backoff = Backoff::default();
+        let backoff = RepairTiming::default();
         let observation = Observation {
             stack: &stack,
             local: &local,

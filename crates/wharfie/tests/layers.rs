@@ -22,7 +22,7 @@ const CORE: &str = "
     published_port labels needs outcome rollout_state versions desired up_options adoption pre_start shared
     firewall identity pod repair share unused_resources crashes extension job_task observed plan select
     attachment boot_report encrypt cidr exit_code hash image_identity listing names reason refusal
-    service_address shared_list time";
+    service_address shared_list";
 
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];

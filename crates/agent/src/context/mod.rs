@@ -102,9 +102,17 @@ pub(crate) struct Context {
     pub(crate) index_page: watch::Sender<Option<SocketAddr>>,
 }
 
-/// The time, in milliseconds since 1970.
+#[cfg(not(test))]
+pub(crate) use wharfie_time::now;
+
+/// The wall clock, moved as far as a test has moved Tokio's.
+#[cfg(test)]
 pub(crate) fn now() -> Millis {
-    jiff::Timestamp::now().as_millisecond()
+    use wharfie_time::millis;
+    static START: std::sync::LazyLock<(std::time::Instant, Millis)> =
+        std::sync::LazyLock::new(|| (std::time::Instant::now(), wharfie_time::now()));
+    let ((start, wall), now) = (*START, tokio::time::Instant::now().into_std());
+    wall + millis(now.duration_since(start)) - millis(start.duration_since(now))
 }
 
 /// Calls a function with the store, on a thread that may wait for the disk.

@@ -16,6 +16,7 @@ use tracing::warn;
 use wharfie_api::{Request, What};
 use wharfie_core::identity::{self, Claims, Grant, IDENTITY_LEVEL, Issuer};
 use wharfie_host::{Engine, FollowedFile, StoredFile};
+use wharfie_time::now_seconds;
 use zeroize::Zeroizing;
 
 use crate::context::{Context, now};
@@ -44,10 +45,6 @@ pub(crate) struct IdentityManager {
     due: watch::Sender<Option<i64>>,
     /// Whether a new container has got a token since the last renewal.
     has_new_tokens: AtomicBool,
-}
-
-fn now_seconds() -> i64 {
-    now() / 1_000
 }
 
 impl IdentityManager {

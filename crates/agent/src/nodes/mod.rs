@@ -86,7 +86,7 @@ impl SingleNode {
         let host = rustix::system::uname();
         Self {
             name: host.nodename().to_string_lossy().into_owned(),
-            since: jiff::Timestamp::now().as_millisecond(),
+            since: wharfie_time::now(),
         }
     }
 }

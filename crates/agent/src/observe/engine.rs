@@ -7,19 +7,20 @@ use futures_util::StreamExt;
 use tracing::{info, warn};
 use wharfie_host::Engine;
 use wharfie_settings::Settings;
+use wharfie_time::Backoff;
 
 use crate::error::engine_fault;
 use crate::stacks::StackManager;
 
-/// First and longest pause between attempts to connect to the Engine.
-const RECONNECT_PAUSES: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+/// Pauses between attempts to connect to the Engine.
+const RECONNECT_PAUSES: Backoff = Backoff::from_millis(100, 2_000);
 
 /// Connects to the Engine and forwards its events. Connects again when the connection is lost, as long as the
 /// agent runs.
 pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
     let context = Arc::clone(&stacks.context);
     let mut settings = context.settings.subscribe();
-    let mut pause = RECONNECT_PAUSES[0];
+    let mut attempts = 0;
     let mut was_away = false;
     let mut last_reason = String::new();
     loop {
@@ -45,11 +46,10 @@ pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
                 context.set_engine(Err(away));
                 was_away = true;
                 // An Engine that answers but ends the event stream must not be asked without a pause.
-                if began.elapsed() > RECONNECT_PAUSES[1] {
-                    pause = RECONNECT_PAUSES[0];
+                if began.elapsed() > RECONNECT_PAUSES.longest {
+                    attempts = 0;
                 } else if !reconfigured {
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(RECONNECT_PAUSES[1]);
+                    tokio::time::sleep(RECONNECT_PAUSES.next(&mut attempts)).await;
                 }
                 if reconfigured {
                     info!("the settings name another Engine");
@@ -67,10 +67,9 @@ pub(crate) async fn follow_engine(stacks: Arc<StackManager>) {
                 }
                 context.set_engine(Err(engine_fault(e)));
                 tokio::select! {
-                    () = tokio::time::sleep(pause) => {}
+                    () = tokio::time::sleep(RECONNECT_PAUSES.next(&mut attempts)) => {}
                     () = engine_changed(&mut settings, &host) => {}
                 }
-                pause = (pause * 2).min(RECONNECT_PAUSES[1]);
             }
         }
     }

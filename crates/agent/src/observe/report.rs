@@ -11,6 +11,7 @@ use wharfie_api::Fault;
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_host::Engine;
+use wharfie_time::Backoff;
 
 use super::Observer;
 use super::anonymous::AnonymousWatch;
@@ -26,9 +27,9 @@ const REST_FACTOR: u32 = 8;
 /// Longest pause after an observation, so that the other nodes learn of changes in time.
 const MAX_REST: Duration = Duration::from_millis(300);
 /// An Engine reports the end of a container before its lists show it. Most observations that follow such
-/// an event. The pause doubles each time.
+/// an event.
 const END_RECHECKS: u32 = 6;
-const FIRST_RECHECK_PAUSE: Duration = Duration::from_millis(20);
+const RECHECK_PAUSES: Backoff = Backoff::from_millis(20, 640);
 
 /// Time in which the Engine has to list its volumes.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -178,7 +179,7 @@ async fn observe_loop(
         }
         let Some(engine) = engines.borrow_and_update().clone() else {
             // The containers are not known yet. The other nodes still have the previous report.
-            next = Instant::now() + FIRST_RECHECK_PAUSE;
+            next = Instant::now() + RECHECK_PAUSES.first;
             continue;
         };
         let before = std::mem::replace(&mut handled, *changes.borrow_and_update());
@@ -244,7 +245,7 @@ async fn observe_loop(
         let pause = match rechecks {
             _ if failed || report.borrow().unwritable => Duration::from_secs(1),
             0 => resync,
-            left => FIRST_RECHECK_PAUSE * 2_u32.pow(END_RECHECKS - left),
+            left => RECHECK_PAUSES.pause(END_RECHECKS - left + 1),
         };
         let loop_end = observer.stacks.crashes().next_end(now());
         let until = |end: i64| Duration::from_millis((end - now()).max(0).unsigned_abs());

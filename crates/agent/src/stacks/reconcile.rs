@@ -11,9 +11,10 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
-use wharfie_core::heal::{self, Backoff, Millis, TaskHistory};
+use wharfie_core::heal::{self, Millis, RepairTiming, TaskHistory};
 use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, volumes};
 use wharfie_host::{Error, Progress, WatchEvent};
+use wharfie_time::Backoff;
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
 use super::needs::{hold_back, update_restart_policies, with_waits};
@@ -21,8 +22,8 @@ use super::worker::{RECHECKS, RolloutDebounce, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{ROLLOUT_DEBOUNCE, now, with_replica};
 
-/// First pause between the observations after a container ended. It doubles each time.
-const FIRST_RECHECK: Duration = Duration::from_millis(10);
+/// Pauses between the observations after a container ended.
+const RECHECK_PAUSES: Backoff = Backoff::from_millis(10, 320);
 /// Debounce after a repair: its own events lead to one observation.
 const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
 /// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
@@ -181,7 +182,7 @@ impl StackManager {
                 }
                 worker.rechecks.store(left - 1, Ordering::SeqCst);
                 let done = u32::from(RECHECKS.saturating_sub(left));
-                return next.min(FIRST_RECHECK * 2_u32.pow(done));
+                return next.min(RECHECK_PAUSES.pause(done + 1));
             }
         };
         state.trouble = None;
@@ -215,7 +216,7 @@ impl StackManager {
         state: &mut StackState,
         (stack, local): (&Stack, &LocalTasks),
         snapshot: &ClusterSnapshot,
-        backoff: Backoff,
+        backoff: RepairTiming,
     ) -> Result<(Prepared, Action), Unprepared> {
         let events = worker.engine_events();
         let (mut project, mut local) = (stack.project.clone(), local.clone());
@@ -257,7 +258,7 @@ impl StackManager {
         state: &mut StackState,
         repair: &Repair,
         prepared: &Prepared,
-        backoff: &Backoff,
+        backoff: &RepairTiming,
         cancel: watch::Receiver<bool>,
     ) -> Duration {
         state.controller.begin(repair, backoff, now());

@@ -93,7 +93,7 @@ impl Attached<'_> {
         work: impl Future<Output = Result<(), Failure>>,
         mut interrupts: Interrupts,
     ) -> Result<(), Failure> {
-        let began = when::now_nanos();
+        let began = wharfie_time::now_nanos();
         let printer = StdioPrinter::stdio(self.style, false);
         let mut follow =
             LogFollower::new(self.control, &self.project.name, printer, self.timestamps);

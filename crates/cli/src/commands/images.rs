@@ -74,7 +74,11 @@ impl Images {
             let list = rows.iter().map(|(c, i)| entry(c, i)).collect();
             output::json(&Value::Array(list))
         } else {
-            output::print(&table(&rows, when::now(), control.several()))
+            output::print(&table(
+                &rows,
+                wharfie_time::now_seconds(),
+                control.several(),
+            ))
         }?)
     }
 }

@@ -347,7 +347,7 @@ pub(super) fn describe_plan(project: &Project) {
         }
         for settings in job::jobs_of(service) {
             let schedule = Schedule::parse(&settings.cron, &settings.time_zone).ok();
-            match schedule.and_then(|schedule| schedule.after(when::now() * 1000)) {
+            match schedule.and_then(|schedule| schedule.after(wharfie_time::now())) {
                 Some(next) => say(&format!(
                     "Job {} is due at {}",
                     settings.name,

@@ -99,7 +99,7 @@ impl Logs {
                 job.name
             ));
         }
-        let now = when::now_nanos();
+        let now = wharfie_time::now_nanos();
         let mut follow = self.follower(&control, selection.project());
         containers
             .iter()

@@ -199,7 +199,7 @@ impl Ps {
         titles.extend((!owners.is_empty()).then_some("POD"));
         let titles = titles.into_iter().map(str::to_owned).collect();
         let mut table = Table::with(10, titles);
-        let now = when::now();
+        let now = wharfie_time::now_seconds();
         for c in containers {
             let mut cells = vec![
                 c.name.clone(),
@@ -264,7 +264,7 @@ impl Ps {
             .iter()
             .filter(|(source, _)| is_volume(source))
             .count();
-        let ago = format::ago(c.created, when::now());
+        let ago = format::ago(c.created, wharfie_time::now_seconds());
         let mut object = json!({
             "Command": self.command(c),
             "CreatedAt": when::show(c.created, &TimeZone::system()),
@@ -308,7 +308,7 @@ async fn warn_about_unhealthy_tasks(control: &Control, stack: &str) {
             "the agent cannot restore the desired state of {stack}: {trouble}"
         ));
     }
-    let now = when::now_nanos() / 1_000_000;
+    let now = wharfie_time::now();
     for t in &info.troubles {
         if t.since.is_some() {
             warn(&t.told(now));
@@ -388,7 +388,7 @@ mod tests {
             service: "web".to_owned(),
             image: "busybox".to_owned(),
             command: "sh -c 'trap 'exit 0' TERM; sleep 1'".to_owned(),
-            created: when::now() - 120,
+            created: wharfie_time::now_seconds() - 120,
             status: "Up 2 minutes (healthy)".to_owned(),
             state: crate::control::State::Running,
             health: wharfie_core::Health::Healthy,

@@ -131,7 +131,7 @@ impl Shape {
             build: self.images.build,
             no_build: self.images.no_build,
             pull: self.images.policy(),
-            now: when::now(),
+            now: wharfie_time::now_seconds(),
             ..UpOptions::default()
         }
     }

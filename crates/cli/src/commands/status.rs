@@ -36,7 +36,7 @@ impl Status {
             status.nodes_up(),
             status.running(),
         );
-        let problems = status.problems(when::now_nanos() / 1_000_000);
+        let problems = status.problems(wharfie_time::now());
         let notes = status.notes();
         if self.quiet {
             return match problems.first() {

@@ -66,7 +66,7 @@ impl Watch {
             let options = UpOptions {
                 services: self.services.clone(),
                 build: true,
-                now: when::now(),
+                now: wharfie_time::now_seconds(),
                 ..UpOptions::default()
             };
             act(
@@ -246,7 +246,7 @@ impl<'a> Watching<'a> {
             services: services.iter().cloned().collect(),
             build: true,
             no_deps: true,
-            now: when::now(),
+            now: wharfie_time::now_seconds(),
             ..UpOptions::default()
         };
         act(

@@ -10,6 +10,7 @@ use wharfie_api::Info;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_settings::default_state_dir;
+use wharfie_time::Backoff;
 
 /// Time in which a started agent must answer.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
@@ -49,7 +50,7 @@ pub(super) async fn start(client: &Client, engine: Option<&str>) -> Result<Info,
         .spawn();
     let mut child = child.map_err(|e| Failure::failed(format!("cannot start an agent: {e}")))?;
     let deadline = tokio::time::Instant::now() + START_TIMEOUT;
-    let mut pause = Duration::from_millis(5);
+    let (pauses, mut attempts) = (Backoff::from_millis(5, 100), 0);
     loop {
         if let Some(info) = client.info().await? {
             return Ok(info);
@@ -71,8 +72,7 @@ pub(super) async fn start(client: &Client, engine: Option<&str>) -> Result<Info,
             ))
             .help(format!("see its log: {}", log.display())));
         }
-        tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_millis(100));
+        tokio::time::sleep(pauses.next(&mut attempts)).await;
     }
 }
 

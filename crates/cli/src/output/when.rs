@@ -65,16 +65,6 @@ pub(crate) fn show(seconds: i64, zone: &TimeZone) -> String {
         .to_string()
 }
 
-/// The current Unix time in seconds.
-pub(crate) fn now() -> i64 {
-    Timestamp::now().as_second()
-}
-
-/// The current Unix time in nanoseconds.
-pub(crate) fn now_nanos() -> i64 {
-    i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IteratorRandom;
 use tokio::sync::Semaphore;
+use wharfie_time::Backoff;
 
 use super::{FANOUT, Mesh, Presence, ring};
 use crate::id::NodeId;
@@ -14,9 +15,8 @@ use crate::transport::CloseReason;
 
 /// How often the node checks which links are missing.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Pause after a failed connection attempt. It doubles up to [`MAX_RETRY_DELAY`].
-const MIN_RETRY_DELAY: Duration = Duration::from_millis(100);
-const MAX_RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Pauses after failed connection attempts.
+const RETRY_DELAYS: Backoff = Backoff::from_millis(200, 500);
 /// After this time without success, the pause grows to [`SLOW_RETRY_DELAY`].
 const SLOW_RETRY_AFTER: Duration = Duration::from_secs(120);
 const SLOW_RETRY_DELAY: Duration = Duration::from_secs(3);
@@ -32,7 +32,7 @@ const CLOCK_JUMP_MS: u128 = 20_000;
 struct Retry {
     since: Instant,
     next: Instant,
-    pause: Duration,
+    attempts: u32,
 }
 
 pub(super) async fn run(mesh: Arc<Mesh>) {
@@ -80,7 +80,7 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
                 } else {
                     now + GREATER_ID_DELAY
                 },
-                pause: MIN_RETRY_DELAY,
+                attempts: 0,
             });
             if retry.next > now {
                 continue;
@@ -88,13 +88,13 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
             let Ok(permit) = Arc::clone(&attempts).try_acquire_owned() else {
                 break;
             };
-            retry.pause = if now - retry.since > SLOW_RETRY_AFTER {
+            let pause = if now - retry.since > SLOW_RETRY_AFTER {
                 SLOW_RETRY_DELAY
             } else {
-                (retry.pause * 2).min(MAX_RETRY_DELAY)
+                RETRY_DELAYS.next(&mut retry.attempts)
             };
             // An attempt takes time itself. The next one must not begin before it has ended.
-            retry.next = now + retry.pause + Duration::from_millis(1_000);
+            retry.next = now + pause + Duration::from_millis(1_000);
             let mesh = Arc::clone(&mesh);
             tokio::spawn(async move {
                 connect(&mesh, id).await;

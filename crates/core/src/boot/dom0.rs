@@ -1,7 +1,8 @@
 //! Supervision of dom0, the privileged container that a host starts first.
 
-use crate::heal::Backoff;
-use crate::time::Millis;
+use wharfie_time::Millis;
+
+use crate::heal::RepairTiming;
 
 /// Name of the container.
 pub const CONTAINER: &str = "wharfie-dom0";
@@ -45,7 +46,7 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Decides the next action.
-    pub fn step(&mut self, observed: Dom0, backoff: &Backoff, now: Millis) -> Action {
+    pub fn step(&mut self, observed: Dom0, backoff: &RepairTiming, now: Millis) -> Action {
         match (observed, self.retry_at) {
             (Dom0::Running, _) => {
                 self.retry_at = None;
@@ -77,7 +78,7 @@ impl Supervisor {
     }
 
     /// Counts a failure. Returns the time of the next attempt.
-    pub fn fail(&mut self, why: &str, backoff: &Backoff, now: Millis) -> Millis {
+    pub fn fail(&mut self, why: &str, backoff: &RepairTiming, now: Millis) -> Millis {
         self.failures = self.failures.saturating_add(1);
         let pause = backoff.pause(self.failures);
         self.problem = Some(format!(
@@ -103,7 +104,7 @@ mod tests {
     #[test]
     fn pauses_grow_until_dom0_is_stable() {
         let mut supervisor = Supervisor::default();
-        let mut step = |observed, now| supervisor.step(observed, &Backoff::default(), now);
+        let mut step = |observed, now| supervisor.step(observed, &RepairTiming::default(), now);
         assert_eq!(step(Dom0::Outdated, 0), Action::Replace);
         let mut now = 0;
         for seconds in [1, 2, 4, 8, 16, 32, 60, 60] {

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::job::is_job;
 use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
 use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
+use wharfie_time::Millis;
 
 pub use changes::{changes, setting_changes};
 
@@ -17,7 +18,6 @@ use crate::observed::Observed;
 use crate::refusal::Refusal;
 use crate::select::selection;
 use crate::shared;
-use crate::time::Millis;
 use crate::up_options::UpOptions;
 
 /// A project with everything that the model's JSON leaves out, except variables that nothing refers

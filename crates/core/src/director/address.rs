@@ -5,8 +5,7 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use serde::{Deserialize, Serialize};
-
-use crate::time::Millis;
+use wharfie_time::Millis;
 
 /// Kind of the objects that store an [`Address`]. The text form of its [`Owner`] is the object's
 /// name.

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
+use wharfie_time::Millis;
 
 use super::{Address, Addresses, Candidate, Claim, Director, Owner, Range, choose_holder};
 use crate::cidr::IpNetExt;
 use crate::hash;
-use crate::time::Millis;
 
 /// Number of addresses in a range that the search tries at most. An IPv6 range is too large to try
 /// all.

@@ -8,8 +8,9 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use wharfie_time::Millis;
+
 use crate::presence::Confidence;
-use crate::time::Millis;
 
 /// Another node that claims an address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use wharfie_time::Millis;
+
 use super::{Address, Addresses, Owner};
 use crate::desired::Stack;
 use crate::network::publish;
 use crate::network::{NetworkSnapshot, Node, NodeContainer};
-use crate::time::Millis;
 
 /// A LAN address and the tasks behind it.
 #[derive(Debug, Clone, PartialEq, Eq)]

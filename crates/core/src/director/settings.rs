@@ -6,10 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use super::Range;
 use crate::cidr;
-use crate::time::Millis;
 
 /// Kind of the object that stores the [`Director`]. There is only one, named [`SETTINGS`].
 pub const DIRECTOR: &str = "director";

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use wharfie_time::{Backoff, Millis, millis};
 
 use super::Policy;
 use crate::desired::{Stack, service_of, task};
@@ -10,11 +11,10 @@ use crate::exit_code::{KILLED, UNSEEN};
 use crate::observed::{Container, Health, Observed, State};
 use crate::reason::Reason;
 use crate::share::LocalTasks;
-use crate::time::Millis;
 
 /// Pauses between attempts to repair a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Backoff {
+pub struct RepairTiming {
     /// Pause after the first attempt, in milliseconds. It doubles with each attempt.
     pub first: Millis,
     /// Longest pause, in milliseconds.
@@ -23,7 +23,7 @@ pub struct Backoff {
     pub stable: Millis,
 }
 
-impl Default for Backoff {
+impl Default for RepairTiming {
     fn default() -> Self {
         Self {
             first: 1_000,
@@ -33,12 +33,12 @@ impl Default for Backoff {
     }
 }
 
-impl Backoff {
+impl RepairTiming {
     /// The pause after a number of attempts.
     #[must_use]
     pub fn pause(&self, attempts: u32) -> Millis {
-        let doubled = attempts.saturating_sub(1).min(30);
-        self.first.saturating_mul(1 << doubled).min(self.most)
+        let backoff = Backoff::from_millis(self.first.unsigned_abs(), self.most.unsigned_abs());
+        millis(backoff.pause(attempts))
     }
 }
 
@@ -120,7 +120,7 @@ impl TaskHistory {
         (stack, local): (&Stack, Option<&LocalTasks>),
         seen: &Observed,
         events: &EngineEvents,
-        backoff: &Backoff,
+        backoff: &RepairTiming,
         now: Millis,
     ) {
         let wanted = |service: &str, number: u32| match local {
@@ -205,7 +205,7 @@ impl TaskHistory {
     }
 
     /// Counts an attempt to repair a task.
-    pub fn attempt(&mut self, task: &str, reason: &Reason, backoff: &Backoff, now: Millis) {
+    pub fn attempt(&mut self, task: &str, reason: &Reason, backoff: &RepairTiming, now: Millis) {
         let record = self.tasks.entry(task.to_owned()).or_default();
         record.attempts = record.attempts.saturating_add(1);
         record.restarts += u32::from(record.has_failed());
@@ -256,7 +256,7 @@ impl Record {
         &mut self,
         container: &Container,
         events: &EngineEvents,
-        backoff: &Backoff,
+        backoff: &RepairTiming,
         now: Millis,
     ) {
         if self.container != container.id {

@@ -8,7 +8,7 @@ mod policy;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use history::{Backoff, End, EngineEvents, Record, TaskHistory};
+pub use history::{End, EngineEvents, Record, RepairTiming, TaskHistory};
 pub use policy::Policy;
 use wharfie_compose::model::Condition;
 
@@ -21,8 +21,8 @@ use crate::reconcile::{lifecycle, up};
 use crate::refusal::Refusal;
 pub use crate::repair::{Healing, Trouble};
 use crate::share::LocalTasks;
-pub use crate::time::Millis;
 use crate::up_options::UpOptions;
+pub use wharfie_time::Millis;
 
 /// Reason for a task that was not on this node before.
 const NEW: &str = "it is new on this node";

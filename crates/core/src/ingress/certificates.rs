@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use super::{CERTIFICATE, Route, Tls};
-use crate::time::Millis;
 
 /// Begins the names of the secrets with certificates from files.
 pub const FROM_FILES: &str = "certificate.file:";

@@ -20,12 +20,13 @@ use wharfie_compose::job;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
 
+use wharfie_time::Millis;
+
 use crate::desired::{Stack, service_of};
 use crate::extension::KEY;
 use crate::heal::Policy;
 use crate::pod;
 use crate::service_address::{VipKey, Vips};
-use crate::time::Millis;
 
 pub(crate) use tasks::{mark_tasks, with_stopped_tasks};
 

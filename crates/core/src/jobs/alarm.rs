@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::job::format_instant;
 use wharfie_compose::model::Project;
+use wharfie_time::Millis;
 
 use super::{Job, Ledger, Trigger};
 use crate::desired::{service_of, task};
@@ -12,7 +13,6 @@ use crate::job_task::{Outcome, RunState};
 use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
 use crate::report::Report;
 use crate::schedule::Readiness;
-use crate::time::Millis;
 use crate::{ClusterSnapshot, Health, State, extension};
 
 /// The event of a job that should have started a run.

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::job::{has_job_mode, jobs_of};
 use wharfie_compose::model::{Project, Service};
+use wharfie_time::Millis;
 
 use super::Ledger;
 use crate::desired::JobVersion;
 use crate::job_task::RunState;
-use crate::time::Millis;
 use crate::{Intent, Stack, extension, shared};
 
 /// Sets the versions of a stack's jobs after a request. `ledger` finds a job's ledger.

@@ -2,11 +2,11 @@
 //! starts, so no restart and no outdated ledger starts a task twice.
 
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use super::Ledger;
 use super::ledger::KEPT_RUNS;
 use crate::job_task::{Outcome, Reported, RunState, TaskId};
-use crate::time::Millis;
 
 /// The latest attempt of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

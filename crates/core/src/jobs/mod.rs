@@ -26,12 +26,12 @@ pub use ledger::{LEDGER, Ledger, Ledgers, Run};
 pub use placement::{SnapshotSurroundings, close_unfit_nodes, other_scheduler};
 pub use scheduler::{Obstacle, Scheduler, Step, Surroundings};
 use wharfie_compose::job::{self, Guarantee, JobSettings, Missed, Schedule};
+use wharfie_time::{Backoff, Millis, millis};
 
 use crate::Stack;
 pub use crate::desired::JobVersion;
 use crate::hash;
 pub use crate::job_task::{Outcome, Reported, RunState, TaskId};
-use crate::time::Millis;
 
 /// Default of `deadline`. It covers the restart of an agent and the failure of a coordinator.
 const DEADLINE_MS: Millis = 60_000;
@@ -181,13 +181,10 @@ impl Job {
     #[must_use]
     pub fn retry_pause(&self, outcome: &Outcome) -> Option<Millis> {
         let first = self.settings.retry_pause.unwrap_or(RETRY_PAUSE_MS);
-        let backoff = crate::heal::Backoff {
-            first,
-            most: first.max(MAX_RETRY_PAUSE_MS),
-            stable: 0,
-        };
+        let longest = first.max(MAX_RETRY_PAUSE_MS);
+        let backoff = Backoff::from_millis(first.unsigned_abs(), longest.unsigned_abs());
         let is_retried =
             outcome.state == RunState::Failed && outcome.attempts <= self.settings.retries;
-        is_retried.then(|| backoff.pause(outcome.attempts))
+        is_retried.then(|| millis(backoff.pause(outcome.attempts)))
     }
 }

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharfie_compose::job::{Overlap, Schedule, format_instant};
+use wharfie_time::Millis;
 
 use super::vote::Verdict;
 use super::{Job, Ledger, Ledgers, Run, Trigger};
 use crate::job_task::{Outcome, Reported, RunState, TaskId};
-use crate::time::Millis;
 
 /// Interval of the checks while a run has not ended.
 const RECHECK_MS: Millis = 1_000;

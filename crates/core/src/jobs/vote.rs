@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
 
 use super::{Ledger, Ledgers, Step};
 use crate::presence::MAX_CLOCK_SKEW_MS;
-use crate::time::Millis;
 
 /// Number of grants that a node keeps for each job. Older runs are refused.
 const KEPT_GRANTS: usize = 16;

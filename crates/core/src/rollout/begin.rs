@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use wharfie_time::Millis;
+
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
 use crate::pod;
 use crate::rollout_state::{Rollout, Version};
-use crate::time::Millis;
 use crate::versions::{extract_service, revision};
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and

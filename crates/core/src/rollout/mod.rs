@@ -26,9 +26,10 @@ pub use observe::{Memory, ObservedTask};
 pub use status::{Refused, Status, USER_PAUSE, USER_REQUEST, pause, resume, status, undo};
 pub use step::{Step, step};
 
+use wharfie_time::Millis;
+
 use crate::assignment::Assignments;
 pub use crate::rollout_state::{Phase, Rollout, Version};
-use crate::time::Millis;
 
 /// The reason of a rollback that a user has caused with `up` or `undo`.
 pub const REDEPLOYED: &str = "the previous version was deployed again";

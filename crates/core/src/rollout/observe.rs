@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use wharfie_time::Millis;
+
 use super::policy::{AWAY_TIMEOUT_MS, REPORT_GRACE_MS, UpdatePolicy};
 use crate::assignment::Assignment;
 use crate::observed::Health;
 use crate::rollout_state::Rollout;
-use crate::time::Millis;
 
 /// Observed state of one task on the node that it is assigned to.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

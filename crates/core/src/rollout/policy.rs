@@ -2,10 +2,10 @@
 //! `deploy.rollback_config`).
 
 use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
+use wharfie_time::Millis;
 
 use crate::desired::Stack;
 use crate::rollout_state::Rollout;
-use crate::time::Millis;
 
 /// How long a task's node may be away before the rollout stops waiting for the task.
 pub(super) const AWAY_TIMEOUT_MS: Millis = 60_000;

@@ -1,9 +1,10 @@
 //! Rolls a service back to the last version that all of its tasks ran.
 
+use wharfie_time::Millis;
+
 use crate::assignment::Assignment;
 use crate::desired::Stack;
 use crate::rollout_state::{Phase, Rollout, Version};
-use crate::time::Millis;
 use crate::versions::replace_service;
 
 /// The rollout that restores the previous version, and the stack with that version; `None` if there

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
+use wharfie_time::Millis;
 
 use super::observe::NO_CONTAINER;
 use super::rollback::roll_back;
@@ -11,7 +12,6 @@ use super::{ObservedTask, Step};
 use crate::assignment::Assignment;
 use crate::desired::{Stack, task};
 use crate::rollout_state::{Phase, Rollout};
-use crate::time::Millis;
 use crate::versions::revision;
 
 /// Reason of a rollback that a user requested.

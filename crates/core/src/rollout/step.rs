@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_time::Millis;
+
 use super::observe::{NO_CONTAINER, TaskProgress};
 use super::policy::{FailureAction, REPORT_GRACE_MS, SYNC_TIMEOUT_MS, UpdatePolicy};
 use super::rollback::roll_back;
@@ -9,7 +11,6 @@ use super::{Memory, ObservedTask, begin};
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::{Stack, task};
 use crate::rollout_state::{Phase, Rollout};
-use crate::time::Millis;
 use crate::versions::{replace_service, revision};
 
 /// What the caller of [`step`] has to do now.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::time::Millis;
+use wharfie_time::Millis;
 
 /// A node, as placement sees it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::Service;
+use wharfie_time::Millis;
 
 use super::Cluster;
 use super::constraint::{Constraint, NodeAttribute};
@@ -10,7 +11,6 @@ use super::local_data::LocalData;
 use super::needs::Needs;
 use crate::desired::Stack;
 use crate::hash;
-use crate::time::Millis;
 use crate::{extension, names, pod, shared};
 
 /// Placement requirements of one service.

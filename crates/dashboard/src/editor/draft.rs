@@ -135,7 +135,7 @@ fn load(
     }))?;
     let options = UpOptions {
         no_build: true,
-        now: crate::now() / 1000,
+        now: wharfie_time::now_seconds(),
         ..UpOptions::default()
     };
     let plan = reconcile::up(project, &seen, &options)

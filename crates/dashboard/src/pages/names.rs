@@ -7,12 +7,12 @@ use wharfie_api::ingress::{CertifiedName, IngressLine, IngressStatus};
 use wharfie_api::routes;
 use wharfie_client::status::Status;
 use wharfie_core::ingress::Tls;
+use wharfie_time::now;
 
 use super::Rendered;
 use crate::html::layout::Page;
 use crate::html::table::{matcher, paged, search, table};
 use crate::html::{Tone, badge, code, external_link, notice, section, sentence, text, time};
-use crate::now;
 use crate::view::View;
 
 const DAY_MS: i64 = 24 * 3_600_000;

@@ -4,12 +4,12 @@ use maud::{Markup, html};
 use wharfie_api::counted;
 use wharfie_api::{Node, NodeState, bytes};
 use wharfie_client::status::{Status, Subject};
+use wharfie_time::now;
 
 use super::{Rendered, overview, tasks};
 use crate::html::layout::Page;
 use crate::html::table::paged;
 use crate::html::{Tone, badge, button, chart, code, facts, link, section, text, time};
-use crate::now;
 use crate::params::{Scope, href};
 use crate::view::View;
 

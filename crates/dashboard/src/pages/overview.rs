@@ -5,11 +5,11 @@ use wharfie_api::access::Event;
 use wharfie_api::counted;
 use wharfie_client::status::{Problem, Status, Subject, verdict};
 use wharfie_core::desired::service_of;
+use wharfie_time::now;
 
 use super::{Rendered, nodes, stacks, tasks};
 use crate::html::layout::Page;
 use crate::html::{Tone, badge, button, code, empty, link, section, sentence, text, time};
-use crate::now;
 use crate::params::{Scope, href};
 use crate::view::View;
 

@@ -11,12 +11,12 @@ use wharfie_client::status::{Problem, Status, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::rollout::Phase;
+use wharfie_time::now;
 
 use super::{Rendered, jobs, names, overview, tasks};
 use crate::html::layout::Page;
 use crate::html::table::{matcher, paged, search, table};
 use crate::html::{Tone, badge, button, chart, code, form, link, notice, section, text};
-use crate::now;
 use crate::params::{Scope, href};
 use crate::view::View;
 

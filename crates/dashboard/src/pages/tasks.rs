@@ -8,6 +8,7 @@ use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
 use wharfie_client::status::{Status, Subject};
 use wharfie_core::Health;
 use wharfie_core::report::ReportedContainer;
+use wharfie_time::now;
 
 use super::{Rendered, overview, stacks};
 use crate::html::layout::Page;
@@ -15,7 +16,6 @@ use crate::html::table::{matcher, paged, search, table};
 use crate::html::{
     Tone, badge, button, chart, code, facts, link, notice, section, sentence, text, time,
 };
-use crate::now;
 use crate::params::Scope;
 use crate::view::View;
 

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::JoinHandle;
 use wharfie_access::{Action, Owners, Principal};
+use wharfie_time::now_nanos;
 
 use crate::call::Call;
 use crate::check::references::is_builtin;
@@ -141,11 +142,7 @@ fn ownership(labels: &Value) -> String {
 
 /// The time on a node, in nanoseconds since 1970.
 fn time_on(node: &Node) -> i64 {
-    now().saturating_add(node.skew.saturating_mul(1_000_000))
-}
-
-fn now() -> i64 {
-    i64::try_from(jiff::Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX)
+    now_nanos().saturating_add(node.skew.saturating_mul(1_000_000))
 }
 
 fn timestamp(nanos: i64) -> String {
@@ -179,7 +176,7 @@ fn subscribe(gateway: &Arc<Gateway>) -> broadcast::Receiver<Arc<Event>> {
         return sender.subscribe();
     }
     let (sender, receiver) = broadcast::channel(BACKLOG_EVENTS);
-    tokio::spawn(supervise(Arc::clone(gateway), sender.clone(), now()));
+    tokio::spawn(supervise(Arc::clone(gateway), sender.clone(), now_nanos()));
     *hub = Some(sender);
     receiver
 }
@@ -193,7 +190,9 @@ async fn supervise(gateway: Arc<Gateway>, sender: broadcast::Sender<Arc<Event>>,
             let start = || {
                 (
                     None,
-                    Arc::new(AtomicI64::new(began.saturating_add(time_on(&node) - now()))),
+                    Arc::new(AtomicI64::new(
+                        began.saturating_add(time_on(&node) - now_nanos()),
+                    )),
                 )
             };
             let (task, next) = followers.entry(node.id.clone()).or_insert_with(start);
@@ -426,7 +425,7 @@ pub(crate) async fn stream(call: &Call<'_>) -> Result<Response> {
         since: since.unwrap_or(0),
     };
     let events = until
-        .is_none_or(|until| until > now())
+        .is_none_or(|until| until > now_nanos())
         .then(|| subscribe(call.gateway));
     let past = match since.or(until) {
         Some(_) => replay(call, &mut subscription, until).await?,
@@ -456,7 +455,9 @@ pub(crate) async fn stream(call: &Call<'_>) -> Result<Response> {
         }
         let Some(events) = events else { return };
         let forward = subscription.forward(&gateway, events, &client);
-        match until.map(|until| Duration::from_nanos(u64::try_from(until - now()).unwrap_or(0))) {
+        match until
+            .map(|until| Duration::from_nanos(u64::try_from(until - now_nanos()).unwrap_or(0)))
+        {
             // The end of that time is the regular end of the stream.
             Some(rest) => drop(tokio::time::timeout(rest, forward).await),
             None => forward.await,

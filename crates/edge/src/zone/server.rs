@@ -5,7 +5,7 @@ use std::io;
 use std::net::{Shutdown, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::Instant;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -88,8 +88,7 @@ impl Shared {
 
 /// The current time in Unix seconds.
 pub(super) fn unix_time() -> u64 {
-    let since = SystemTime::now().duration_since(UNIX_EPOCH);
-    since.map_or(0, |s| s.as_secs())
+    wharfie_time::since_epoch().as_secs()
 }
 
 /// The sockets of the server at one address, with the task and the threads that serve them.

@@ -1,7 +1,6 @@
 //! Checks the clock. Hosts order changes by time, and the validity of certificates depends on it.
 
 use std::fs;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::Finding;
 
@@ -32,7 +31,6 @@ pub(super) struct Facts {
 }
 
 pub(super) fn probe() -> Facts {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let there = |path: &str| fs::exists(path).unwrap_or(false);
     let daemons = [
         ("/run/chrony", "chronyd"),
@@ -53,7 +51,7 @@ pub(super) fn probe() -> Facts {
         TimeSync::None
     };
     Facts {
-        now: now.map_or(0, |d| d.as_secs()),
+        now: wharfie_time::since_epoch().as_secs(),
         time_sync,
     }
 }

@@ -7,6 +7,7 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use wharfie_compose::model::Network;
 use wharfie_core::labels;
 use wharfie_core::network::BRIDGE_NAME_OPTION;
+use wharfie_time::Backoff;
 
 use super::Executor;
 use crate::compiled_here;
@@ -51,7 +52,7 @@ impl Executor<'_> {
         note: &(dyn Fn(&str) + Send + Sync),
     ) -> Result<(), Error> {
         let deadline = tokio::time::Instant::now() + Duration::from_secs(2);
-        let mut pause = Duration::from_millis(20);
+        let (pauses, mut attempts) = (Backoff::from_millis(20, 300), 0);
         loop {
             let result = self.engine.docker.remove_network(name).await;
             let error = match result {
@@ -77,8 +78,7 @@ impl Executor<'_> {
                         }
                         return Err(error);
                     }
-                    tokio::time::sleep(pause).await;
-                    pause = (pause * 2).min(Duration::from_millis(300));
+                    tokio::time::sleep(pauses.next(&mut attempts)).await;
                 }
                 _ => return Err(error),
             }

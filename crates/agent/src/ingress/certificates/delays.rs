@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use wharfie_core::heal::Millis;
+use wharfie_time::{Backoff, Millis, millis};
 
 use crate::context::now;
 
 /// Pauses before an order is continued.
-const FIRST_MS: Millis = 2_000;
-const LONGEST_MS: Millis = 10 * 60_000;
+const PAUSES: Backoff = Backoff::from_millis(2_000, 10 * 60_000);
 
 /// The delayed orders, by name.
 #[derive(Debug, Default)]
@@ -18,7 +17,7 @@ pub(super) struct Delays(Mutex<BTreeMap<String, Delay>>);
 #[derive(Debug, Clone)]
 struct Delay {
     until: Millis,
-    pause: Millis,
+    attempts: u32,
     why: String,
 }
 
@@ -30,11 +29,16 @@ impl Delays {
     /// Delays an order. The pause doubles each time.
     pub(super) fn add(&self, name: &str, why: String) {
         let mut all = self.lock();
-        let pause = all
-            .get(name)
-            .map_or(FIRST_MS, |d| (d.pause * 2).min(LONGEST_MS));
-        let until = now() + pause;
-        all.insert(name.to_owned(), Delay { until, pause, why });
+        let mut attempts = all.get(name).map_or(0, |delay| delay.attempts);
+        let until = now() + millis(PAUSES.next(&mut attempts));
+        all.insert(
+            name.to_owned(),
+            Delay {
+                until,
+                attempts,
+                why,
+            },
+        );
     }
 
     /// Forgets the delays of an order that is complete.

@@ -211,7 +211,7 @@ impl Ls {
                 node.name.clone(),
                 node.id.chars().take(10).collect(),
                 state,
-                format::ago(node.since / 1000, when::now()),
+                format::ago(node.since / 1000, wharfie_time::now_seconds()),
                 running,
                 report.cpus.to_string(),
                 bytes::binary(report.memory),

@@ -179,7 +179,7 @@ impl Upgrade {
             .iter()
             .filter_map(|(host, _)| host.facts.agent.as_ref());
         let peers: BTreeSet<String> = agents.map(|agent| agent.me.id.clone()).collect();
-        let time = when::now();
+        let time = wharfie_time::now_seconds();
         for (number, (host, program)) in plan.iter().enumerate() {
             // Number of hosts that have the new program.
             let mut switched = number;

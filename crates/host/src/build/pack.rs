@@ -1,8 +1,7 @@
 //! Packs a build context into the tar stream that the classic builder reads.
 
-use std::fs::{self, File, Metadata};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::fs::{self, Metadata};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -14,6 +13,7 @@ use tokio::sync::mpsc;
 
 use super::BuildError;
 use super::context::{Context, DOCKERIGNORE};
+use crate::archive::{ChannelWriter, append, header_of, plain_header, sorted_names};
 
 /// Size of the pieces that are sent to the Engine, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -75,7 +75,7 @@ impl<W: Write> ContextWalk<'_, W> {
     fn pack_all(&mut self) -> Result<(), PackError> {
         let root = &self.context.root;
         for (name, content) in &self.context.extra {
-            let mut header = header(0o644, content.len() as u64, 0);
+            let mut header = plain_header(content.len() as u64);
             self.archive
                 .append_data(&mut header, name, content.as_slice())
                 .map_err(|e| pack_error(&root.join(name), e))?;
@@ -90,13 +90,7 @@ impl<W: Write> ContextWalk<'_, W> {
 
     fn pack_directory(&mut self, at: &Path, name: &str, above: &[bool]) -> Result<(), PackError> {
         let dir = self.context.root.join(at);
-        let entries = fs::read_dir(&dir).and_then(|entries| {
-            let names = entries.map(|entry| entry.map(|e| e.file_name()));
-            names.collect::<io::Result<Vec<_>>>()
-        });
-        let mut entries = entries.map_err(|e| pack_error(&dir, e))?;
-        entries.sort_unstable();
-        for entry in entries {
+        for entry in sorted_names(&dir).map_err(|e| pack_error(&dir, e))? {
             let shown = entry.to_string_lossy();
             let name = if name.is_empty() {
                 shown.into_owned()
@@ -132,10 +126,10 @@ impl<W: Write> ContextWalk<'_, W> {
         for parent in std::mem::take(&mut self.waiting) {
             let path = self.context.root.join(&parent);
             fs::symlink_metadata(&path)
-                .and_then(|meta| append(&mut self.archive, &path, &parent, &meta, ROOT))
+                .and_then(|meta| append_as_root(&mut self.archive, &path, &parent, &meta))
                 .map_err(|e| pack_error(&path, e))?;
         }
-        append(&mut self.archive, &path, at, &meta, ROOT).map_err(|e| pack_error(&path, e))?;
+        append_as_root(&mut self.archive, &path, at, &meta).map_err(|e| pack_error(&path, e))?;
         if meta.is_dir() {
             self.pack_directory(at, name, &hits)
         } else {
@@ -144,77 +138,17 @@ impl<W: Write> ContextWalk<'_, W> {
     }
 }
 
-/// Owner and group of all files in a build context.
-const ROOT: (u32, u32) = (0, 0);
-
-/// The header of an entry that belongs to root.
-fn header(mode: u32, size: u64, time: u64) -> tar::Header {
-    let mut header = tar::Header::new_gnu();
-    header.set_uid(0);
-    header.set_gid(0);
-    header.set_mode(mode);
-    header.set_mtime(time);
-    header.set_size(size);
-    header
-}
-
-/// Writes an entry that belongs to this user and group.
-pub(crate) fn append<W: Write>(
+/// Appends a file of the context. All of them belong to root.
+fn append_as_root<W: Write>(
     to: &mut tar::Builder<W>,
     path: &Path,
-    at: &Path,
+    name: &Path,
     meta: &Metadata,
-    (user, group): (u32, u32),
 ) -> io::Result<()> {
-    let kind = meta.file_type();
-    let size = if kind.is_file() { meta.len() } else { 0 };
-    let time = u64::try_from(meta.mtime()).unwrap_or(0);
-    let mut header = header(meta.mode() & 0o7777, size, time);
-    header.set_uid(user.into());
-    header.set_gid(group.into());
-    if kind.is_file() {
-        let file = File::open(path)?;
-        return to.append_data(&mut header, at, ExactLengthFile { file, left: size });
-    }
-    if kind.is_symlink() {
-        header.set_entry_type(tar::EntryType::Symlink);
-        return to.append_link(&mut header, at, fs::read_link(path)?);
-    }
-    let entry = match () {
-        () if kind.is_dir() => tar::EntryType::Directory,
-        () if kind.is_fifo() => tar::EntryType::Fifo,
-        () if kind.is_char_device() => tar::EntryType::Char,
-        () if kind.is_block_device() => tar::EntryType::Block,
-        // Sockets cannot be archived.
-        () => return Ok(()),
-    };
-    header.set_entry_type(entry);
-    if matches!(entry, tar::EntryType::Char | tar::EntryType::Block) {
-        let device = meta.rdev();
-        header.set_device_major(((device >> 8) & 0xfff) as u32)?;
-        header.set_device_minor((device & 0xff) as u32 | ((device >> 12) & 0xf_ff00) as u32)?;
-    }
-    to.append_data(&mut header, at, io::empty())
-}
-
-/// Reads exactly as many bytes from a file as its header announces.
-struct ExactLengthFile {
-    file: File,
-    left: u64,
-}
-
-impl Read for ExactLengthFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left)
-            .unwrap_or(usize::MAX)
-            .min(buffer.len());
-        let count = self.file.read(&mut buffer[..most])?;
-        if count == 0 && most > 0 {
-            return Err(io::Error::other("the file shrank while it was being read"));
-        }
-        self.left -= count as u64;
-        Ok(count)
-    }
+    let mut header = header_of(meta);
+    header.set_uid(0);
+    header.set_gid(0);
+    append(to, header, path, name, meta)
 }
 
 fn pack_error(path: &Path, source: io::Error) -> PackError {
@@ -227,9 +161,9 @@ fn pack_error(path: &Path, source: io::Error) -> PackError {
     })
 }
 
-type Queue = Arc<Mutex<mpsc::Receiver<Bytes>>>;
+type Queue = Arc<Mutex<mpsc::Receiver<io::Result<Bytes>>>>;
 
-fn lock(queue: &Queue) -> MutexGuard<'_, mpsc::Receiver<Bytes>> {
+fn lock(queue: &Queue) -> MutexGuard<'_, mpsc::Receiver<io::Result<Bytes>>> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -252,7 +186,7 @@ impl Packer {
         let whole = Arc::new(AtomicBool::new(false));
         let done = Arc::clone(&whole);
         let thread = tokio::task::spawn_blocking(move || {
-            let writer = io::BufWriter::with_capacity(PIECE_BYTES, ChannelWriter(sender.clone()));
+            let writer = ChannelWriter::buffered(&sender, PIECE_BYTES);
             let result = pack(&context, writer);
             // This must happen before the last sender is dropped, which ends the stream.
             done.store(result.is_ok(), Ordering::Release);
@@ -266,7 +200,7 @@ impl Packer {
             }
             let next = lock(&pieces).poll_recv(cx);
             next.map(|piece| match piece {
-                Some(piece) => Some(Ok(piece)),
+                Some(piece) => Some(piece),
                 None => {
                     ended = true;
                     // A truncated archive must not look complete.
@@ -291,20 +225,6 @@ impl Packer {
 impl Drop for Packer {
     fn drop(&mut self) {
         lock(&self.queue).close();
-    }
-}
-
-struct ChannelWriter(mpsc::Sender<Bytes>);
-
-impl Write for ChannelWriter {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Bytes::copy_from_slice(piece));
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }
 

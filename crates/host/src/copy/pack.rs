@@ -2,7 +2,6 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -10,7 +9,7 @@ use futures_util::Stream;
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::build::pack::append;
+use crate::archive::{ChannelWriter, append, header_of, walk};
 
 /// Size of the pieces that are sent to the Engine, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;
@@ -25,7 +24,7 @@ pub(super) type Item = (PathBuf, String);
 pub(super) fn pack(items: Vec<Item>) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(MAX_QUEUED_PIECES);
     tokio::task::spawn_blocking(move || {
-        let writer = io::BufWriter::with_capacity(PIECE_BYTES, ChannelWriter(sender.clone()));
+        let writer = ChannelWriter::buffered(&sender, PIECE_BYTES);
         if let Err(e) = write(writer, &items) {
             // If the receiver is gone, nobody needs the error.
             let _ = sender.blocking_send(Err(e));
@@ -51,45 +50,15 @@ fn write(writer: impl Write, items: &[Item]) -> io::Result<()> {
     for (path, name) in items {
         // If an error occurs, the archive still gets an end marker when it is dropped. The error
         // that follows in the stream makes the reader discard it.
-        append_entry(&mut archive, path, Path::new(name))?;
+        walk(path, Path::new(name), &mut |path, name, meta| {
+            // The root of the archive is an existing directory, which keeps its own mode and owner.
+            if name == Path::new(".") {
+                return Ok(());
+            }
+            append(&mut archive, header_of(meta), path, name, meta)
+        })?;
     }
     archive.into_inner()?.flush()
-}
-
-fn append_entry<W: Write>(to: &mut tar::Builder<W>, path: &Path, name: &Path) -> io::Result<()> {
-    let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
-    let meta = fs::symlink_metadata(path).map_err(named)?;
-    // The root of the archive is an existing directory, which keeps its own mode and owner.
-    if name != Path::new(".") {
-        append(to, path, name, &meta, (meta.uid(), meta.gid())).map_err(named)?;
-    }
-    if !meta.is_dir() {
-        return Ok(());
-    }
-    let names = fs::read_dir(path).and_then(|entries| {
-        let names = entries.map(|entry| entry.map(|e| e.file_name()));
-        names.collect::<io::Result<Vec<_>>>()
-    });
-    let mut names = names.map_err(named)?;
-    names.sort_unstable();
-    for child in names {
-        append_entry(to, &path.join(&child), &name.join(&child))?;
-    }
-    Ok(())
-}
-
-struct ChannelWriter(mpsc::Sender<io::Result<Bytes>>);
-
-impl Write for ChannelWriter {
-    fn write(&mut self, piece: &[u8]) -> io::Result<usize> {
-        let sent = self.0.blocking_send(Ok(Bytes::copy_from_slice(piece)));
-        sent.map_err(|_| io::Error::from(io::ErrorKind::BrokenPipe))?;
-        Ok(piece.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }
 
 #[cfg(test)]

@@ -11,6 +11,7 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps};
 
 use super::target::{CopyTarget, renamed_entry};
+use crate::archive::device_number;
 
 /// Options for extracting an archive.
 #[derive(Debug, Clone)]
@@ -185,12 +186,6 @@ fn make_node(path: &Path, kind: tar::EntryType, header: &tar::Header) -> io::Res
         _ => (FileType::Fifo, 0),
     };
     Ok(rustix::fs::mknodat(CWD, path, kind, mode, device)?)
-}
-
-fn device_number(header: &tar::Header) -> io::Result<u64> {
-    let major = header.device_major()?.unwrap_or(0);
-    let minor = header.device_minor()?.unwrap_or(0);
-    Ok(rustix::fs::makedev(major, minor))
 }
 
 fn set_time(path: &Path, seconds: u64) -> io::Result<()> {

@@ -6,7 +6,7 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bollard::query_parameters::ImportImageOptionsBuilder;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 
 use super::{Digest, local_images::ImageName};
+use crate::archive::{ChannelWriter, about, plain_header};
 use crate::{Engine, Error};
 
 /// Seconds that the Engine may take to load an image.
@@ -52,49 +53,17 @@ impl ImageArchive {
         }
         let tags: Vec<String> = self.name.iter().map(ToString::to_string).collect();
         let manifest = json!([{ "Config": config, "RepoTags": tags, "Layers": names }]).to_string();
-        let mut header = header(u64::try_from(manifest.len()).unwrap_or_default());
+        let mut header = plain_header(u64::try_from(manifest.len()).unwrap_or_default());
         archive.append_data(&mut header, "manifest.json", manifest.as_bytes())?;
         archive.into_inner()?.flush()
     }
 }
 
-fn header(size: u64) -> tar::Header {
-    let mut header = tar::Header::new_gnu();
-    header.set_size(size);
-    header.set_mode(0o644);
-    header
-}
-
-fn append<W: Write>(to: &mut tar::Builder<W>, name: &str, path: &PathBuf) -> io::Result<()> {
-    let named = |e: io::Error| io::Error::new(e.kind(), format!("{}: {e}", path.display()));
+fn append<W: Write>(to: &mut tar::Builder<W>, name: &str, path: &Path) -> io::Result<()> {
+    let named = about(path);
     let file = File::open(path).map_err(named)?;
     let size = file.metadata().map_err(named)?.len();
-    to.append_data(&mut header(size), name, file)
-}
-
-/// Sends written data through a channel, in pieces.
-struct ChannelWriter {
-    sender: mpsc::Sender<io::Result<Bytes>>,
-    piece: Vec<u8>,
-}
-
-impl Write for ChannelWriter {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.piece.extend_from_slice(bytes);
-        if self.piece.len() >= PIECE_BYTES {
-            self.flush()?;
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        let piece = std::mem::replace(
-            &mut self.piece,
-            Vec::with_capacity(PIECE_BYTES + (16 << 10)),
-        );
-        let sent = self.sender.blocking_send(Ok(piece.into()));
-        sent.map_err(|_| io::ErrorKind::BrokenPipe.into())
-    }
+    to.append_data(&mut plain_header(size), name, file)
 }
 
 impl Engine {
@@ -109,11 +78,7 @@ impl Engine {
         };
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PIECES);
         let thread = tokio::task::spawn_blocking(move || {
-            let writer = ChannelWriter {
-                sender: sender.clone(),
-                piece: Vec::new(),
-            };
-            let written = image.write(writer);
+            let written = image.write(ChannelWriter::buffered(&sender, PIECE_BYTES));
             if let Err(e) = &written {
                 // If the receiver is gone, nobody needs the error.
                 let _ = sender.blocking_send(Err(io::Error::new(e.kind(), e.to_string())));

@@ -2,13 +2,15 @@
 //! so archiving the copy again shows whether it is complete.
 
 use std::collections::HashMap;
-use std::fs::{self, File, Metadata};
-use std::io::{self, Read, Write};
+use std::fs::{self, Metadata};
+use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
+
+use crate::archive::{about, append, header_of, walk};
 
 /// Name of the volume's root directory in the archive.
 pub(super) const ROOT_NAME: &str = "v";
@@ -27,13 +29,10 @@ pub(super) fn pack(root: &Path, writer: impl Write) -> io::Result<()> {
         archive: tar::Builder::new(writer),
         links: HashMap::new(),
     };
-    volume.append_tree(root, Path::new(ROOT_NAME))?;
+    walk(root, Path::new(ROOT_NAME), &mut |path, name, meta| {
+        volume.append(path, name, meta)
+    })?;
     volume.archive.into_inner()?.flush()
-}
-
-/// Puts the path of a file before an error.
-pub(super) fn about(path: &Path) -> impl Fn(io::Error) -> io::Error + Copy {
-    move |e| io::Error::new(e.kind(), format!("{}: {e}", path.display()))
 }
 
 /// Total size of all files in a directory in bytes. This blocks the thread.
@@ -58,36 +57,11 @@ struct VolumeArchive<W: Write> {
 }
 
 impl<W: Write> VolumeArchive<W> {
-    fn append_tree(&mut self, path: &Path, name: &Path) -> io::Result<()> {
-        let named = about(path);
-        let meta = fs::symlink_metadata(path).map_err(named)?;
-        self.append(path, name, &meta).map_err(named)?;
-        if !meta.is_dir() {
-            return Ok(());
-        }
-        let names = fs::read_dir(path).and_then(|entries| {
-            let names = entries.map(|entry| entry.map(|e| e.file_name()));
-            names.collect::<io::Result<Vec<_>>>()
-        });
-        let mut names = names.map_err(named)?;
-        names.sort_unstable();
-        for child in names {
-            self.append_tree(&path.join(&child), &name.join(&child))?;
-        }
-        Ok(())
-    }
-
     fn append(&mut self, path: &Path, name: &Path, meta: &Metadata) -> io::Result<()> {
-        let kind = meta.file_type();
-        if kind.is_socket() {
+        if meta.file_type().is_socket() {
             return Ok(());
         }
-        let mut header = tar::Header::new_gnu();
-        header.set_uid(meta.uid().into());
-        header.set_gid(meta.gid().into());
-        header.set_mode(meta.mode() & 0o7777);
-        header.set_mtime(u64::try_from(meta.mtime()).unwrap_or(0));
-        header.set_size(0);
+        let mut header = header_of(meta);
         if !meta.is_dir() && meta.nlink() > 1 {
             let number = (meta.dev(), meta.ino());
             if let Some(first) = self.links.get(&number) {
@@ -97,31 +71,7 @@ impl<W: Write> VolumeArchive<W> {
             self.links.insert(number, name.to_owned());
         }
         self.extensions(path, meta)?;
-        if kind.is_file() {
-            header.set_size(meta.len());
-            let content = ExactLengthFile {
-                file: File::open(path)?,
-                left: meta.len(),
-            };
-            return self.archive.append_data(&mut header, name, content);
-        }
-        if kind.is_symlink() {
-            header.set_entry_type(tar::EntryType::Symlink);
-            let target = fs::read_link(path)?;
-            return self.archive.append_link(&mut header, name, target);
-        }
-        let entry = match () {
-            () if kind.is_dir() => tar::EntryType::Directory,
-            () if kind.is_fifo() => tar::EntryType::Fifo,
-            () if kind.is_char_device() => tar::EntryType::Char,
-            () => tar::EntryType::Block,
-        };
-        header.set_entry_type(entry);
-        if kind.is_char_device() || kind.is_block_device() {
-            header.set_device_major(rustix::fs::major(meta.rdev()))?;
-            header.set_device_minor(rustix::fs::minor(meta.rdev()))?;
-        }
-        self.archive.append_data(&mut header, name, io::empty())
+        append(&mut self.archive, header, path, name, meta)
     }
 
     /// Writes the attributes that do not fit into the header.
@@ -179,23 +129,4 @@ pub(super) fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     }
     all.sort();
     Ok(all)
-}
-
-/// Reads exactly as many bytes from a file as its header announces.
-struct ExactLengthFile {
-    file: File,
-    left: u64,
-}
-
-impl Read for ExactLengthFile {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let most = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let most = most.min(buffer.len());
-        let count = self.file.read(&mut buffer[..most])?;
-        if count == 0 && most > 0 {
-            return Err(io::Error::other("the file shrank while it was being read"));
-        }
-        self.left -= count as u64;
-        Ok(count)
-    }
 }

@@ -8,7 +8,8 @@ use std::path::{Component, Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, FileType, Mode, Timespec, Timestamps, XattrFlags};
 use rustix::io::Errno;
 
-use super::pack::{MTIME_KEY, ROOT_NAME, XATTR_PREFIX, about};
+use super::pack::{MTIME_KEY, ROOT_NAME, XATTR_PREFIX};
+use crate::archive::{about, device_number};
 
 /// Size in bytes of the pieces in which files are read. A piece that only contains zeros becomes a
 /// hole.
@@ -121,13 +122,6 @@ fn create_entry<R: Read>(
         }
         other => Err(io::Error::other(format!("unsupported type {other:?}"))),
     }
-}
-
-/// The device number. Headers of other files do not have one.
-fn device_number(header: &tar::Header) -> io::Result<u64> {
-    let major = header.device_major()?.unwrap_or(0);
-    let minor = header.device_minor()?.unwrap_or(0);
-    Ok(rustix::fs::makedev(major, minor))
 }
 
 /// Copies data, and leaves holes instead of zeros. A sparse file may be much larger than its data.

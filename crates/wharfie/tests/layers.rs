@@ -24,6 +24,14 @@ const CORE: &str = "
     attachment boot_report encrypt cidr exit_code hash image_identity listing names reason refusal
     service_address shared_list";
 
+/// The modules of the agent's `network`, from the top to the bottom.
+const NETWORK: &str = "
+    reconciler usage holds routes
+    container_netns firewall_log ipam probes trace underlay
+    allocate bridge_bypass bridges container_dns encryption faults firewalled_start overlays published_ports repair
+    resolvers user_networks inspect state
+    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine timings";
+
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];
 
@@ -143,6 +151,18 @@ fn uses_of_modules(name: &str) -> Uses {
     uses
 }
 
+/// What the modules in a folder of the agent use of each other.
+fn uses_within(folder: &str) -> Uses {
+    let files = entries(&crates().join("agent/src").join(folder)).filter(|p| stem(p) != "mod");
+    let mut uses: Uses = files
+        .map(|path| (stem(&path), names_in_module(&path, 1)))
+        .collect();
+    let own: BTreeSet<String> = uses.keys().cloned().collect();
+    uses.values_mut()
+        .for_each(|used| used.retain(|name| own.contains(name)));
+    uses
+}
+
 #[track_caller]
 fn assert_layered(order: &[&str], uses: &Uses) {
     let found = violations(order, uses);
@@ -181,6 +201,12 @@ fn crates_use_only_those_below_them_in_the_architecture() {
 fn modules_of_the_agent_use_only_those_below_them() {
     let order: Vec<&str> = AGENT.split_whitespace().collect();
     assert_layered(&order, &uses_of_modules("agent"));
+}
+
+#[test]
+fn modules_of_the_agents_network_use_only_those_below_them() {
+    let order: Vec<&str> = NETWORK.split_whitespace().collect();
+    assert_layered(&order, &uses_within("network"));
 }
 
 #[test]

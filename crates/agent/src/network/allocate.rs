@@ -10,25 +10,14 @@ use wharfie_core::network::publish;
 use wharfie_core::network::{
     self, NetworkRequest, Networks, Route, Settings, slice_name, vip_name,
 };
-use wharfie_core::report::Report;
 
+use super::host::reported_routes;
 use super::inspect::stacks_using;
 use super::{AddressesByNetwork, active_networks};
 use crate::context::{NetworkObjects, Puts, now};
 use crate::error::AgentError;
 use crate::kinds::{NETWORK, SLICE, VIP};
 use crate::network::NetworkManager;
-
-/// The routes of a node's host, as the node reports them.
-pub(super) fn reported_routes(node: &str, report: &Report) -> Vec<Route> {
-    let routes = report.routes.iter().map(|(to, device)| Route {
-        node: node.to_owned(),
-        to: *to,
-        device: device.clone(),
-        network: report.bridges.get(device).cloned().unwrap_or_default(),
-    });
-    routes.collect()
-}
 
 impl NetworkManager {
     /// Allocates VNIs and subnets for the networks of a stack, and addresses for its services. Returns the

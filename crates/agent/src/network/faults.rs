@@ -11,8 +11,7 @@ use wharfie_core::network::{self, Networks, NoSlice, Route, firewall};
 use wharfie_core::report::NetworkFault;
 use wharfie_hostnet::{Error, overlay_device_name};
 
-use super::reconciler::bridged_networks;
-use super::state::NetworkState;
+use super::state::{NetworkState, bridged_networks};
 use crate::context::now;
 use crate::network::NetworkManager;
 

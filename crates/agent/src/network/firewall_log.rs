@@ -17,8 +17,8 @@ use wharfie_hostnet::{
 };
 
 use super::firewall::{Firewalls, compile_firewalls, rule_origins};
-use super::reconciler::{container_resolvers, dns_listen_addresses, service_of};
-use super::state::NetworkState;
+use super::resolvers::{container_resolvers, dns_listen_addresses};
+use super::state::{NetworkState, service_of};
 use crate::error::AgentError;
 use crate::network::NetworkManager;
 

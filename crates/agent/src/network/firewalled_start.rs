@@ -15,8 +15,7 @@ use wharfie_hostnet::{self as net, ClosedNetwork, ContainerFirewall, Firewall, N
 
 use super::firewall::{Firewalls, kernel_firewall};
 use super::quarantine::Quarantine;
-use super::reconciler::service_of;
-use super::state::NetworkState;
+use super::state::{NetworkState, service_of};
 use crate::context::now;
 use crate::error::AgentError;
 use crate::network::NetworkManager;

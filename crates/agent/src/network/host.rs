@@ -7,10 +7,21 @@ use std::sync::{Mutex, PoisonError};
 use ipnet::IpNet;
 use tracing::debug;
 use wharfie_core::network::{Attachment, BRIDGE_PREFIX, Mac, Route, bridge_name};
+use wharfie_core::report::Report;
 use wharfie_hostnet::{LinkMonitor, Namespace};
 
-use super::allocate::reported_routes;
 use crate::network::NetworkManager;
+
+/// The routes of a node's host, as the node reports them.
+pub(super) fn reported_routes(node: &str, report: &Report) -> Vec<Route> {
+    let routes = report.routes.iter().map(|(to, device)| Route {
+        node: node.to_owned(),
+        to: *to,
+        device: device.clone(),
+        network: report.bridges.get(device).cloned().unwrap_or_default(),
+    });
+    routes.collect()
+}
 
 impl NetworkManager {
     /// This host's addresses on the cluster networks that have a bridge here.

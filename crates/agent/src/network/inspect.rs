@@ -11,7 +11,7 @@ use wharfie_core::network::{
 };
 use wharfie_core::report::{Report, ReportedContainer};
 
-use super::allocate::reported_routes;
+use super::host::reported_routes;
 use super::{active_networks, host};
 use crate::context::NetworkObjects;
 use crate::network::NetworkManager;

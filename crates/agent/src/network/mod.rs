@@ -27,6 +27,7 @@ mod published_ports;
 mod quarantine;
 mod reconciler;
 mod repair;
+mod resolvers;
 mod routes;
 mod state;
 mod timings;

@@ -9,8 +9,7 @@ use wharfie_hostnet::{
     Endpoint, Error, Mac, Namespace, Overlay, Overlays, VXLAN_PORT, announce_remote_neighbours,
 };
 
-use super::reconciler::bridged_networks;
-use super::state::NetworkState;
+use super::state::{NetworkState, bridged_networks};
 
 /// Configures the overlays of this node in the kernel.
 #[derive(Default)]

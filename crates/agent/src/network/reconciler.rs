@@ -38,7 +38,8 @@ use super::pid_lookup::PidLookup;
 use super::published_ports::{PortPublisher, PublishedPorts};
 use super::quarantine::Quarantine;
 use super::resolver;
-use super::state::{NetworkState, STARTUP_POLL_INTERVAL};
+use super::resolvers::{container_resolvers, dns_listen_addresses};
+use super::state::{NetworkState, STARTUP_POLL_INTERVAL, bridged_networks, service_of};
 use super::timings::Timings;
 use crate::context::now;
 use crate::network::NetworkManager;
@@ -51,11 +52,6 @@ const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The source of the reconciler's faults.
 const FAULT_SOURCE: &str = "networks";
-const DNS_PORT: u16 = 53;
-/// The address of systemd's stub resolver (systemd-resolved(8)).
-const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
-/// Lists the resolvers behind systemd's stub resolver.
-const SYSTEMD_RESOLV_CONF: &str = "/run/systemd/resolve/resolv.conf";
 
 /// The desired state of the kernel.
 struct Desired {
@@ -254,59 +250,6 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     }
 }
 
-/// The cluster networks that have a bridge on this node, with their names and bridges.
-pub(super) fn bridged_networks(
-    state: &NetworkState,
-) -> impl Iterator<Item = (&String, &network::Network, String)> {
-    let networks = state.objects.networks.iter();
-    networks
-        .map(|(name, n)| (name, n, bridge_name(n.vni)))
-        .filter(|(_, _, bridge)| state.bridges.contains(bridge))
-}
-
-/// Where this node answers the DNS queries of its containers.
-pub(super) fn dns_listen_addresses(state: &NetworkState) -> BTreeSet<SocketAddr> {
-    let Some(this_node) = state.this_node() else {
-        return BTreeSet::new();
-    };
-    let static_addresses = state.static_addresses();
-    let addresses = bridged_networks(state).filter_map(|(name, ..)| {
-        let own = state.objects.own(name, &this_node.id, &static_addresses)?;
-        resolver(&own)
-    });
-    addresses
-        .map(|address| SocketAddr::new(address, DNS_PORT))
-        .collect()
-}
-
-/// All resolvers that containers may query: this node, which answers at `listen_addresses`, and those of the
-/// host.
-pub(super) fn container_resolvers(listen_addresses: &BTreeSet<SocketAddr>) -> BTreeSet<IpAddr> {
-    let read = |path| std::fs::read_to_string(path).unwrap_or_default();
-    let of_host = host_resolvers(&read("/etc/resolv.conf"), || read(SYSTEMD_RESOLV_CONF));
-    let own = listen_addresses.iter().map(SocketAddr::ip);
-    own.chain(of_host).collect()
-}
-
-/// The resolvers of the host. Containers cannot reach systemd's stub resolver, so the Engine gives them the
-/// resolvers behind it.
-fn host_resolvers(
-    resolv_conf: &str,
-    systemd_resolv_conf: impl FnOnce() -> String,
-) -> BTreeSet<IpAddr> {
-    let mut servers = nameservers(resolv_conf);
-    if servers == [SYSTEMD_STUB].into() {
-        servers.extend(nameservers(&systemd_resolv_conf()));
-    }
-    servers
-}
-
-fn nameservers(resolv_conf: &str) -> BTreeSet<IpAddr> {
-    let lines = resolv_conf.lines();
-    let servers = lines.filter_map(|l| l.strip_prefix("nameserver"));
-    servers.filter_map(|s| s.trim().parse().ok()).collect()
-}
-
 /// Whether a container's network namespace needs configuration.
 fn needs_configuration(
     state: &NetworkState,
@@ -329,11 +272,6 @@ fn needs_configuration(
         || holds_lan_address();
     let has_own_namespace = container.joined.is_empty() && has_address(container);
     container.state == State::Running && has_own_namespace && is_affected
-}
-
-/// A container's stack and service.
-pub(super) fn service_of(container: &network::NodeContainer) -> (String, String) {
-    (container.stack.clone(), container.service.clone())
 }
 
 /// All addresses of a container.
@@ -721,29 +659,5 @@ fn describe_error(error: NetError) -> String {
     match error {
         NetError::NotSupported { .. } => NO_NFTABLES.to_owned(),
         error => error.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn resolvers_behind_the_systemd_stub_are_included() {
-        let all = |text: &str| -> BTreeSet<IpAddr> {
-            let addresses = text.split_whitespace();
-            addresses.map(|a| a.parse().unwrap()).collect()
-        };
-        let systemd = || "# by systemd\nnameserver 10.0.0.2\nnameserver fd00::2\n".to_owned();
-        let of = |resolv_conf: &str| host_resolvers(resolv_conf, systemd);
-        assert_eq!(
-            of("nameserver 127.0.0.53\noptions edns0\n"),
-            all("127.0.0.53 10.0.0.2 fd00::2")
-        );
-        assert_eq!(of("nameserver 10.0.0.1\nsearch a.b\n"), all("10.0.0.1"));
-        assert_eq!(
-            of("nameserver 127.0.0.53\nnameserver 10.0.0.1\n"),
-            all("127.0.0.53 10.0.0.1")
-        );
     }
 }

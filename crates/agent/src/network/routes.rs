@@ -22,12 +22,12 @@ use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
 use wharfie_host::sweep::{CleanupScope, sweep};
 
+use super::resolvers::{container_resolvers, dns_listen_addresses};
 use crate::json::Json;
 
 use super::firewall::compile_firewalls;
 use super::firewall_log::is_selected;
 use super::probes::{ProbeOutcome, ProbeRequest};
-use super::reconciler::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;

@@ -155,6 +155,21 @@ impl NetworkState {
     }
 }
 
+/// The cluster networks that have a bridge on this node, with their names and bridges.
+pub(super) fn bridged_networks(
+    state: &NetworkState,
+) -> impl Iterator<Item = (&String, &network::Network, String)> {
+    let networks = state.objects.networks.iter();
+    networks
+        .map(|(name, n)| (name, n, network::bridge_name(n.vni)))
+        .filter(|(_, _, bridge)| state.bridges.contains(bridge))
+}
+
+/// A container's stack and service.
+pub(super) fn service_of(container: &network::NodeContainer) -> (String, String) {
+    (container.stack.clone(), container.service.clone())
+}
+
 impl NetworkManager {
     /// Whether this node has anything to configure: the cluster has a network or a service with a firewall,
     /// or this node holds a LAN address.

@@ -15,8 +15,8 @@ use wharfie_hostnet::{self as net, Listener, listeners};
 
 use super::encryption::plan_between;
 use super::firewall::compile_firewalls;
-use super::reconciler::{container_resolvers, dns_listen_addresses, service_of};
-use super::state::NetworkState;
+use super::resolvers::{container_resolvers, dns_listen_addresses};
+use super::state::{NetworkState, service_of};
 use crate::error::AgentError;
 use crate::network::NetworkManager;
 

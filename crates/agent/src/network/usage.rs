@@ -14,8 +14,7 @@ use wharfie_hostnet::{Error, Meter, Protocol, connections, listeners};
 use super::NetworkManager;
 use super::container_netns::ContainerNetns;
 use super::holds::HeldServices;
-use super::reconciler::service_of;
-use super::state::NetworkState;
+use super::state::{NetworkState, service_of};
 use crate::context::ServiceName;
 
 /// The kernel chooses ports from here on, so a task gets other ones at its next start (ip(7)).

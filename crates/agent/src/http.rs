@@ -54,6 +54,7 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(zone::api(&agent.zone))
         .merge(lan::api(&agent.lan))
         .merge(ingress::api(&agent.ingress))
+        .merge(crate::ambassadors::routes(&agent.networks.ambassadors))
         .merge(crate::access::routes(&agent.access))
         .layer(axum::extract::DefaultBodyLimit::max(MAX_BODY_BYTES));
     agent

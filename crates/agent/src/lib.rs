@@ -5,6 +5,7 @@
 mod accept;
 mod access;
 mod agent;
+mod ambassadors;
 mod boot;
 mod context;
 mod dashboard;
@@ -34,6 +35,7 @@ mod observe;
 mod rest;
 mod runtime_dir;
 mod secrets;
+mod sleep;
 mod socket;
 mod stacks;
 mod supervisor;
@@ -114,7 +116,11 @@ impl Agent {
             Arc::clone(&secrets),
             Arc::clone(&zone),
         );
-        let ingress = IngressManager::new(Arc::clone(&networks), Arc::clone(&certificates));
+        let ingress = IngressManager::new(
+            Arc::clone(&networks),
+            Arc::clone(&certificates),
+            lan.index_page.subscribe(),
+        );
         let parts = (Arc::clone(&networks), Arc::clone(&images));
         let stacks = StackManager::start(Arc::clone(&lan), parts, Arc::clone(&secrets))?;
         let jobs = JobManager::open(Arc::clone(&stacks))?;
@@ -142,6 +148,7 @@ impl Agent {
         });
         let of = Arc::clone(&context);
         proxy::offer_engine(&context.nodes, move || of.engine_address());
+        networks.ambassadors.offer();
         images::offer(&context.nodes, Arc::clone(&images));
         volumes::offer(&context.nodes, &agent.volumes);
         let api = http::router(Arc::clone(&agent));
@@ -183,6 +190,7 @@ impl Agent {
             zone,
             lan,
             stacks,
+            ended_runs: agent.jobs.ended_runs.subscribe(),
         };
         loops.spawn("the node's report", observer.run(report));
         Ok((agent, api))

@@ -11,7 +11,7 @@ const AGENT: &str = "
     http dashboard members agent
     metrics templates dockermod jobs observe rest volumes
     access stacks ingress lan zone images network secrets
-    boot docker forward identity volume_ties
+    ambassadors sleep boot docker forward identity volume_ties
     context accept nodes
     handler guards json log socket detached http_client runtime_dir executors supervisor traces kinds error";
 
@@ -30,7 +30,7 @@ const NETWORK: &str = "
     container_netns firewall_log ipam probes trace underlay
     allocate bridge_bypass bridges container_dns encryption faults firewalled_start overlays published_ports repair
     resolvers user_networks inspect state
-    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine timings";
+    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached timings";
 
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];

@@ -8,19 +8,20 @@ use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
 use wharfie_core::heal::Millis;
-use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador};
 use wharfie_core::ingress::hosts::{Claim, HOST};
 use wharfie_core::ingress::old_proxy::{OLD_PROXY, OldProxy};
 use wharfie_core::ingress::{self, Route};
 use wharfie_core::presence::Presence;
 use wharfie_core::snapshot::{StackEntry, StoredState};
 
+use super::objects::Snapshots;
 use super::{DirectorObjects, NetworkObjects, Puts, now};
 use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, VOLUME, VolumePlace};
 
 /// The objects of the store, parsed.
 #[derive(Debug, Default)]
 pub(crate) struct StateCache {
+    pub(crate) objects: Snapshots,
     parsed: Mutex<Parsed>,
     /// Held while objects are read, so that an older state never replaces a newer one.
     reading: Mutex<()>,
@@ -193,13 +194,14 @@ impl StateCache {
     /// Parses again the objects of nodes, volumes, networks, the director and the proxy.
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-        let drained = NODE.all(replica)?;
-        let drained = drained.into_iter().filter(|(_, node)| node.drained);
-        let drained = drained.map(|(node, _)| node).collect();
-        let volumes = Arc::new(VOLUME.all(replica)?.into_iter().collect());
+        self.objects.reread(replica, |_| true)?;
+        let nodes = self.objects.of(&NODE);
+        let drained = nodes.iter().filter(|(_, node)| node.drained);
+        let drained = drained.map(|(node, _)| node.clone()).collect();
+        let volumes = self.objects.of(&VOLUME);
         let networks = NetworkObjects::read(replica)?;
         let director = DirectorObjects::read(replica)?.after(&self.director());
-        let ingress = IngressObjects::read(replica)?;
+        let ingress = IngressObjects::parse(&self.objects.of(&INGRESS));
         let mut parsed = self.lock();
         if *parsed.ingress != ingress {
             parsed.ingress = Arc::new(ingress);
@@ -258,8 +260,6 @@ pub(crate) struct IngressObjects {
     pub(crate) settings: Option<ingress::Settings>,
     /// Routes that users added, by name.
     pub(crate) added: BTreeMap<String, Route>,
-    /// Forwarded ports, by name.
-    pub(crate) ambassadors: BTreeMap<String, Ambassador>,
     /// Claims to host names, by name.
     pub(crate) claims: BTreeMap<String, Claim>,
     /// Protection that was set on the old proxy.
@@ -267,10 +267,10 @@ pub(crate) struct IngressObjects {
 }
 
 impl IngressObjects {
-    fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {
+    fn parse(stored: &BTreeMap<String, serde_json::Value>) -> Self {
         use serde_json::from_value;
         let mut objects = Self::default();
-        for (name, value) in INGRESS.all(replica)? {
+        for (name, value) in stored.clone() {
             if name == ingress::SETTINGS {
                 objects.settings = from_value(value).ok();
             } else if name == OLD_PROXY {
@@ -279,17 +279,13 @@ impl IngressObjects {
                 objects
                     .added
                     .extend(from_value(value).map(|one| (name.to_owned(), one)));
-            } else if let Some(name) = name.strip_prefix(AMBASSADOR) {
-                objects
-                    .ambassadors
-                    .extend(from_value(value).map(|one| (name.to_owned(), one)));
             } else if let Some(name) = name.strip_prefix(HOST) {
                 objects
                     .claims
                     .extend(from_value(value).map(|one| (name.to_owned(), one)));
             }
         }
-        Ok(objects)
+        objects
     }
 }
 

@@ -9,26 +9,23 @@ mod drain;
 mod images;
 mod networks;
 pub(crate) mod notify;
+mod objects;
 mod ports;
 mod prepared;
-mod reached;
-mod sleep;
 mod snapshot;
 mod volumes;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::time::Duration;
 
 use tokio::sync::watch;
 use wharfie_api::Fault;
 use wharfie_cluster::{Key, Record, Replica};
 use wharfie_core::heal::Millis;
-use wharfie_core::ingress;
-use wharfie_core::ingress::ambassador::{self, Ambassador};
 use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
+use wharfie_core::{ingress, pod};
 use wharfie_host::Engine;
 use wharfie_settings::Settings;
 
@@ -48,16 +45,20 @@ pub(crate) use networks::{NetworkObjects, addressed, holder_of};
 pub(crate) use notify::{
     Busy, BusyStacks, ContainerEvent, Notifications, ROLLOUT_DEBOUNCE, ReportChanges,
 };
-pub(crate) use reached::{Reached, ReachedServices, ServiceName};
-pub(crate) use sleep::{Sleeper, Sleepers};
 
 /// Size of the write that tests whether the disk is full.
 const DISK_PROBE_BYTES: usize = 256 << 10;
 
+/// Longest wait until a change is on the disks of all nodes that are up.
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Objects to write in one transaction.
 pub(crate) type Puts = Vec<Put>;
 
-/// State that all parts of the agent share.
+/// A service: its stack and its name.
+pub(crate) type ServiceName = (String, String);
+
+/// State that all parts of the agent share. The state of a feature is in its own module.
 pub(crate) struct Context {
     /// The replicated store. It also has values that are local to this node.
     pub(crate) replica: Arc<Replica>,
@@ -81,10 +82,6 @@ pub(crate) struct Context {
     pub(crate) notify: Notifications,
     /// Stacks whose containers are being changed.
     pub(crate) busy: BusyStacks,
-    /// Services that users of this node connect to directly.
-    pub(crate) reached: ReachedServices,
-    /// Services that may sleep.
-    pub(crate) sleepers: Sleepers,
     /// Spans for the collector of traces.
     pub(crate) tracer: Arc<Tracer>,
     /// Number of requests in progress. The agent does not stop by itself while there are any.
@@ -94,12 +91,6 @@ pub(crate) struct Context {
     closing: AtomicBool,
     /// Whether the last write to the store failed.
     unwritable: AtomicBool,
-    /// Forwarded ports that the proxy of this node has opened: whether it is a UDP port, and its number.
-    open_ports: watch::Sender<BTreeSet<(bool, u16)>>,
-    /// Ends of runs on this node that the ledgers do not have yet, by job.
-    pub(crate) ended_runs: watch::Sender<BTreeMap<String, Vec<wharfie_core::jobs::Reported>>>,
-    /// Where the index page is, if it needs the proxy to be reached.
-    pub(crate) index_page: watch::Sender<Option<SocketAddr>>,
 }
 
 #[cfg(not(test))]
@@ -147,15 +138,10 @@ impl Context {
             cache: StateCache::default(),
             notify: Notifications::default(),
             busy: BusyStacks::default(),
-            reached: ReachedServices::default(),
-            sleepers: Sleepers::default(),
             tracer: Arc::default(),
             active_requests: Arc::default(),
             closing: AtomicBool::new(false),
             unwritable: AtomicBool::new(false),
-            open_ports: watch::Sender::default(),
-            ended_runs: watch::Sender::default(),
-            index_page: watch::Sender::default(),
         };
         context.reread()?;
         Ok(Arc::new(context))
@@ -166,7 +152,6 @@ impl Context {
         // First, since a revocation must take effect even if the store cannot be read.
         self.access.reread(&self.replica)?;
         self.cache.reread(&self.replica)?;
-        self.sleepers.reread(&self.replica)?;
         self.nodes.hide(self.cache.director().given());
         self.notify.planes();
         Ok(())
@@ -239,6 +224,21 @@ impl Context {
         .await
     }
 
+    /// Writes an object that the cache has, and waits for a moment until the other nodes have it too.
+    pub(crate) async fn put_everywhere(
+        &self,
+        put: Put,
+        note: &'static str,
+    ) -> Result<(), AgentError> {
+        let records = self.put_all(vec![put], note).await?;
+        if !records.is_empty() {
+            self.reread()?;
+        }
+        let (up, _) = self.nodes.count_up();
+        self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        Ok(())
+    }
+
     /// Settings of the proxy. `None` if no node has one.
     pub(crate) fn ingress_settings(&self) -> Option<ingress::Settings> {
         let objects = self.cache.ingress();
@@ -248,38 +248,20 @@ impl Context {
         on.then(|| objects.settings.clone().unwrap_or_default())
     }
 
-    /// The ambassadors of stacks, and those that users added.
-    pub(crate) fn ambassadors(&self) -> BTreeMap<String, Ambassador> {
-        let stacks = self.cache.extended_stacks();
-        let stacks = stacks.values().map(|e| &*e.stack);
-        ambassador::all(stacks, &self.cache.ingress().ambassadors)
-    }
-
-    /// Whether the proxy of this node has opened the port of an ambassador.
-    pub(crate) fn holds_port(&self, ambassador: &Ambassador) -> bool {
-        let port = (ambassador.udp, ambassador.port);
-        self.open_ports.borrow().contains(&port)
-    }
-
-    /// Sets which forwarded ports the proxy of this node has opened.
-    pub(crate) fn set_open_ports(&self, ports: BTreeSet<(bool, u16)>) {
-        if *self.open_ports.borrow() != ports {
-            self.open_ports.send_replace(ports);
-            self.notify.networks.notify_one();
-        }
-    }
-
     /// Whether the proxy of the nodes has a port.
     pub(crate) fn has_proxy_port(&self, port: u16) -> bool {
         let settings = self.ingress_settings();
         settings.is_some_and(|s| [s.http, s.https].contains(&port))
     }
 
-    /// Sets where the index page is, for the proxy.
-    pub(crate) fn set_index_page(&self, page: Option<SocketAddr>) {
-        if self.index_page.send_replace(page) != page {
-            self.notify.ingress.notify_one();
-        }
+    /// The service that owns the pod of `stack/service`.
+    pub(crate) fn pod_owner(&self, target: &str) -> Option<ServiceName> {
+        let (stack, service) = target.split_once('/')?;
+        let entry = self.cache.stack(stack)?;
+        Some((
+            stack.to_owned(),
+            pod::owner(&entry.stack.project, service).to_owned(),
+        ))
     }
 
     /// The Engine, or why it cannot be used.

@@ -5,7 +5,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use wharfie_api::routes;
 use wharfie_core::Stack;
-use wharfie_core::ingress::ambassador::{self, Ambassador};
 use wharfie_core::ingress::{self, Settings};
 use wharfie_edge::forward::Port;
 
@@ -21,18 +20,14 @@ impl Context {
         self.check_ports(self.new_proxy_ports(new)).await
     }
 
-    /// Refuses an ambassador with a new port that a program has.
-    pub(crate) async fn check_ambassador_port(&self, new: &Ambassador) -> Result<(), AgentError> {
-        self.check_ports(self.new_forwarded_ports([new])).await
-    }
-
-    /// Refuses a stack that makes the proxy open a port that a program has. The stack may give up a port for it.
+    /// Refuses a stack that makes the proxy open a port that a program has. `ports` are the new ones that it
+    /// forwards. The stack may give up a port for the proxy.
     pub(crate) async fn check_stack_ports(
         &self,
         stack: &Stack,
         before: Option<&Stack>,
+        mut ports: Vec<Port>,
     ) -> Result<(), AgentError> {
-        let mut ports = self.new_forwarded_ports(ambassador::defined(&stack.project).values());
         if ingress::is_on([stack], None) && self.ingress_settings().is_none() {
             ports.extend(self.new_proxy_ports(&Settings::default()));
         }
@@ -48,16 +43,8 @@ impl Context {
         numbers.map(|number| Port { udp: false, number }).collect()
     }
 
-    fn new_forwarded_ports<'a>(&self, new: impl IntoIterator<Item = &'a Ambassador>) -> Vec<Port> {
-        let port = |a: &Ambassador| Port {
-            udp: a.udp,
-            number: a.port,
-        };
-        let is_new = |new: &Port| self.ambassadors().values().all(|a| port(a) != *new);
-        new.into_iter().map(port).filter(is_new).collect()
-    }
-
-    async fn check_ports(&self, ports: Vec<Port>) -> Result<(), AgentError> {
+    /// Refuses ports that a program has on any node.
+    pub(crate) async fn check_ports(&self, ports: Vec<Port>) -> Result<(), AgentError> {
         if ports.is_empty() {
             return Ok(());
         }

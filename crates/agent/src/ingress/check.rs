@@ -76,7 +76,7 @@ impl IngressManager {
         let Some(settings) = self.context.ingress_settings() else {
             return Vec::new();
         };
-        let (table, sleepers) = (self.table(&settings), self.context.sleepers.all());
+        let (table, sleepers) = (self.table(&settings), self.networks.sleepers.all());
         // A connection would keep a service awake.
         let may_sleep = |t: &Target| {
             let owner = self.context.pod_owner(&t.service);

@@ -6,11 +6,9 @@ use std::sync::PoisonError;
 
 use wharfie_compose::model::Service;
 use wharfie_core::Stack;
-use wharfie_core::ingress::ambassador::{Ambassador, read_remote, read_target, weight};
 use wharfie_core::ingress::{Protocol, Route, Rule, Settings, Target, Tls, publisher};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks};
-use wharfie_edge::forward::{ClientHeader, Destination};
-use wharfie_proxy::{Config, Forward, Listen};
+use wharfie_proxy::{Config, Listen};
 
 use super::certificates::Wanted;
 use super::{IngressManager, Services};
@@ -49,13 +47,12 @@ impl IngressManager {
         self.certificates.set_wanted(Wanted::of(&settings, &routes));
         let (certificates, challenges) = self.certificates.for_proxy().await;
         routes.splice(0..0, challenges);
-        let ambassadors = self.context.ambassadors();
-        let forwarded = ambassadors.values().flat_map(|a| &a.to);
-        let forwarded: Vec<Target> = forwarded.filter_map(|to| read_target(to).ok()).collect();
+        let forwarded = self.networks.ambassadors.ports().into_iter();
+        let forwarded: Vec<Target> = forwarded.flat_map(|port| port.targets).collect();
         let of_routes = || routes.iter().flat_map(Route::all_targets);
         self.reach(of_routes());
         let mut services = self.services(of_routes().chain(&forwarded));
-        let page = *self.context.index_page.borrow();
+        let page = *self.index_page.borrow();
         if let Some(page) = page {
             services.insert(INDEX_PAGE.to_owned(), vec![page]);
             routes.push(index_page());
@@ -71,14 +68,15 @@ impl IngressManager {
             .lookups
             .addresses(outside.collect(), super::lookups::resolve);
         services.extend(outside);
-        let forwards = ambassadors
-            .into_values()
-            .map(|a| forward(&a, |to| self.destinations(to, a.udp, &services)));
+        let forwards = self
+            .networks
+            .ambassadors
+            .forwards(&services, &self.relay_socket());
         let stacks = self.context.cache.stacks();
         let mut stacks = stacks.values().map(|e| &e.stack);
         let mut config = Config {
             without_http3: stacks.any(|s| publisher(s, settings.https, true).is_some()),
-            forwards: forwards.collect(),
+            forwards,
             listen: if is_on { listen(&settings) } else { Vec::new() },
             settings,
             routes,
@@ -93,7 +91,7 @@ impl IngressManager {
 
     /// Tells the proxy which services behind its routes may sleep, and which of them do.
     fn add_sleepers(&self, config: &mut Config, held: &HeldServices) {
-        let sleepers = self.context.sleepers.all();
+        let sleepers = self.networks.sleepers.all();
         if sleepers.is_empty() {
             return;
         }
@@ -117,28 +115,6 @@ impl IngressManager {
         }
     }
 
-    /// The tasks, the servers or the other node behind one target of an ambassador.
-    fn destinations(&self, to: &str, udp: bool, services: &Services) -> Vec<Destination> {
-        if let Some((_, node)) = read_remote(to) {
-            let node = self
-                .context
-                .nodes
-                .find(node)
-                .ok()
-                .filter(|n| n.me || n.may_answer());
-            let relay = node.map(|_| Destination::Relay(self.remote_request(to, udp)));
-            return relay.into_iter().collect();
-        }
-        let tasks = read_target(to)
-            .ok()
-            .and_then(|t| services.get(&t.to_string()));
-        tasks
-            .into_iter()
-            .flatten()
-            .map(|address| (*address).into())
-            .collect()
-    }
-
     /// Gives this node a way to the services behind routes. Pages for errors may come from one without a route.
     pub(super) fn reach<'t>(&self, targets: impl Iterator<Item = &'t Target>) {
         let names = targets.filter_map(|t| t.service.split_once('/'));
@@ -148,7 +124,7 @@ impl IngressManager {
         reached.retain(|name, _| names.contains(name));
         for name in names {
             let known = reached.entry(name.clone());
-            known.or_insert_with(|| self.context.reached.enter(name, &self.context.notify));
+            known.or_insert_with(|| self.networks.reach(name));
         }
     }
 
@@ -207,38 +183,6 @@ impl IngressManager {
             ports.min()
         };
         defined.or_else(of_image).unwrap_or(80)
-    }
-}
-
-/// Leads a port to the tasks behind the targets of an ambassador.
-fn forward(ambassador: &Ambassador, tasks: impl Fn(&str) -> Vec<Destination>) -> Forward {
-    let targets = &ambassador.to;
-    // The shares stay the same if all weights are divided by their common divisor.
-    let divisor = targets
-        .iter()
-        .map(|t| weight(t))
-        .fold(0, greatest_common_divisor)
-        .max(1);
-    let (preferred, backup): (Vec<_>, Vec<_>) = targets.iter().partition(|t| weight(t) > 0);
-    let times = |t: &&String| vec![tasks(t); weight(t) / divisor].concat();
-    Forward {
-        port: ambassador.port,
-        udp: ambassador.udp,
-        to: preferred.iter().flat_map(times).collect(),
-        backup: backup.iter().flat_map(|t| tasks(t)).collect(),
-        header: match ambassador.proxy_protocol {
-            0 => ClientHeader::None,
-            1 => ClientHeader::V1,
-            _ => ClientHeader::V2,
-        },
-        generation: ambassador.generation,
-    }
-}
-
-fn greatest_common_divisor(a: usize, b: usize) -> usize {
-    match b {
-        0 => a,
-        b => greatest_common_divisor(b, a % b),
     }
 }
 

@@ -10,7 +10,7 @@ use axum::response::Response;
 use tokio::net::TcpStream;
 use wharfie_api::ingress::ConnectTo;
 use wharfie_core::ingress::Target;
-use wharfie_core::ingress::ambassador::read_target;
+use wharfie_core::ingress::forwarded::read_target;
 use wharfie_core::ingress::sleep::WAKE_TIMEOUT;
 
 use super::IngressManager;
@@ -38,10 +38,7 @@ pub(super) async fn connect(
         return reply(Ok(()));
     }
     let active_request = ActiveRequest::new(&manager.context.active_requests);
-    let in_use = manager
-        .context
-        .reached
-        .enter((stack, service), &manager.context.notify);
+    let in_use = manager.networks.reach((stack, service));
     manager.wake_target(&target).await;
     let connected = tokio::time::timeout(CONNECT_TIMEOUT, manager.dial(&target)).await;
     match connected {
@@ -82,8 +79,8 @@ impl IngressManager {
             return;
         };
         let started = tokio::time::Instant::now();
-        while self.context.sleepers.get(&name).is_some() && started.elapsed() < WAKE_TIMEOUT {
-            self.context.wake(&name).await;
+        while self.networks.sleepers.get(&name).is_some() && started.elapsed() < WAKE_TIMEOUT {
+            self.networks.sleepers.wake(&name).await;
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

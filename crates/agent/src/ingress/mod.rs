@@ -14,6 +14,7 @@ mod routes;
 mod sleep;
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -25,8 +26,8 @@ use wharfie_core::ingress::{self, Settings, Table};
 use wharfie_proxy::Config;
 
 use crate::context::cache::IngressObjects;
-use crate::context::{Context, Reached, ServiceName};
-use crate::network::{HeldServices, NetworkManager, STARTUP_POLL_INTERVAL};
+use crate::context::{Context, ServiceName};
+use crate::network::{HeldServices, NetworkManager, Reached, STARTUP_POLL_INTERVAL};
 use certificates::Wanted;
 use lookups::Lookups;
 
@@ -47,6 +48,8 @@ pub(crate) struct IngressManager {
     pub(crate) context: Arc<Context>,
     networks: Arc<NetworkManager>,
     certificates: Arc<CertificateManager>,
+    /// Where the index page is, if it needs the proxy to be reached.
+    index_page: watch::Receiver<Option<SocketAddr>>,
     /// The configuration that the proxy has.
     current: Mutex<Option<Arc<Config>>>,
     /// The services for which the proxy holds requests. Unset if there is no proxy.
@@ -85,6 +88,7 @@ impl IngressManager {
     pub(crate) fn new(
         networks: Arc<NetworkManager>,
         certificates: Arc<CertificateManager>,
+        index_page: watch::Receiver<Option<SocketAddr>>,
     ) -> Arc<Self> {
         let context = Arc::clone(&networks.context);
         Arc::new(Self {
@@ -92,6 +96,7 @@ impl IngressManager {
             context: Arc::clone(&networks.context),
             networks,
             certificates,
+            index_page,
             current: Mutex::default(),
             held: watch::Sender::new(Some(HeldServices::new())),
             listening: OnceCell::new(),
@@ -141,7 +146,6 @@ impl IngressManager {
 
 /// Keeps the proxy as it is desired, until the agent stops. The proxy continues then.
 pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
-    relay::offer(&manager.context);
     let sleep = sleep::coordinate(Arc::clone(&manager));
     manager.context.loops.spawn("sleeping services", sleep);
     let started = tokio::time::Instant::now();
@@ -151,7 +155,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     manager.lookups.assume(manager.services_of_proxy().await);
     loop {
         let settings = manager.context.ingress_settings();
-        if settings.is_none() && manager.context.ambassadors().is_empty() {
+        if settings.is_none() && manager.networks.ambassadors.ports().is_empty() {
             if !is_off {
                 manager.stop().await;
                 manager.set_faults(Vec::new());
@@ -172,7 +176,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             continue;
         }
         // The phases are read before the tasks, so that a service that is awake again has its tasks.
-        let mut held = match manager.context.sleepers.is_empty() {
+        let mut held = match manager.networks.sleepers.is_empty() {
             true => HeldServices::new(),
             false => manager.networks.state().held(),
         };
@@ -183,7 +187,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             checked = tokio::time::Instant::now();
             match manager.configure(&config).await {
                 Ok(mut faults) => {
-                    faults.extend(manager.remote_faults());
+                    faults.extend(manager.networks.ambassadors.remote_faults());
                     if !faults.is_empty() {
                         pause = RETRY_INTERVAL;
                     }
@@ -216,4 +220,4 @@ impl IngressManager {
 }
 
 /// Addresses of tasks, by the target of their routes.
-type Services = BTreeMap<String, Vec<std::net::SocketAddr>>;
+type Services = BTreeMap<String, Vec<SocketAddr>>;

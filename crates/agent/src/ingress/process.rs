@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tracing::info;
 use wharfie_edge::forward::Destination;
+use wharfie_edge::forward::Port;
 use wharfie_proxy::Config;
 use wharfie_proxy::control::{self, Reply, Request};
 
@@ -95,8 +96,11 @@ impl IngressManager {
             .map(|(port, _)| *port)
             .collect();
         let open = config.forwards.iter().filter(|f| !failed.contains(&f.port));
-        self.context
-            .set_open_ports(open.map(|f| (f.udp, f.port)).collect());
+        let open = open.map(|f| Port {
+            udp: f.udp,
+            number: f.port,
+        });
+        self.networks.ambassadors.set_open(open.collect());
         Ok(self.describe_failures(reply).await)
     }
 
@@ -136,6 +140,6 @@ impl IngressManager {
         }
         self.set_current(None);
         self.lookups.clear();
-        self.context.set_open_ports(BTreeSet::new());
+        self.networks.ambassadors.set_open(BTreeSet::new());
     }
 }

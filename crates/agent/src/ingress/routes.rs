@@ -1,8 +1,6 @@
 //! The proxy in the agent's HTTP API: `/v1/ingress`.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Path, Query, State};
@@ -12,25 +10,20 @@ use wharfie_api::ingress::{
     IngressStatus, LabelNote, SetIngress,
 };
 use wharfie_api::routes;
-use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_remote, check_target};
 use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::OLD_PROXY;
 use wharfie_core::ingress::{
-    self, ADDED, Route, SETTINGS, Settings, describe, explain, port_owner, publisher,
+    self, ADDED, Route, SETTINGS, Settings, describe, explain, port_owner,
 };
 use wharfie_core::{Stack, desired::Definition};
 
 use super::certificates::Wanted;
 use super::{IngressManager, check, connect, ports, sleep};
-use crate::context::Puts;
 use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::handler::reply;
 use crate::json::Json;
 use crate::kinds::INGRESS;
-
-/// Longest wait until a change is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Routes of the proxy.
 pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
@@ -52,9 +45,6 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
         .serve(routes::INGRESS_USAGE, sleep::usage)
         .serve(routes::INGRESS_PORTS, ports::owner)
         .serve(routes::FORWARD, connect::connect)
-        .serve(routes::AMBASSADOR_LS, list_ambassadors)
-        .serve(routes::AMBASSADOR_SET, set_ambassador)
-        .serve(routes::AMBASSADOR_RM, remove_ambassador)
         .with_state(Arc::clone(manager))
 }
 
@@ -104,27 +94,6 @@ async fn remove(State(manager): State<Arc<IngressManager>>, Path(name): Path<Str
     reply(manager.remove(&name).await)
 }
 
-async fn list_ambassadors(
-    State(manager): State<Arc<IngressManager>>,
-) -> Json<BTreeMap<String, Ambassador>> {
-    Json(manager.context.ambassadors())
-}
-
-async fn set_ambassador(
-    State(manager): State<Arc<IngressManager>>,
-    Path(name): Path<String>,
-    Json(ambassador): Json<Ambassador>,
-) -> Response {
-    reply(manager.set_ambassador(&name, &ambassador).await)
-}
-
-async fn remove_ambassador(
-    State(manager): State<Arc<IngressManager>>,
-    Path(name): Path<String>,
-) -> Response {
-    reply(manager.remove_ambassador(&name).await)
-}
-
 async fn explain_url(
     State(manager): State<Arc<IngressManager>>,
     Query(query): Query<ExplainUrl>,
@@ -172,12 +141,9 @@ impl IngressManager {
     ) -> Result<(), AgentError> {
         let value = value.map(serde_json::to_value).transpose();
         let value = value.map_err(|e| AgentError::internal(e.to_string()))?;
-        let puts: Puts = vec![(INGRESS.key(name), value)];
-        let records = self.networks.put_networks(puts, note).await?;
-        let nodes = &self.context.nodes;
-        let (up, _) = nodes.count_up();
-        nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
-        Ok(())
+        self.context
+            .put_everywhere((INGRESS.key(name), value), note)
+            .await
     }
 
     /// Checks and stores new settings.
@@ -193,12 +159,11 @@ impl IngressManager {
             return Err(AgentError::failed(format!("{owner} publishes port {port}"))
                 .help("remove it from `ports` of the service, or choose another port with --http or --https"));
         }
-        let ambassadors = self.context.ambassadors();
-        let mut ambassadors = ambassadors.iter().filter(|(_, a)| !a.udp);
-        if let Some((name, a)) = ambassadors.find(|(_, a)| [new.http, new.https].contains(&a.port))
-        {
+        let forwarded = self.networks.ambassadors.ports();
+        let mut forwarded = forwarded.iter().filter(|f| !f.udp);
+        if let Some(taken) = forwarded.find(|f| [new.http, new.https].contains(&f.port)) {
             return Err(
-                AgentError::failed(format!("ambassador {name} has port {}", a.port))
+                AgentError::failed(format!("{} has port {}", taken.owner, taken.port))
                     .help("remove it, or choose another port with --http or --https"),
             );
         }
@@ -300,56 +265,6 @@ impl IngressManager {
         }
         self.write(&format!("{ADDED}{name}"), None::<&Route>, "ingress rm")
             .await
-    }
-
-    /// Adds an ambassador, or leads it somewhere else.
-    async fn set_ambassador(&self, name: &str, new: &Ambassador) -> Result<(), AgentError> {
-        if new.to.is_empty() || new.port == 0 {
-            return Err(AgentError::invalid(
-                "an ambassador needs a port and a target",
-            ));
-        }
-        for to in &new.to {
-            check_target(to).map_err(AgentError::invalid)?;
-        }
-        self.check_remote_nodes(new)?;
-        let all = self.context.ambassadors();
-        let mut after = all.clone();
-        after.insert(name.to_owned(), new.clone());
-        check_remote(&after, name).map_err(AgentError::failed)?;
-        let mut others = all.iter().filter(|(n, _)| *n != name);
-        if let Some((other, _)) = others.find(|(_, a)| (a.port, a.udp) == (new.port, new.udp)) {
-            return Err(AgentError::failed(format!(
-                "ambassador {other} has port {}",
-                new.port
-            )));
-        }
-        let stacks = self.context.cache.stacks();
-        let mut stacks = stacks.values();
-        let owner = stacks.find_map(|e| publisher(&e.stack, new.port, new.udp));
-        let owner = owner.or_else(|| {
-            let own = !new.udp && self.context.has_proxy_port(new.port);
-            own.then(|| "the HTTP proxy".to_owned())
-        });
-        if let Some(owner) = owner {
-            return Err(AgentError::failed(format!("{owner} has port {}", new.port)));
-        }
-        self.context.check_ambassador_port(new).await?;
-        self.write(&format!("{AMBASSADOR}{name}"), Some(new), "ambassador")
-            .await
-    }
-
-    async fn remove_ambassador(&self, name: &str) -> Result<(), AgentError> {
-        if !self.context.cache.ingress().ambassadors.contains_key(name) {
-            return Err(AgentError::failed(format!("there is no ambassador {name}"))
-                .help("`wharfie ambassador ls` lists them"));
-        }
-        self.write(
-            &format!("{AMBASSADOR}{name}"),
-            None::<&Ambassador>,
-            "ambassador rm",
-        )
-        .await
     }
 
     fn line(&self, route: &Route, services: &super::Services) -> IngressLine {

@@ -12,8 +12,10 @@ use wharfie_api::routes;
 use wharfie_core::ingress::sleep::{Phase, SLEEP_LEVEL, Situation, Sleep, Usage, next};
 
 use super::IngressManager;
-use crate::context::{ServiceName, Sleeper, now};
+use crate::context::{ServiceName, now};
 use crate::json::Json;
+use crate::kinds::SLEEP;
+use crate::sleep::Sleeper;
 
 /// Time between the checks of a service while clients may be waiting for it.
 const SHORTEST_INTERVAL: Duration = Duration::from_millis(100);
@@ -69,27 +71,28 @@ impl Watched {
 
 /// Coordinates sleep until the agent stops. Without services that may sleep it only waits.
 pub(super) async fn coordinate(manager: Arc<IngressManager>) {
-    let context = &manager.context;
+    let (context, sleepers) = (&manager.context, &manager.networks.sleepers);
+    let mut phases = context.cache.objects.changes(&SLEEP);
     let mut watched: BTreeMap<ServiceName, Watched> = BTreeMap::new();
     while !context.is_closing() {
         let mut former = std::mem::take(&mut watched);
-        for (name, sleeper) in context.sleepers.all() {
+        for (name, sleeper) in sleepers.all() {
             let service = Watched::new(sleeper, former.remove(&name));
             watched.insert(name, service);
         }
-        let objects = context.sleepers.objects();
+        let objects = sleepers.objects();
         if watched.is_empty() && objects.is_empty() {
-            context.sleepers.changed.notified().await;
+            sleepers.changed(&mut phases).await;
             continue;
         }
         for (name, sleep) in &objects {
             if !watched.contains_key(name) && manager.coordinates(name) {
-                context.set_sleep(name, Some(sleep), None).await;
+                sleepers.set_phase(name, Some(sleep), None).await;
             }
         }
         manager.check_sleepers(&mut watched).await;
         let pause = watched.values().map(Watched::interval).min();
-        let changed = context.sleepers.changed.notified();
+        let changed = sleepers.changed(&mut phases);
         let _ = tokio::time::timeout(pause.unwrap_or(LONGEST_INTERVAL), changed).await;
     }
 }
@@ -121,7 +124,7 @@ impl IngressManager {
             if !self.coordinates(name) {
                 continue;
             }
-            let must_run = self.context.sleep_obstacle(name).is_some();
+            let must_run = self.networks.sleepers.obstacle(name).is_some();
             let needs_answers = service
                 .phase()
                 .map_or(!must_run, |phase| phase != Phase::Asleep);
@@ -157,7 +160,7 @@ impl IngressManager {
             let new = next(&situation, now());
             service.was_held = is_complete && answers.iter().all(|a| a.holds);
             if new.as_ref() != current && !self.context.is_closing() {
-                self.context.set_sleep(name, current, new).await;
+                self.networks.sleepers.set_phase(name, current, new).await;
             }
         }
     }

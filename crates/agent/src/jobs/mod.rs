@@ -18,7 +18,9 @@ use tracing::warn;
 use wharfie_core::Stack;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Grants;
-use wharfie_core::jobs::{self, Job, Journal, Ledger, Ledgers, Outcome, Scheduler, TaskId};
+use wharfie_core::jobs::{
+    self, Job, Journal, Ledger, Ledgers, Outcome, Reported, Scheduler, TaskId,
+};
 
 use crate::context::{Context, now, with_replica};
 use crate::error::AgentError;
@@ -46,6 +48,8 @@ pub(crate) struct JobManager {
     grants: tokio::sync::Mutex<BTreeMap<String, Grants>>,
     /// Held until a change of a journal is on disk.
     journaling: tokio::sync::Mutex<()>,
+    /// Ends of runs on this node that the ledgers do not have yet, by job.
+    pub(crate) ended_runs: tokio::sync::watch::Sender<BTreeMap<String, Vec<Reported>>>,
 }
 
 #[derive(Default)]
@@ -105,6 +109,7 @@ impl JobManager {
             candidate: rand::random(),
             deciding: tokio::sync::Mutex::default(),
             journaling: tokio::sync::Mutex::default(),
+            ended_runs: tokio::sync::watch::Sender::default(),
             context,
             stacks,
         }))

@@ -95,8 +95,8 @@ impl JobManager {
                 cancel.send_replace(reason);
             }
         }
-        if *self.context.ended_runs.borrow() != ended {
-            self.context.ended_runs.send_replace(ended);
+        if *self.ended_runs.borrow() != ended {
+            self.ended_runs.send_replace(ended);
             self.context.notify.report();
         }
     }

@@ -1,6 +1,9 @@
 //! What the declaration of a kind says, and typed access to its objects.
 
+use std::any::Any;
+use std::collections::BTreeMap;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -9,6 +12,16 @@ use wharfie_cluster::{Error, Key, Record, Replica};
 
 /// An object to write. One without a value is deleted.
 pub(crate) type Put = (Key, Option<Value>);
+
+/// The parsed objects of one kind, by name, as they were at one moment.
+pub(crate) type Objects<T> = Arc<BTreeMap<String, T>>;
+
+/// The [`Objects`] of any kind.
+pub(crate) type AnyObjects = Arc<dyn Any + Send + Sync>;
+
+/// Parses the objects of the kind with a name. `None` if they equal the known ones.
+pub(crate) type Reread =
+    fn(&Replica, &'static str, &AnyObjects) -> Result<Option<AnyObjects>, Error>;
 
 /// How the agent treats the objects of a kind. Nothing has a default, so a new kind has to answer every question.
 #[derive(Debug)]
@@ -20,7 +33,9 @@ pub(crate) struct KindRules {
     pub(crate) owner: Owner,
     pub(crate) conflict: Conflict,
     pub(crate) cache: Cache,
-    /// Whom a change on another node concerns, by the name of the object.
+    /// Set for kinds with a [`Cache::Snapshot`].
+    pub(crate) reread: Option<Reread>,
+    /// The loops that a change on another node concerns, by the name of the object.
     pub(crate) wakes: fn(&str) -> Wakes,
 }
 
@@ -44,7 +59,7 @@ pub(crate) enum Backup {
     Nothing,
 }
 
-/// Who keeps an object when a node is removed from its cluster.
+/// The side that keeps an object when a node is removed from its cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Owner {
     /// The node, which brings it into the next cluster.
@@ -75,9 +90,11 @@ pub(crate) enum Cache {
     Networks,
     /// All of it.
     Whole,
+    /// All of it, and the cache has the kind's [`Objects`].
+    Snapshot,
 }
 
-/// Who has to look at a changed object.
+/// The loops that have to look at a changed object.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Wakes {
     Nobody,
@@ -95,13 +112,13 @@ pub(crate) enum Wakes {
     Job(String),
 }
 
-/// A kind of replicated objects, whose values are `T`.
-pub(crate) struct ObjectKind<T> {
+/// A kind of replicated objects, whose values are `T`. The cache has a snapshot of it if `IS_CACHED`.
+pub(crate) struct ObjectKind<T, const IS_CACHED: bool = false> {
     pub(crate) name: &'static str,
     value: PhantomData<fn() -> T>,
 }
 
-impl<T> ObjectKind<T> {
+impl<T, const IS_CACHED: bool> ObjectKind<T, IS_CACHED> {
     pub(super) const fn new(name: &'static str) -> Self {
         Self {
             name,
@@ -118,7 +135,7 @@ impl<T> ObjectKind<T> {
     }
 }
 
-impl<T: Serialize> ObjectKind<T> {
+impl<T: Serialize, const IS_CACHED: bool> ObjectKind<T, IS_CACHED> {
     pub(crate) fn put(&self, name: impl Into<String>, value: &T) -> Put {
         self.put_or_delete(name, Some(value))
     }
@@ -128,7 +145,7 @@ impl<T: Serialize> ObjectKind<T> {
     }
 }
 
-impl<T: DeserializeOwned> ObjectKind<T> {
+impl<T: DeserializeOwned, const IS_CACHED: bool> ObjectKind<T, IS_CACHED> {
     /// An object. `None` if there is none, or if it cannot be parsed: a newer version wrote it, or it is damaged.
     pub(crate) fn get(&self, replica: &Replica, name: &str) -> Result<Option<T>, Error> {
         Ok(replica.get(self.name, name)?.and_then(parse))
@@ -145,6 +162,18 @@ impl<T: DeserializeOwned> ObjectKind<T> {
     }
 }
 
+pub(super) fn reread<T: DeserializeOwned + PartialEq + Send + Sync + 'static>(
+    replica: &Replica,
+    kind: &'static str,
+    known: &AnyObjects,
+) -> Result<Option<AnyObjects>, Error> {
+    let mut objects = BTreeMap::new();
+    objects.extend(ObjectKind::<T>::new(kind).all(replica)?);
+    let has_changed = known.downcast_ref() != Some(&objects);
+    Ok(has_changed.then(|| Arc::new(objects) as AnyObjects))
+}
+
+/// The value of a record. `None` if it was deleted, or cannot be parsed.
 fn parse<T: DeserializeOwned>(record: Record) -> Option<T> {
     serde_json::from_value(record.value?).ok()
 }

@@ -1,5 +1,5 @@
 //! The kinds of objects in the replicated store. Each is declared once, here: limits of the history, backups, what a
-//! removed node keeps, and who is woken by a change all follow from this table.
+//! removed node keeps, and the loops that a change wakes all follow from this table.
 
 mod kind;
 mod objects;
@@ -17,23 +17,40 @@ use wharfie_core::secrets::Kind;
 use wharfie_core::{Stack, ingress};
 
 use Backup::{All, Nothing, Only, Unlisted};
-use Cache::{Networks, Uncached, Whole};
+use Cache::{Networks, Snapshot, Uncached, Whole};
 use Conflict::{Ignore, Warn};
 use History::{Configured, Versions};
 use Owner::{Cluster, ClusterUntilJoin, Node, NodeIn};
-pub(crate) use kind::{Backup, Cache, Conflict, Owner, Put, Wakes};
-use kind::{History, KindRules, ObjectKind};
+pub(crate) use kind::{
+    AnyObjects, Backup, Cache, Conflict, ObjectKind, Objects, Owner, Put, Wakes,
+};
+use kind::{History, KindRules};
 pub(crate) use objects::{
     DesiredNode, MoreKeys, RecoveryPublic, RequestNote, SecretObject, VolumePlace,
 };
 
 /// Declares a constant for each kind, and [`KINDS`].
 macro_rules! kinds {
-    ($($(#[$doc:meta])* $constant:ident: $value:ty = $name:expr, { $($rule:ident: $is:expr),* };)*) => {
-        $($(#[$doc])* pub(crate) const $constant: ObjectKind<$value> = ObjectKind::new($name);)*
+    ($(
+        $(#[$doc:meta])* $constant:ident: $value:ty = $name:expr,
+        { history: $history:expr, backup: $backup:expr, owner: $owner:expr, conflict: $conflict:expr, cache: $cache:expr, wakes: $wakes:expr };
+    )*) => {
+        $(
+            $(#[$doc])*
+            pub(crate) const $constant: ObjectKind<$value, { matches!($cache, Snapshot) }> = ObjectKind::new($name);
+        )*
 
         /// The rules of all kinds, in the order of a backup.
-        pub(crate) static KINDS: &[KindRules] = &[$(KindRules { name: $constant.name, $($rule: $is),* }),*];
+        pub(crate) static KINDS: &[KindRules] = &[$(KindRules {
+            name: $constant.name,
+            history: $history,
+            backup: $backup,
+            owner: $owner,
+            conflict: $conflict,
+            cache: $cache,
+            reread: if matches!($cache, Snapshot) { Some(kind::reread::<$value>) } else { None },
+            wakes: $wakes,
+        }),*];
     };
 }
 
@@ -58,7 +75,7 @@ kinds! {
         { history: Versions(1), backup: All, owner: ClusterUntilJoin, conflict: Warn, cache: Whole, wakes: |_| Wakes::Nobody };
     /// The proxy's settings, added routes, ambassadors and claims to host names. The name says which it is.
     INGRESS: Value = ingress::INGRESS,
-        { history: Versions(1), backup: All, owner: Node, conflict: Warn, cache: Whole, wakes: |_| Wakes::AllPlacements };
+        { history: Versions(1), backup: All, owner: Node, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };
     /// The settings of LAN addresses and of the DNS zone.
     DIRECTOR: Director = director::DIRECTOR,
         { history: Versions(1), backup: All, owner: Cluster, conflict: Warn, cache: Whole, wakes: |_| Wakes::AllPlacements };
@@ -76,10 +93,10 @@ kinds! {
         { history: Configured, backup: All, owner: NodeIn("home"), conflict: Warn, cache: Uncached, wakes: |name| Wakes::Stack(name.to_owned()) };
     /// The desired state of each node, by its id.
     NODE: DesiredNode = "node",
-        { history: Configured, backup: Nothing, owner: ClusterUntilJoin, conflict: Warn, cache: Whole, wakes: |_| Wakes::AllPlacements };
+        { history: Configured, backup: Nothing, owner: ClusterUntilJoin, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };
     /// Which node has a local volume.
     VOLUME: VolumePlace = "volume",
-        { history: Versions(1), backup: Nothing, owner: NodeIn("node"), conflict: Warn, cache: Whole, wakes: |name| Wakes::UsersOf(name.to_owned()) };
+        { history: Versions(1), backup: Nothing, owner: NodeIn("node"), conflict: Warn, cache: Snapshot, wakes: |name| Wakes::UsersOf(name.to_owned()) };
     /// The nodes of a service's tasks, by `stack/service`.
     ASSIGNMENT: Assignment = assignment::ASSIGNMENT,
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |name| Wakes::Stack(stack_of(name).to_owned()) };
@@ -100,7 +117,7 @@ kinds! {
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |_| Wakes::Nobody };
     /// Services that sleep or wake up, by `stack/service`.
     SLEEP: Sleep = sleep::SLEEP,
-        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Whole, wakes: |name| Wakes::Placement(stack_of(name).to_owned()) };
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |name| Wakes::Placement(stack_of(name).to_owned()) };
     /// Notes of `Idempotency-Key` headers, by a digest of user and key.
     REQUEST_KEY: RequestNote = "request-key",
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |_| Wakes::Nobody };
@@ -114,6 +131,7 @@ static UNKNOWN: KindRules = KindRules {
     owner: Node,
     conflict: Warn,
     cache: Uncached,
+    reread: None,
     wakes: |_| Wakes::Nobody,
 };
 

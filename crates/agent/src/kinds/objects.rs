@@ -26,7 +26,7 @@ pub(crate) struct VolumePlace {
 }
 
 /// A secret or config in the store.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub(crate) struct SecretObject {
     #[serde(flatten)]
     pub(crate) content: SealedContent,
@@ -44,7 +44,7 @@ pub(crate) struct SecretObject {
 }
 
 /// The private key of a content for more nodes.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct MoreKeys {
     /// The name that the content is encrypted for.
@@ -54,14 +54,14 @@ pub(crate) struct MoreKeys {
 }
 
 /// The stored part of the recovery key.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct RecoveryPublic {
     pub(crate) public: String,
 }
 
 /// The note of an `Idempotency-Key`.
-#[derive(Serialize, Deserialize)]
+#[derive(PartialEq, Serialize, Deserialize)]
 pub(crate) struct RequestNote {
     /// Digest of the key and the request. Without the key it does not help to guess a secret in the request.
     pub(crate) request: String,

@@ -12,7 +12,10 @@ mod rules;
 mod state;
 mod table;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
+
+use tokio::sync::watch;
 
 use crate::context::Context;
 use crate::network::NetworkManager;
@@ -29,6 +32,8 @@ pub(crate) struct LanManager {
     zone: Arc<ZoneManager>,
     /// What this node observes on the LAN.
     state: LanState,
+    /// Where the index page is, if it needs the proxy to be reached.
+    pub(crate) index_page: watch::Sender<Option<SocketAddr>>,
 }
 
 impl LanManager {
@@ -39,6 +44,13 @@ impl LanManager {
             networks,
             zone,
             state: LanState::default(),
+            index_page: watch::Sender::default(),
         })
+    }
+
+    fn set_index_page(&self, page: Option<SocketAddr>) {
+        if self.index_page.send_replace(page) != page {
+            self.context.notify.ingress.notify_one();
+        }
     }
 }

@@ -62,7 +62,7 @@ pub(crate) async fn reconcile(manager: Arc<LanManager>) {
         }
         let Some(director) = objects.settings.clone() else {
             page = IndexPage::default();
-            manager.context.set_index_page(None);
+            manager.set_index_page(None);
             if !is_clean || kernel.is_some() {
                 is_clean = true;
                 let queue = Arc::clone(&queue);

@@ -11,15 +11,16 @@ use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use wharfie_core::ingress::ambassador::read_target;
 use wharfie_core::ingress::sleep::Sleep;
 use wharfie_core::network::publish::{PublishedPort, ingress_network};
 use wharfie_core::network::{NodeContainer, VipKey};
 use wharfie_hostnet::{Error, Hold, Namespace, NflogReader, Protocol, hold_connections};
 
+use super::NetworkManager;
 use super::container_netns::ContainerNetns;
 use super::state::NetworkState;
 use crate::context::{Context, ServiceName};
+use crate::sleep::Sleepers;
 
 /// Pause after held packets were read.
 const READ_INTERVAL: Duration = Duration::from_millis(20);
@@ -89,7 +90,7 @@ impl NetworkState {
         all
     }
 
-    /// The ports of this host at which connections wait: published ones, and those of ambassadors. `is_published` says
+    /// The ports of this host at which connections wait: published and forwarded ones. `is_published` says
     /// whether this node has opened an ingress port, which may also belong to another program.
     fn held_ports(
         &self,
@@ -126,15 +127,15 @@ impl NetworkState {
                 };
                 all.extend(is_here.then(|| (hold, name.clone())));
             }
-            for ambassador in &self.ambassadors {
-                let mut targets = ambassador.to.iter().filter_map(|to| read_target(to).ok());
+            for forwarded in &self.forwarded {
+                let mut targets = forwarded.targets.iter();
                 if targets.any(|t| context.pod_owner(&t.service).as_ref() == Some(name)) {
-                    let protocol = if ambassador.udp {
+                    let protocol = if forwarded.udp {
                         Protocol::Udp
                     } else {
                         Protocol::Tcp
                     };
-                    all.push((Hold::Port(protocol, ambassador.port), name.clone()));
+                    all.push((Hold::Port(protocol, forwarded.port), name.clone()));
                 }
             }
         }
@@ -160,13 +161,13 @@ impl Holds {
     /// Holds the ports of sleeping services, and reads held packets of the host and of its containers.
     pub(super) fn apply(
         &mut self,
-        context: &Arc<Context>,
+        manager: &NetworkManager,
         state: &NetworkState,
         is_published: impl Fn(Protocol, u16) -> bool,
         containers: &BTreeMap<String, ContainerNetns>,
         repair: bool,
     ) -> Result<(), Error> {
-        let of_host = state.held_ports(context, is_published);
+        let of_host = state.held_ports(&manager.context, is_published);
         let ports: BTreeSet<Hold> = of_host.iter().map(|(hold, _)| *hold).collect();
         if self.ports.as_ref() != Some(&ports) || (repair && !ports.is_empty()) {
             let done = hold_connections(&Namespace::here()?, &ports);
@@ -189,7 +190,7 @@ impl Holds {
             let waker = match former.remove(&namespace.id()) {
                 Some(waker) => Ok(waker),
                 None if destinations.is_empty() => continue,
-                None => Waker::start(context, namespace),
+                None => Waker::start(&manager.sleepers, namespace),
             };
             result = result.and(waker.map(|waker| {
                 waker.destinations.send_replace(destinations);
@@ -220,12 +221,12 @@ fn register(reader: &NflogReader) -> io::Result<UnixDatagram> {
 }
 
 impl Waker {
-    fn start(context: &Arc<Context>, namespace: &Namespace) -> Result<Self, Error> {
+    fn start(sleepers: &Arc<Sleepers>, namespace: &Namespace) -> Result<Self, Error> {
         let mut reader = NflogReader::of_holds(namespace)?;
         let socket = register(&reader)
             .map_err(|e| Error::Invalid(format!("held packets cannot be read: {e}")))?;
         let (destinations, known) = watch::channel(Destinations::new());
-        let context = Arc::clone(context);
+        let sleepers = Arc::clone(sleepers);
         let task = tokio::spawn(async move {
             // Clients repeat the packets that are lost here.
             let mut read = || {
@@ -235,9 +236,9 @@ impl Waker {
             while let Ok(packets) = socket.async_io(Interest::READABLE, &mut read).await {
                 for (hold, name) in known.borrow().iter() {
                     if packets.iter().any(|packet| hold.matches(packet)) {
-                        let (context, name) = (Arc::clone(&context), name.clone());
+                        let (sleepers, name) = (Arc::clone(&sleepers), name.clone());
                         // The end of this task must not interrupt a write.
-                        tokio::spawn(async move { context.wake(&name).await });
+                        tokio::spawn(async move { sleepers.wake(&name).await });
                     }
                 }
                 tokio::time::sleep(READ_INTERVAL).await;

@@ -25,6 +25,7 @@ mod pid_lookup;
 mod probes;
 mod published_ports;
 mod quarantine;
+mod reached;
 mod reconciler;
 mod repair;
 mod resolvers;
@@ -44,8 +45,10 @@ use wharfie_core::Stack;
 use wharfie_core::network::NodeAddresses;
 use wharfie_edge::dns;
 
-use crate::context::Context;
+use crate::ambassadors::Ambassadors;
+use crate::context::{Context, ServiceName};
 use crate::error::AgentError;
+use crate::sleep::Sleepers;
 
 use encryption::Keys;
 use faults::Faults;
@@ -56,6 +59,8 @@ use host_firewall::FirewallOpenings;
 use ipam::Addressing;
 pub(crate) use probes::probe_peers;
 use quarantine::Quarantine;
+pub(crate) use reached::Reached;
+use reached::ReachedServices;
 pub(crate) use reconciler::reconcile;
 pub(crate) use routes::routes as api;
 pub(crate) use state::{ENGINE_STARTUP_TIMEOUT, STARTUP_POLL_INTERVAL};
@@ -66,6 +71,10 @@ use usage::Meters;
 /// The overlay networks of this node.
 pub(crate) struct NetworkManager {
     pub(crate) context: Arc<Context>,
+    pub(crate) sleepers: Arc<Sleepers>,
+    pub(crate) ambassadors: Arc<Ambassadors>,
+    /// Services that users of this node connect to directly.
+    reached: ReachedServices,
     /// Addresses of containers whose firewalls are not in place yet.
     quarantine: Quarantine,
     /// This host's underlay address, and the MTU of its link.
@@ -91,6 +100,9 @@ impl NetworkManager {
     pub(crate) fn open(context: Arc<Context>) -> Result<Arc<Self>, AgentError> {
         Ok(Arc::new(Self {
             underlay: UnderlayLink::read(&context.replica)?,
+            sleepers: Sleepers::new(Arc::clone(&context)),
+            ambassadors: Ambassadors::new(Arc::clone(&context)),
+            reached: ReachedServices::default(),
             quarantine: Quarantine::default(),
             keys: Keys::default(),
             addressing: Addressing::default(),
@@ -101,6 +113,11 @@ impl NetworkManager {
             dns_server: OnceLock::new(),
             context,
         }))
+    }
+
+    /// Gives this node a way to a service, until the returned value is dropped.
+    pub(crate) fn reach(&self, service: ServiceName) -> Reached {
+        self.reached.enter(service, &self.context.notify)
     }
 
     /// The counters of the DNS server for containers.

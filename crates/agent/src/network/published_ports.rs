@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use wharfie_core::director::{Owner, Redirect};
 use wharfie_core::extension::Affinity;
-use wharfie_core::ingress::ambassador::{Ambassador, read_target};
+use wharfie_core::ingress::forwarded::ForwardedPort;
 use wharfie_core::network::firewall::Protocol;
 use wharfie_core::network::publish::{PublishedPort, ingress_network, not_published, publish};
 use wharfie_core::network::{NodeContainer, bridge_name, reachable_tasks};
@@ -31,7 +31,7 @@ pub(super) struct PublishedPorts {
     ingress_networks: BTreeMap<(String, String), BTreeSet<String>>,
     /// The port on which this node serves the DNS zone.
     zone_port: Option<u16>,
-    /// Ports of ambassadors that the kernel forwards, with their generations: connections that began with an earlier one
+    /// Forwarded ports that the kernel serves, with their generations: connections that began with an earlier one
     /// are cut.
     generations: BTreeMap<u16, u64>,
     /// Messages about ports that several services publish.
@@ -46,16 +46,9 @@ fn protocol(protocol: Protocol) -> net::Protocol {
     }
 }
 
-/// Port and addresses behind an ambassador, if its connections can be forwarded without reading them: the kernel cannot
-/// add headers, weigh targets, or try another one.
-fn kernel_targets(state: &NetworkState, ambassador: &Ambassador) -> Option<(u16, Vec<IpAddr>)> {
-    if ambassador.udp || ambassador.proxy_protocol != 0 {
-        return None;
-    }
-    let [to] = ambassador.to.as_slice() else {
-        return None;
-    };
-    let target = read_target(to).ok().filter(|t| t.weight.is_none())?;
+/// Port and addresses behind a forwarded port, if the kernel can forward its connections.
+fn kernel_targets(state: &NetworkState, forwarded: &ForwardedPort) -> Option<(u16, Vec<IpAddr>)> {
+    let target = forwarded.targets.first().filter(|_| forwarded.is_plain)?;
     let Some((stack, service)) = target.service.split_once('/') else {
         let server: SocketAddr = target.service.parse().ok()?;
         let is_remote = !server.ip().to_canonical().is_loopback();
@@ -123,8 +116,8 @@ impl PublishedPorts {
             published.owners.insert(port, owner);
         }
         published.add_lan_networks(state);
-        for ambassador in &state.ambassadors {
-            published.add_ambassador(state, ambassador);
+        for forwarded in &state.forwarded {
+            published.add_forwarded(state, forwarded);
         }
         let networks = state.objects.networks.values();
         let bridged = networks.filter(|n| state.bridges.contains(&bridge_name(n.vni)));
@@ -133,28 +126,27 @@ impl PublishedPorts {
         published
     }
 
-    /// Has the kernel forward the connections of an ambassador, if it can. The proxy keeps the port open: for programs on
+    /// Has the kernel forward the connections of a port, if it can. The proxy keeps the port open: for programs on
     /// this host, and for all others if the kernel cannot.
-    fn add_ambassador(&mut self, state: &NetworkState, ambassador: &Ambassador) {
-        let is_taken =
-            |p: &Published| p.protocol == net::Protocol::Tcp && p.port == ambassador.port;
+    fn add_forwarded(&mut self, state: &NetworkState, forwarded: &ForwardedPort) {
+        let is_taken = |p: &Published| p.protocol == net::Protocol::Tcp && p.port == forwarded.port;
         if self.publishing.ports.iter().any(is_taken) {
-            let port = ambassador.port;
+            let port = forwarded.port;
             self.clashes.push(format!(
                 "an ambassador and another service need port {port}: `wharfie ambassador ls` lists the ambassadors"
             ));
             return;
         }
-        let Some((target, tasks)) = kernel_targets(state, ambassador) else {
+        let Some((target, tasks)) = kernel_targets(state, forwarded) else {
             return;
         };
         self.generations
-            .insert(ambassador.port, ambassador.generation);
+            .insert(forwarded.port, forwarded.generation);
         // Neither servers outside of the cluster nor tasks know that these connections came through this host.
         self.publishing.without_reply_routes.extend(&tasks);
         self.publishing.ports.push(Published {
             protocol: net::Protocol::Tcp,
-            port: ambassador.port,
+            port: forwarded.port,
             target,
             tasks,
             affinity: false,

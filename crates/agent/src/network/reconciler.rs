@@ -112,8 +112,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         // A change during this run may concern networks that only this run finds.
         interest.send_replace(Interest::All);
         let has_work = manager.has_networks()
-            || !manager.context.ambassadors().is_empty()
-            || !manager.context.sleepers.is_empty();
+            || !manager.ambassadors.ports().is_empty()
+            || !manager.sleepers.is_empty();
         if reconciler.is_empty() && !has_work {
             reconciler = Reconciler {
                 cluster_port,
@@ -423,13 +423,9 @@ impl Reconciler {
         self.timings.record("publish");
         // Holds end after the ports lead to tasks again.
         let is_published = |protocol, port| ports.contains(protocol, port);
-        let held = self.holds.apply(
-            &manager.context,
-            state,
-            is_published,
-            &self.containers,
-            repair,
-        );
+        let held = self
+            .holds
+            .apply(manager, state, is_published, &self.containers, repair);
         failed.extend(held.err().map(describe_error));
         let metered = manager
             .meters

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use wharfie_api::NodeState;
 use wharfie_core::director::Confidence;
-use wharfie_core::ingress::ambassador::{Ambassador, read_target};
+use wharfie_core::ingress::forwarded::ForwardedPort;
 use wharfie_core::ingress::is_routed;
 use wharfie_core::network::encrypt::Encryption;
 use wharfie_core::network::firewall::has_firewall;
@@ -18,10 +18,12 @@ use wharfie_core::network::{
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Stack, State};
+use wharfie_edge::forward::Port;
 
-use crate::context::{DirectorObjects, NetworkObjects, ServiceName, Sleeper, addressed};
+use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
 use crate::network::NetworkManager;
 use crate::network::reconciler::bridged_networks;
+use crate::sleep::Sleeper;
 
 /// The node label that names the node's zone.
 const ZONE_LABEL: &str = "zone";
@@ -44,8 +46,8 @@ pub(crate) struct NetworkState {
     pub(crate) director: Arc<DirectorObjects>,
     /// Services with HTTP routes, by stack and name.
     routed: BTreeSet<(String, String)>,
-    /// The ambassadors whose ports the proxy of this node has opened. Others may belong to programs of this host.
-    pub(super) ambassadors: Vec<Ambassador>,
+    /// The forwarded ports that the proxy of this node has opened. Others may belong to programs of this host.
+    pub(super) forwarded: Vec<ForwardedPort>,
     /// Services that may sleep.
     pub(crate) sleepers: BTreeMap<ServiceName, Sleeper>,
     /// How each node encrypts, by node ID, as it reports.
@@ -217,7 +219,7 @@ impl NetworkManager {
     pub(crate) fn state(&self) -> NetworkState {
         let is_observed = self.is_observed();
         // The phases are read before the reports, so that a service that is awake again has its tasks.
-        let sleepers = self.context.sleepers.all();
+        let sleepers = self.sleepers.all();
         let members = self.context.nodes.members();
         let entries = self.context.cache.stacks();
         let me = self.context.nodes.id();
@@ -257,22 +259,20 @@ impl NetworkManager {
         });
         let routed = services.filter(|(_, s)| is_routed(s, ingress.settings.as_ref()));
         let routed = routed.map(|(stack, s)| (stack.clone(), s.name.clone()));
-        let all: Vec<Ambassador> = self.context.ambassadors().into_values().collect();
-        let forwarded = all.iter().flat_map(|a| &a.to).filter_map(|to| {
-            let target = read_target(to).ok()?;
+        let all = self.ambassadors.ports();
+        let is_open = |f: &&ForwardedPort| {
+            self.ambassadors.is_open(Port {
+                udp: f.udp,
+                number: f.port,
+            })
+        };
+        let forwarded = all.iter().flat_map(|f| &f.targets).filter_map(|target| {
             let (stack, service) = target.service.split_once('/')?;
             Some((stack.to_owned(), service.to_owned()))
         });
         NetworkState {
-            routed: routed
-                .chain(forwarded)
-                .chain(self.context.reached.all())
-                .collect(),
-            ambassadors: all
-                .iter()
-                .filter(|a| self.context.holds_port(a))
-                .cloned()
-                .collect(),
+            routed: routed.chain(forwarded).chain(self.reached.all()).collect(),
+            forwarded: all.iter().filter(is_open).cloned().collect(),
             encryption,
             sleepers,
             me,

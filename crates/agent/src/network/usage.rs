@@ -125,7 +125,7 @@ impl NetworkManager {
         let mut usage = Usage {
             holds: held.is_some(),
             routes: held.is_some_and(|held| held.has_ready_task),
-            starting: self.context.sleepers.is_stopping(name),
+            starting: self.sleepers.is_stopping(name),
             ..Usage::default()
         };
         let waking = sleep.filter(|s| s.phase == Phase::Waking);

@@ -7,7 +7,11 @@ mod event_cache;
 mod report;
 mod shutdown;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use tokio::sync::watch;
+use wharfie_core::jobs::Reported;
 
 use crate::context::Context;
 use crate::lan::LanManager;
@@ -26,4 +30,6 @@ pub(crate) struct Observer {
     pub(crate) zone: Arc<ZoneManager>,
     pub(crate) lan: Arc<LanManager>,
     pub(crate) stacks: Arc<StackManager>,
+    /// Ends of runs on this node that the ledgers do not have yet, by job.
+    pub(crate) ended_runs: watch::Receiver<BTreeMap<String, Vec<Reported>>>,
 }

@@ -231,7 +231,7 @@ async fn observe_loop(
         new.found_at = observer.zone.reachable_addresses();
         new.macs = observer.lan.lan_macs();
         new.devices = observer.lan.lan_devices();
-        new.runs = context.ended_runs.borrow().clone();
+        new.runs = observer.ended_runs.borrow().clone();
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
         let mut recent = events.lock().unwrap_or_else(PoisonError::into_inner);

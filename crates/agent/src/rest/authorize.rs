@@ -15,7 +15,7 @@ use wharfie_api::secrets::FilesForContainer;
 use wharfie_api::{Change, FetchImage, Request, RolloutChange, What};
 use wharfie_compose::model::Project;
 use wharfie_core::desired::Definition;
-use wharfie_core::ingress::ambassador::read_target;
+use wharfie_core::ingress::forwarded::read_target;
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Intent, Stack};

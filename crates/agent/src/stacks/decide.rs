@@ -5,9 +5,9 @@ use std::sync::Arc;
 use wharfie_api::{Fault, Request};
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
+use wharfie_core::ingress;
 use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
-use wharfie_core::ingress::{self, ambassador};
 use wharfie_core::intent::Change;
 use wharfie_core::volumes::held_services;
 use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds};
@@ -122,8 +122,9 @@ impl StackManager {
         }
         networks.extend(self.remember_old_proxy(before, after.as_ref()));
         if let Some(stack) = after.as_ref().filter(|_| is_up) {
+            let forwarded = self.networks.ambassadors.new_ports_of(stack);
             self.context
-                .check_stack_ports(stack, before)
+                .check_stack_ports(stack, before, forwarded)
                 .await
                 .map_err(one)?;
         }
@@ -161,11 +162,7 @@ impl StackManager {
         let settings = objects.settings.as_ref();
         let claims = ingress::check(stack, &stacks, &self.context.route_surroundings(), settings);
         let claims = claims.map_err(AgentError::failed)?.into_iter();
-        let others = stacks
-            .into_iter()
-            .filter(|s| s.project.name != stack.project.name);
-        ambassador::check(stack, others, &objects.ambassadors, settings)
-            .map_err(AgentError::failed)?;
+        self.networks.ambassadors.check_stack(stack)?;
         let put = |(host, claim)| {
             (
                 INGRESS.key(format!("{HOST}{host}")),

@@ -107,7 +107,10 @@ impl StackManager {
         tell: &UnboundedSender<Message>,
         cancel: watch::Receiver<bool>,
     ) -> Result<(), Vec<Fault>> {
-        self.context.wake_started(&worker.name, work.reset).await;
+        self.networks
+            .sleepers
+            .wake_started(&worker.name, work.reset)
+            .await;
         // The request may remove containers on purpose. The next repair observes those that are left.
         state.anonymous_volumes.clear();
         let history = &mut state.controller.history;

@@ -240,9 +240,9 @@ impl StackManager {
         let is_known = |stack| known.is_some_and(|known| Arc::ptr_eq(&known.stack, stack));
         if let Some(stack) = stack.as_ref().filter(|stack| !is_known(stack)) {
             self.secrets.note_project(&stack.project);
-            self.context.sleepers.set_stack(name, Some(stack));
+            self.networks.sleepers.set_stack(name, Some(stack));
         } else if stack.is_none() {
-            self.context.sleepers.set_stack(name, None);
+            self.networks.sleepers.set_stack(name, None);
         }
     }
 

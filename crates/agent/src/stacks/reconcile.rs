@@ -98,7 +98,7 @@ impl StackManager {
         let stack = controller.stack.as_deref();
         let local = stack.map(|s| self.snapshot_for(s).local_tasks(s, &controller.assignments));
         controller.repaired != controller.duties(local.unwrap_or_default())
-            || controller.asleep != self.context.sleepers.asleep(&controller.name)
+            || controller.asleep != self.networks.sleepers.asleep(&controller.name)
     }
 
     /// Repairs the local tasks once. Returns the pause until the next check.
@@ -113,7 +113,7 @@ impl StackManager {
             (Duration::from_millis(settings.resync), settings.backoff)
         };
         state.waits.clear();
-        state.controller.asleep = self.context.sleepers.begin_repair(&worker.name);
+        state.controller.asleep = self.networks.sleepers.begin_repair(&worker.name);
         if self.context.engine().is_err() {
             return resync;
         }

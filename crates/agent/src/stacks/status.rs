@@ -235,7 +235,7 @@ fn describe(
         stays: manager.networks.one_host_notice(&entry.stack),
         tied: manager.tied(&decisions),
         pods: pods(&entry, &nodes),
-        sleep: manager.context.describe_sleep(name),
+        sleep: manager.networks.sleepers.describe(name),
         node: on
             .iter()
             .map(|n| n.name.clone())

@@ -6,14 +6,13 @@ use serde::{Deserialize, Serialize};
 
 use wharfie_compose::model::Project;
 
-use super::{Protocol, Settings, Target, is_on, publisher};
+use super::forwarded::{ForwardedPort, MAX_WEIGHT, read_target};
+use super::{Settings, is_on, publisher};
 use crate::desired::Stack;
 use crate::extension::KEY;
 
 /// Begins the names of the objects of ambassadors.
 pub const AMBASSADOR: &str = "ambassador/";
-/// Largest weight of a target.
-const MAX_WEIGHT: u32 = 100;
 /// Marks link variables of TCP and UDP ports.
 const PROTOCOLS: [(&str, &str, bool); 2] = [("_TCP", "tcp://", false), ("_UDP", "udp://", true)];
 
@@ -34,6 +33,54 @@ pub struct Ambassador {
     /// Connections that began with a smaller number end.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub generation: u64,
+}
+
+impl Ambassador {
+    /// Checks the form of an ambassador that a user sends.
+    ///
+    /// # Errors
+    /// It lacks a port or a target, or a target is malformed.
+    pub fn check_form(&self) -> Result<(), String> {
+        if self.to.is_empty() || self.port == 0 {
+            return Err("an ambassador needs a port and a target".to_owned());
+        }
+        self.to.iter().try_for_each(|to| check_target(to))
+    }
+
+    /// Its port, as networks and the proxy need to know it.
+    #[must_use]
+    pub fn forwarded_port(&self, name: &str) -> ForwardedPort {
+        let targets: Vec<_> = self
+            .to
+            .iter()
+            .filter_map(|to| read_target(to).ok())
+            .collect();
+        let has_one_target = self.to.len() == 1 && targets.iter().any(|t| t.weight.is_none());
+        ForwardedPort {
+            owner: format!("ambassador {name}"),
+            port: self.port,
+            udp: self.udp,
+            is_plain: has_one_target && !self.udp && self.proxy_protocol == 0,
+            targets,
+            generation: self.generation,
+        }
+    }
+
+    /// Its targets, each with the smallest number that gives it its share of the clients. Backups have 0.
+    pub fn shares(&self) -> impl Iterator<Item = (&str, usize)> {
+        let weights = self.to.iter().map(|to| weight(to));
+        let divisor = weights.fold(0, greatest_common_divisor).max(1);
+        self.to
+            .iter()
+            .map(move |to| (to.as_str(), weight(to) / divisor))
+    }
+}
+
+fn greatest_common_divisor(a: usize, b: usize) -> usize {
+    match b {
+        0 => a,
+        b => greatest_common_divisor(b, a % b),
+    }
 }
 
 fn is_zero<T: Default + PartialEq>(value: &T) -> bool {
@@ -149,6 +196,36 @@ pub fn check<'a>(
     Ok(())
 }
 
+/// Checks an ambassador that a user adds or changes. `all` are the current ones; `proxy` is unset if no node has one.
+///
+/// # Errors
+/// Something else has its port, or a target `NAME@node` would lead nowhere.
+pub fn check_added<'a>(
+    name: &str,
+    new: &Ambassador,
+    mut all: BTreeMap<String, Ambassador>,
+    stacks: impl IntoIterator<Item = &'a Stack>,
+    proxy: Option<&Settings>,
+) -> Result<(), String> {
+    all.insert(name.to_owned(), new.clone());
+    check_remote(&all, name)?;
+    let mut others = all.iter().filter(|(other, _)| *other != name);
+    let other = others.find(|(_, a)| (a.port, a.udp) == (new.port, new.udp));
+    let is_of_proxy = !new.udp && proxy.is_some_and(|s| [s.http, s.https].contains(&new.port));
+    let owner = other
+        .map(|(other, _)| format!("ambassador {other}"))
+        .or_else(|| {
+            stacks
+                .into_iter()
+                .find_map(|s| publisher(s, new.port, new.udp))
+        })
+        .or_else(|| is_of_proxy.then(|| "the HTTP proxy".to_owned()));
+    match owner {
+        Some(owner) => Err(format!("{owner} has port {}", new.port)),
+        None => Ok(()),
+    }
+}
+
 /// The ambassador and the node in a target `NAME@node`, which may have a weight.
 #[must_use]
 pub fn read_remote(text: &str) -> Option<(&str, &str)> {
@@ -182,10 +259,7 @@ pub fn far_end<'a>(
 }
 
 /// Checks the targets `NAME@node` of a changed ambassador, and those that lead to it.
-///
-/// # Errors
-/// The message names a target that leads nowhere.
-pub fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result<(), String> {
+fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result<(), String> {
     for (name, near) in all {
         let targets = near.to.iter().filter_map(|to| read_remote(to));
         for (far, node) in targets.filter(|(far, _)| name == changed || *far == changed) {
@@ -198,8 +272,7 @@ pub fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result
 }
 
 /// The weight of a valid target.
-#[must_use]
-pub fn weight(text: &str) -> usize {
+fn weight(text: &str) -> usize {
     text.rsplit_once('=')
         .and_then(|(_, w)| w.parse().ok())
         .unwrap_or(1)
@@ -207,59 +280,17 @@ pub fn weight(text: &str) -> usize {
 }
 
 /// Checks the form of a target of any kind.
-///
-/// # Errors
-/// The message shows valid forms.
-pub fn check_target(text: &str) -> Result<(), String> {
+fn check_target(text: &str) -> Result<(), String> {
     if !text.contains('@') {
         return read_target(text).map(drop);
     }
     let weight = text.split_once('=').map_or(Ok(1), |(_, w)| w.parse());
-    match read_remote(text).is_some() && weight.is_ok_and(|w: u32| w <= MAX_WEIGHT) {
-        true => Ok(()),
-        false => Err(format!(
-            "{text:?} is not a valid target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
-        )),
+    if read_remote(text).is_some() && weight.is_ok_and(|w: u32| w <= MAX_WEIGHT) {
+        return Ok(());
     }
-}
-
-/// Reads `stack/service:port` or `host:port`, with a weight behind `=`.
-///
-/// # Errors
-/// The text is neither.
-pub fn read_target(text: &str) -> Result<Target, String> {
-    let wrong = || {
-        format!(
-            "{text:?} is not a valid target: write it as in shop/redis:6379 or 192.168.1.52:6379"
-        )
-    };
-    let (text, weight) = match text.rsplit_once('=') {
-        Some((text, weight)) => {
-            let weight: u32 = weight.parse().map_err(|_| wrong())?;
-            if weight > MAX_WEIGHT {
-                return Err(format!(
-                    "{text}={weight}: the largest weight is {MAX_WEIGHT}"
-                ));
-            }
-            (text, Some(weight))
-        }
-        None => (text, None),
-    };
-    let (name, port) = text.rsplit_once(':').ok_or_else(wrong)?;
-    let port: u16 = port.parse().ok().filter(|p| *p > 0).ok_or_else(wrong)?;
-    let is_service = name.split_once('/').is_some_and(|(stack, service)| {
-        !stack.is_empty() && !service.is_empty() && !service.contains('/')
-    });
-    if name.is_empty() || name.contains(char::is_whitespace) || name.contains('/') != is_service {
-        return Err(wrong());
-    }
-    Ok(Target {
-        service: if is_service { name } else { text }.to_owned(),
-        port: is_service.then_some(port),
-        protocol: Protocol::Http,
-        weight,
-        ..Target::default()
-    })
+    Err(format!(
+        "{text:?} is not a valid target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
+    ))
 }
 
 /// Reads the variables that links of Docker set, such as `REDIS_PORT_6379_TCP=tcp://192.168.1.52:6379`. Other variables are
@@ -384,6 +415,60 @@ mod tests {
         }
     }
 
+    fn leading_to(targets: &[&str]) -> Ambassador {
+        Ambassador {
+            port: 7_000,
+            to: targets.iter().map(|to| (*to).to_owned()).collect(),
+            ..Ambassador::default()
+        }
+    }
+
+    #[test]
+    fn an_added_ambassador_needs_a_free_port() {
+        let old = leading_to(&["a:1"]);
+        let check = |name: &str, port: u16, udp: bool| {
+            let new = Ambassador {
+                port,
+                udp,
+                ..old.clone()
+            };
+            let all = [("old".to_owned(), old.clone())].into();
+            let checked = check_added(name, &new, all, [], Some(&Settings::default()));
+            checked.err().map(|conflict| conflict.to_string())
+        };
+        assert_eq!(check("old", 7_000, false), None);
+        assert_eq!(check("new", 7_000, true), None);
+        assert_eq!(
+            check("new", 7_000, false).unwrap(),
+            "ambassador old has port 7000"
+        );
+        assert_eq!(
+            check("new", 443, false).unwrap(),
+            "the HTTP proxy has port 443"
+        );
+    }
+
+    #[test]
+    fn the_kernel_forwards_only_to_a_single_target_without_a_weight() {
+        let is_plain = |to: &[&str]| leading_to(to).forwarded_port("a").is_plain;
+        assert!(is_plain(&["shop/db:5432"]));
+        for to in [
+            &["a:1=2"][..],
+            &["a:1", "b:1"],
+            &["far@h2"],
+            &["a:1", "far@h2"],
+        ] {
+            assert!(!is_plain(to), "{to:?}");
+        }
+    }
+
+    #[test]
+    fn shares_are_the_weights_in_lowest_terms() {
+        let weighted = leading_to(&["a:1=90", "b:1=10", "c:1=0"]);
+        let shares: Vec<usize> = weighted.shares().map(|(_, share)| share).collect();
+        assert_eq!(shares, [9, 1, 0]);
+    }
+
     #[test]
     fn an_ambassador_leads_to_one_of_its_protocol_and_no_further() {
         let check = |to: &str, udp| {
@@ -413,26 +498,6 @@ mod tests {
             "far@h2=101",
         ] {
             assert!(check(wrong, false).is_err(), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn targets_are_services_or_addresses() {
-        let read = |text: &str| read_target(text).map(|t| (t.service, t.port));
-        assert_eq!(
-            read("shop/redis:6379").unwrap(),
-            ("shop/redis".to_owned(), Some(6379))
-        );
-        assert_eq!(
-            read("10.0.0.1:80").unwrap(),
-            ("10.0.0.1:80".to_owned(), None)
-        );
-        assert_eq!(read_target("a/b:80=3").unwrap().weight, Some(3));
-        assert!(read_target("a/b:80=101").is_err());
-        for wrong in [
-            "", "redis", ":80", "a/b/c:80", "/b:80", "a:0", "a:99999", "a b:80", "a:80=x",
-        ] {
-            assert!(read(wrong).is_err(), "{wrong}");
         }
     }
 }

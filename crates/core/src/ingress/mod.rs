@@ -12,6 +12,7 @@ pub mod definition;
 pub mod explain;
 pub mod expression;
 pub mod filter;
+pub mod forwarded;
 pub mod hosts;
 pub mod limits;
 pub mod old_proxy;

@@ -1,6 +1,7 @@
 //! The pages. They show only what a viewer may see.
 
 mod access;
+mod ambassadors;
 mod data;
 mod history;
 mod jobs;

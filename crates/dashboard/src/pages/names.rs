@@ -77,6 +77,7 @@ pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
         true => view.api.call(routes::INGRESS_CERTIFICATES).await?,
         false => Vec::new(),
     };
+    let ambassadors = super::ambassadors::ambassadors(view).await?;
     let if_empty = match ingress.routes.is_empty() {
         true => {
             "no routes. `x-wharfie.ingress` of a service adds one, and so does `wharfie ingress add`."
@@ -123,6 +124,7 @@ pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
         (search(&view.params, "Host, path or service"))
         div { @for note in ingress.notes.iter().take(10) { (notice(Tone::Warning, &sentence(note))) } }
         (section("Routes", &html! { (table(["Requests", "Protocols", "Target", "Tasks", "Defined by"], routes, if_empty)) (pages) }))
+        (ambassadors)
         @if view.who.is_admin() {
             (section("Certificates, the next to expire first", &table(["Name", "Expires", "Time left"], expiries, "no certificates. A route with a host name gets one.")))
         }

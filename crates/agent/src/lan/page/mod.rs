@@ -116,11 +116,11 @@ impl IndexPage {
         // If the proxy has the port, it leads to the page.
         let behind_proxy = port != 0 && manager.context.has_proxy_port(port);
         if !behind_proxy {
-            manager.context.set_index_page(None);
+            manager.set_index_page(None);
         }
         self.yield_port(manager, port);
         if let Some(owner) = &self.port_owner {
-            manager.context.set_index_page(None);
+            manager.set_index_page(None);
             return vec![format!(
                 "the index page is not at port {port}, which {owner} publishes: {CHANGE_PORT}"
             )];
@@ -141,7 +141,7 @@ impl IndexPage {
             match TcpListener::bind(at).await {
                 Ok(listener) => {
                     let page = listener.local_addr().ok().filter(|_| behind_proxy);
-                    manager.context.set_index_page(page);
+                    manager.set_index_page(page);
                     let context = PageContext {
                         manager: Arc::clone(manager),
                         schemes: Arc::clone(&self.schemes),

@@ -1,18 +1,17 @@
 //! The services that may sleep, and their phases ([`wharfie_core::ingress::sleep`]).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
-use wharfie_cluster::Replica;
+use wharfie_core::Stack;
 use wharfie_core::director::Owner;
 use wharfie_core::ingress::sleep::{self, Phase, SLEEP_LEVEL, Sleep};
-use wharfie_core::{Stack, pod};
 
-use super::{Context, ServiceName, now};
-use crate::kinds::SLEEP;
+use crate::context::{Context, ServiceName, now};
+use crate::kinds::{AnyObjects, SLEEP};
 
 /// A service with `sleep-after`.
 #[derive(Debug, Clone)]
@@ -23,39 +22,33 @@ pub(crate) struct Sleeper {
 }
 
 /// The services that may sleep.
-#[derive(Default)]
 pub(crate) struct Sleepers {
+    context: Arc<Context>,
     known: Mutex<Known>,
     /// Held from the check of a phase to the end of its change.
     writing: tokio::sync::Mutex<()>,
-    /// Notified when the services or their phases change.
-    pub(crate) changed: Notify,
+    /// Notified when a stack changes that has, or had, such services.
+    redefined: Notify,
 }
 
 #[derive(Default)]
 struct Known {
     /// The values of `sleep-after`, by stack and service.
     after: BTreeMap<String, BTreeMap<String, Duration>>,
-    objects: BTreeMap<ServiceName, Sleep>,
     /// The services that the latest repair of each stack stops.
     stopping: BTreeMap<String, BTreeSet<String>>,
 }
 
-impl Known {
-    fn asleep(&self, stack: &str) -> BTreeSet<String> {
-        let is_asleep = |service: &String| {
-            let object = self.objects.get(&(stack.to_owned(), service.clone()));
-            object.is_some_and(|o| o.phase == Phase::Asleep)
-        };
-        let services = self.after.get(stack).into_iter().flatten();
-        services
-            .map(|(name, _)| name.clone())
-            .filter(is_asleep)
-            .collect()
-    }
-}
-
 impl Sleepers {
+    pub(crate) fn new(context: Arc<Context>) -> Arc<Self> {
+        Arc::new(Self {
+            context,
+            known: Mutex::default(),
+            writing: tokio::sync::Mutex::default(),
+            redefined: Notify::new(),
+        })
+    }
+
     fn lock(&self) -> MutexGuard<'_, Known> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -69,26 +62,15 @@ impl Sleepers {
         } else if known.after.remove(name).is_none() {
             return;
         }
-        self.changed.notify_one();
+        self.redefined.notify_one();
     }
 
-    /// Reads the phases from the store.
-    pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
-        // The lock comes first, so that an earlier read cannot replace a later one.
-        let mut known = self.lock();
-        let objects = SLEEP
-            .all(replica)?
-            .into_iter()
-            .filter_map(|(name, object)| {
-                let (stack, service) = name.split_once('/')?;
-                Some(((stack.to_owned(), service.to_owned()), object))
-            });
-        let objects = objects.collect();
-        if known.objects != objects {
-            known.objects = objects;
-            self.changed.notify_one();
+    /// Returns when the services change, or the stored `phases`.
+    pub(crate) async fn changed(&self, phases: &mut watch::Receiver<AnyObjects>) {
+        tokio::select! {
+            () = self.redefined.notified() => {}
+            _ = phases.changed() => {}
         }
-        Ok(())
     }
 
     /// Whether no service may sleep.
@@ -103,7 +85,7 @@ impl Sleepers {
         for (stack, services) in &known.after {
             for (service, &after) in services {
                 let name = (stack.clone(), service.clone());
-                let sleep = known.objects.get(&name).cloned();
+                let sleep = self.get(&name);
                 all.insert(name, Sleeper { after, sleep });
             }
         }
@@ -112,27 +94,46 @@ impl Sleepers {
 
     /// The stored phases, also those of services that were stopped or removed since.
     pub(crate) fn objects(&self) -> BTreeMap<ServiceName, Sleep> {
-        self.lock().objects.clone()
+        let stored = self.context.cache.objects.of(&SLEEP);
+        let each = stored.iter().filter_map(|(name, object)| {
+            let (stack, service) = name.split_once('/')?;
+            Some(((stack.to_owned(), service.to_owned()), object.clone()))
+        });
+        each.collect()
     }
 
     /// The stored phase of a service.
-    pub(crate) fn get(&self, name: &ServiceName) -> Option<Sleep> {
-        self.lock().objects.get(name).cloned()
+    pub(crate) fn get(&self, (stack, service): &ServiceName) -> Option<Sleep> {
+        let stored = self.context.cache.objects.of(&SLEEP);
+        stored.get(&format!("{stack}/{service}")).cloned()
     }
 
     /// The sleeping services of a stack.
     pub(crate) fn asleep(&self, stack: &str) -> BTreeSet<String> {
-        self.lock().asleep(stack)
+        self.asleep_of(&self.lock(), stack)
     }
 
-    /// The same, for a repair that is about to stop them.
+    fn asleep_of(&self, known: &Known, stack: &str) -> BTreeSet<String> {
+        let is_asleep = |service: &String| {
+            let object = self.get(&(stack.to_owned(), service.clone()));
+            object.is_some_and(|o| o.phase == Phase::Asleep)
+        };
+        let services = known.after.get(stack).into_iter().flatten();
+        services
+            .map(|(name, _)| name.clone())
+            .filter(is_asleep)
+            .collect()
+    }
+
+    /// The sleeping services of a stack, for a repair that is about to stop them.
     pub(crate) fn begin_repair(&self, stack: &str) -> BTreeSet<String> {
         let mut known = self.lock();
-        let asleep = known.asleep(stack);
-        match asleep.is_empty() {
-            true => known.stopping.remove(stack),
-            false => known.stopping.insert(stack.to_owned(), asleep.clone()),
-        };
+        let asleep = self.asleep_of(&known, stack);
+        if asleep.is_empty() {
+            known.stopping.remove(stack);
+        } else {
+            known.stopping.insert(stack.to_owned(), asleep.clone());
+        }
         asleep
     }
 
@@ -143,27 +144,30 @@ impl Sleepers {
             .get(stack)
             .is_some_and(|s| s.contains(service))
     }
-}
 
-impl Context {
     /// Changes the phase of a service, unless it is no longer `from`.
-    pub(crate) async fn set_sleep(
+    pub(crate) async fn set_phase(
         &self,
         name: &ServiceName,
         from: Option<&Sleep>,
         to: Option<Sleep>,
     ) {
-        let _writing = self.sleepers.writing.lock().await;
-        if self.sleepers.get(name).as_ref() != from {
+        let _writing = self.writing.lock().await;
+        if self.get(name).as_ref() != from {
             return;
         }
         let (stack, service) = name;
         let put = SLEEP.put_or_delete(format!("{stack}/{service}"), to.as_ref());
-        match self.put_all(vec![put], "sleep").await {
-            Ok(records) => self.nodes.send_records(records),
+        match self.context.put_all(vec![put], "sleep").await {
+            Ok(records) => self.context.nodes.send_records(records),
             Err(e) => return warn!(stack, service, "{}", e.text()),
         }
-        if let Err(e) = self.sleepers.reread(&self.replica) {
+        if let Err(e) = self
+            .context
+            .cache
+            .objects
+            .reread(&self.context.replica, |kind| kind == SLEEP.name)
+        {
             warn!(stack, service, "{e}");
         }
         match to.map(|to| to.phase) {
@@ -172,43 +176,34 @@ impl Context {
             Some(Phase::Waking) => info!(stack, service, "the service wakes up"),
             None => info!(stack, service, "the service no longer sleeps"),
         }
-        self.notify.place_stacks();
+        self.context.notify.place_stacks();
     }
 
     /// Wakes a service because a client waits for it.
     pub(crate) async fn wake(&self, name: &ServiceName) {
-        if let Some(from) = self.sleepers.get(name).filter(|s| s.phase != Phase::Waking) {
-            self.set_sleep(name, Some(&from), Some(waking(from.ports.clone())))
+        if let Some(from) = self.get(name).filter(|s| s.phase != Phase::Waking) {
+            self.set_phase(name, Some(&from), Some(waking(from.ports.clone())))
                 .await;
         }
     }
 
     /// Wakes services that a command starts. Their new versions may listen at other ports.
     pub(crate) async fn wake_started(&self, stack: &str, services: &[String]) {
-        for (name, from) in self.sleepers.objects() {
+        for (name, from) in self.objects() {
             if name.0 == stack && services.contains(&name.1) {
-                self.set_sleep(&name, Some(&from), Some(waking(BTreeSet::new())))
+                self.set_phase(&name, Some(&from), Some(waking(BTreeSet::new())))
                     .await;
             }
         }
     }
 
-    /// The service that `stack/service` sleeps with: the owner of its pod.
-    pub(crate) fn pod_owner(&self, target: &str) -> Option<ServiceName> {
-        let (stack, service) = target.split_once('/')?;
-        let entry = self.cache.stack(stack)?;
-        Some((
-            stack.to_owned(),
-            pod::owner(&entry.stack.project, service).to_owned(),
-        ))
-    }
-
     /// The reason why a service with `sleep-after` has to run.
-    pub(crate) fn sleep_obstacle(&self, name: &ServiceName) -> Option<String> {
-        let entry = self.cache.stack(&name.0)?;
-        let mut others = self.nodes.remaining().into_iter().filter(|n| !n.me);
+    pub(crate) fn obstacle(&self, name: &ServiceName) -> Option<String> {
+        let entry = self.context.cache.stack(&name.0)?;
+        let mut others = self.context.nodes.remaining().into_iter().filter(|n| !n.me);
         let older = others.find(|n| {
-            self.nodes
+            self.context
+                .nodes
                 .report_of(n)
                 .is_some_and(|r| r.level < SLEEP_LEVEL)
         });
@@ -227,6 +222,7 @@ impl Context {
         }
         let is_own = |owner: &Owner| matches!(owner, Owner::Service { stack, service, .. } if *stack == name.0 && *service == name.1);
         if self
+            .context
             .cache
             .director()
             .addresses
@@ -235,18 +231,18 @@ impl Context {
         {
             return Some("it has a LAN address".to_owned());
         }
-        sleep::obstacle(&entry.stack, &name.1, &self.cache.networks().vips)
+        sleep::obstacle(&entry.stack, &name.1, &self.context.cache.networks().vips)
     }
 
     /// Lines for `status` about the services of a stack that sleep, or that cannot.
-    pub(crate) fn describe_sleep(&self, stack: &str) -> Vec<String> {
-        let services = self.sleepers.lock().after.get(stack).cloned();
+    pub(crate) fn describe(&self, stack: &str) -> Vec<String> {
+        let services = self.lock().after.get(stack).cloned();
         let lines = services.into_iter().flatten().filter_map(|(service, _)| {
             let name = (stack.to_owned(), service.clone());
-            Some(match self.sleepers.get(&name).map(|s| s.phase) {
+            Some(match self.get(&name).map(|s| s.phase) {
                 Some(Phase::Asleep) => format!("{service} is asleep: the next request starts it"),
                 Some(Phase::Waking) => format!("{service} is waking up"),
-                _ => format!("{service} stays awake: {}", self.sleep_obstacle(&name)?),
+                _ => format!("{service} stays awake: {}", self.obstacle(&name)?),
             })
         });
         lines.collect()

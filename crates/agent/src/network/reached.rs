@@ -3,10 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use super::Notifications;
-
-/// A service: its stack and its name.
-pub(crate) type ServiceName = (String, String);
+use crate::context::{Notifications, ServiceName};
 
 /// Services that this node needs a way to, with the number of connections to them.
 #[derive(Debug, Clone, Default)]

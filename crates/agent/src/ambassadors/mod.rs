@@ -1,0 +1,157 @@
+//! Ambassadors: ports of all nodes that lead to a service or a server. The decisions are in
+//! [`wharfie_core::ingress::ambassador`]. The loops of the proxy and of the networks open and forward the ports.
+
+mod remote;
+mod routes;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde::Deserialize;
+use tokio::sync::watch;
+use wharfie_core::Stack;
+use wharfie_core::ingress::ambassador::{self, AMBASSADOR, Ambassador, read_remote};
+use wharfie_core::ingress::forwarded::{ForwardedPort, read_target};
+use wharfie_edge::forward::{ClientHeader, Destination, Port};
+use wharfie_proxy::Forward;
+
+use crate::context::Context;
+use crate::error::AgentError;
+use crate::kinds::INGRESS;
+
+pub(crate) use routes::routes;
+
+/// The ambassadors of the cluster, and this node's part of them.
+pub(crate) struct Ambassadors {
+    context: Arc<Context>,
+    /// The ports that the proxy of this node has opened. Others may belong to programs of this host.
+    open: watch::Sender<BTreeSet<Port>>,
+    /// Limits the streams to other nodes.
+    streams: tokio::sync::Semaphore,
+}
+
+fn port_of(ambassador: &Ambassador) -> Port {
+    Port {
+        udp: ambassador.udp,
+        number: ambassador.port,
+    }
+}
+
+impl Ambassadors {
+    pub(crate) fn new(context: Arc<Context>) -> Arc<Self> {
+        Arc::new(Self {
+            context,
+            open: watch::Sender::default(),
+            streams: tokio::sync::Semaphore::new(remote::MAX_STREAMS),
+        })
+    }
+
+    /// Those that users added, by name.
+    fn added(&self) -> BTreeMap<String, Ambassador> {
+        let stored = self.context.cache.objects.of(&INGRESS);
+        let each = stored.iter().filter_map(|(name, value)| {
+            let name = name.strip_prefix(AMBASSADOR)?;
+            Some((name.to_owned(), Ambassador::deserialize(value).ok()?))
+        });
+        each.collect()
+    }
+
+    /// Those of stacks too.
+    fn all(&self) -> BTreeMap<String, Ambassador> {
+        let stacks = self.context.cache.extended_stacks();
+        ambassador::all(stacks.values().map(|e| &*e.stack), &self.added())
+    }
+
+    /// The ports of all ambassadors.
+    pub(crate) fn ports(&self) -> Vec<ForwardedPort> {
+        let all = self.all();
+        all.iter().map(|(name, a)| a.forwarded_port(name)).collect()
+    }
+
+    /// Whether the proxy of this node has opened a port.
+    pub(crate) fn is_open(&self, port: Port) -> bool {
+        self.open.borrow().contains(&port)
+    }
+
+    /// Notes which ports the proxy of this node has opened.
+    pub(crate) fn set_open(&self, ports: BTreeSet<Port>) {
+        if *self.open.borrow() != ports {
+            self.open.send_replace(ports);
+            self.context.notify.networks.notify_one();
+        }
+    }
+
+    /// Checks that the ports of a stack do not clash with those of ambassadors.
+    pub(crate) fn check_stack(&self, stack: &Stack) -> Result<(), AgentError> {
+        let (stacks, objects) = (self.context.cache.stacks(), self.context.cache.ingress());
+        let others = stacks.values().map(|e| &*e.stack);
+        let others = others.filter(|s| s.project.name != stack.project.name);
+        Ok(ambassador::check(
+            stack,
+            others,
+            &self.added(),
+            objects.settings.as_ref(),
+        )?)
+    }
+
+    /// The ports that the proxy would have to open for the ambassadors of a stack.
+    pub(crate) fn new_ports_of(&self, stack: &Stack) -> Vec<Port> {
+        self.new_ports(ambassador::defined(&stack.project).values())
+    }
+
+    fn new_ports<'a>(&self, new: impl IntoIterator<Item = &'a Ambassador>) -> Vec<Port> {
+        let is_new = |new: &Port| self.all().values().all(|a| port_of(a) != *new);
+        new.into_iter().map(port_of).filter(is_new).collect()
+    }
+
+    /// What the proxy has to forward. `services` has the addresses behind each target. The proxy reaches other nodes
+    /// through the agent's socket `relay`.
+    pub(crate) fn forwards(
+        &self,
+        services: &BTreeMap<String, Vec<SocketAddr>>,
+        relay: &Path,
+    ) -> Vec<Forward> {
+        let destinations = |to: &str, udp: bool| -> Vec<Destination> {
+            if read_remote(to).is_some() {
+                return self
+                    .remote_destination(to, udp, relay)
+                    .into_iter()
+                    .collect();
+            }
+            let tasks = read_target(to)
+                .ok()
+                .and_then(|t| services.get(&t.to_string()));
+            tasks
+                .into_iter()
+                .flatten()
+                .map(|address| (*address).into())
+                .collect()
+        };
+        let all = self.all();
+        all.values()
+            .map(|a| forward(a, |to| destinations(to, a.udp)))
+            .collect()
+    }
+}
+
+/// Leads a port to the destinations behind the targets of an ambassador.
+fn forward(ambassador: &Ambassador, destinations: impl Fn(&str) -> Vec<Destination>) -> Forward {
+    let preferred = ambassador
+        .shares()
+        .flat_map(|(to, share)| vec![destinations(to); share].concat());
+    let backup = ambassador.shares().filter(|(_, share)| *share == 0);
+    Forward {
+        port: ambassador.port,
+        udp: ambassador.udp,
+        to: preferred.collect(),
+        backup: backup.flat_map(|(to, _)| destinations(to)).collect(),
+        header: match ambassador.proxy_protocol {
+            0 => ClientHeader::None,
+            1 => ClientHeader::V1,
+            _ => ClientHeader::V2,
+        },
+        generation: ambassador.generation,
+    }
+}

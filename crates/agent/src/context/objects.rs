@@ -1,0 +1,88 @@
+//! Typed, immutable snapshots of the kinds that ask for one.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::watch;
+use wharfie_cluster::{Error, Replica};
+
+use crate::kinds::{AnyObjects, KINDS, ObjectKind, Objects};
+
+/// The current snapshot of each kind that is declared with one.
+#[derive(Debug)]
+pub(crate) struct Snapshots {
+    by_kind: BTreeMap<&'static str, watch::Sender<AnyObjects>>,
+    /// Held while objects are read, so that an older state never replaces a newer one.
+    reading: Mutex<()>,
+}
+
+impl Default for Snapshots {
+    fn default() -> Self {
+        let cached = KINDS.iter().filter(|rules| rules.reread.is_some());
+        let unread = || watch::Sender::new(Arc::new(()) as AnyObjects);
+        Self {
+            by_kind: cached.map(|rules| (rules.name, unread())).collect(),
+            reading: Mutex::default(),
+        }
+    }
+}
+
+impl Snapshots {
+    /// The objects of a kind. Those that cannot be parsed are left out.
+    pub(crate) fn of<T: Send + Sync + 'static>(&self, kind: &ObjectKind<T, true>) -> Objects<T> {
+        let objects = Arc::clone(&self.by_kind[kind.name].borrow());
+        objects.downcast().unwrap_or_default()
+    }
+
+    /// Tells when the objects of a kind change.
+    pub(crate) fn changes<T>(&self, kind: &ObjectKind<T, true>) -> watch::Receiver<AnyObjects> {
+        self.by_kind[kind.name].subscribe()
+    }
+
+    /// Parses the kinds again whose names pass a test. A snapshot is replaced only if it differs.
+    pub(crate) fn reread(
+        &self,
+        replica: &Replica,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<(), Error> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        for rules in KINDS.iter().filter(|rules| wanted(rules.name)) {
+            let Some(reread) = rules.reread else {
+                continue;
+            };
+            let current = &self.by_kind[rules.name];
+            let known = Arc::clone(&current.borrow());
+            if let Some(objects) = reread(replica, rules.name, &known)? {
+                current.send_replace(objects);
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharfie_cluster::{NodeId, Store};
+
+    use super::*;
+    use crate::kinds::{DesiredNode, NODE, VOLUME};
+
+    #[test]
+    fn a_change_replaces_the_snapshot_of_its_kind_only() {
+        let store = Arc::new(Store::in_memory().unwrap());
+        let (replica, snapshots) = (
+            Replica::open(store, NodeId::NONE, 1).unwrap(),
+            Snapshots::default(),
+        );
+        snapshots.reread(&replica, |_| true).unwrap();
+        let (nodes, volumes) = (snapshots.changes(&NODE), snapshots.changes(&VOLUME));
+        let (before, drained) = (snapshots.of(&NODE), DesiredNode { drained: true });
+        replica
+            .put_all(vec![NODE.put("a", &drained)], ("test", 1))
+            .unwrap();
+        snapshots.reread(&replica, |_| true).unwrap();
+        assert_eq!(*snapshots.of(&NODE), [("a".to_owned(), drained)].into());
+        assert!(before.is_empty());
+        assert!(nodes.has_changed().unwrap() && !volumes.has_changed().unwrap());
+    }
+}

@@ -80,7 +80,8 @@ impl StackManager {
             request.if_revision = None;
             Box::pin(self.carry_out_request(
                 name,
-                (first, Some(BEFORE_ROLLOUT)),
+                first,
+                Some(BEFORE_ROLLOUT),
                 tell,
                 cancel.clone(),
             ))

@@ -6,6 +6,7 @@
 mod apply;
 mod before_rollout;
 mod builds;
+mod carry_out;
 mod decide;
 mod fan_out;
 mod history;

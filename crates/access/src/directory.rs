@@ -8,6 +8,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use wharfie_compose::Invalid;
 
 use crate::session::{PASSWORD, Password, SESSION, Session};
 use crate::{Owners, Principal, Role};
@@ -132,20 +133,20 @@ pub fn credential_id(digest: &str) -> &str {
 ///
 /// # Errors
 /// The name is invalid.
-pub fn check_name(what: &str, name: &str) -> Result<(), String> {
+pub fn check_name(what: &str, name: &str) -> Result<(), Invalid> {
     let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let is_valid = name.len() <= MAX_NAME_LENGTH
         && name.starts_with(is_plain)
         && name.chars().all(|c| is_plain(c) || "-_.".contains(c));
     match name {
-        "root" => Err(format!(
+        "root" => Err(Invalid(format!(
             "a {what} cannot be named root: that is the host's own account"
-        )),
+        ))),
         _ if is_valid => Ok(()),
-        _ => Err(format!(
+        _ => Err(Invalid(format!(
             "{name:?} is not a valid {what} name: use up to {MAX_NAME_LENGTH} lower-case letters, digits, \"-\", \
              \"_\" and \".\", and begin with a letter or a digit"
-        )),
+        ))),
     }
 }
 

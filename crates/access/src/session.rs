@@ -4,6 +4,7 @@ use std::cmp::Reverse;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use wharfie_compose::Invalid;
 
 use crate::directory::{Directory, credential_id};
 use crate::{Principal, Role};
@@ -54,13 +55,13 @@ pub struct Session {
 ///
 /// # Errors
 /// The password is too short or too long.
-pub fn check_password(password: &str) -> Result<(), String> {
-    match password.chars().count() >= MIN_PASSWORD_CHARS && password.len() <= MAX_PASSWORD_BYTES {
-        true => Ok(()),
-        false => Err(format!(
-            "a password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes"
-        )),
+pub fn check_password(password: &str) -> Result<(), Invalid> {
+    if password.chars().count() >= MIN_PASSWORD_CHARS && password.len() <= MAX_PASSWORD_BYTES {
+        return Ok(());
     }
+    Err(Invalid(format!(
+        "a password must have at least {MIN_PASSWORD_CHARS} characters and at most {MAX_PASSWORD_BYTES} bytes"
+    )))
 }
 
 /// The change that ends the session with a digest.

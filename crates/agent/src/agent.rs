@@ -19,7 +19,6 @@ use crate::jobs::JobManager;
 use crate::lan::LanManager;
 use crate::metrics::MetricsManager;
 use crate::network::NetworkManager;
-use crate::nodes::Nodes;
 use crate::rest::Rest;
 use crate::stacks::StackManager;
 use crate::volumes::VolumeManager;
@@ -59,7 +58,7 @@ pub(crate) struct Agent {
 impl Agent {
     /// The nodes.
     #[cfg(any(test, feature = "testing"))]
-    pub(crate) fn nodes(&self) -> &Arc<Nodes> {
+    pub(crate) fn nodes(&self) -> &Arc<crate::nodes::Nodes> {
         &self.context.nodes
     }
 

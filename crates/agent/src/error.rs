@@ -2,6 +2,7 @@
 
 use axum::http::StatusCode;
 use wharfie_api::{Fault, FaultKind};
+use wharfie_core::{Conflict, Invalid};
 
 /// Why the agent could not do something.
 #[derive(Debug, Clone)]
@@ -143,6 +144,18 @@ impl From<Fault> for AgentError {
             what: fault.what,
             help: fault.help,
         }
+    }
+}
+
+impl From<Invalid> for AgentError {
+    fn from(error: Invalid) -> Self {
+        Self::invalid(error)
+    }
+}
+
+impl From<Conflict> for AgentError {
+    fn from(error: Conflict) -> Self {
+        Self::failed(error)
     }
 }
 

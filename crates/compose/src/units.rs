@@ -1,14 +1,15 @@
 //! Parses and formats sizes and durations in the syntax of Compose files.
 
+use crate::Invalid;
 /// Parses a size such as `512`, `10m`, `1.5gb` or `2GiB` into bytes; units are powers of 1024.
 ///
 /// # Errors
 /// The text is invalid. The message says what is accepted.
-pub fn parse_bytes(text: &str) -> Result<i64, String> {
+pub fn parse_bytes(text: &str) -> Result<i64, Invalid> {
     let invalid = || {
-        format!(
+        Invalid(format!(
             "invalid size {text:?}: write a number of bytes or one with a unit, such as 512m or 2g"
-        )
+        ))
     };
     let trimmed = text.trim();
     let digits_end = trimmed
@@ -58,9 +59,12 @@ const UNITS: [(&str, f64); 9] = [
 ///
 /// # Errors
 /// The text is invalid. The message says what is accepted.
-pub fn parse_duration(text: &str) -> Result<i64, String> {
-    let invalid =
-        || format!("invalid duration {text:?}: write numbers with units, such as 10s or 1m30s");
+pub fn parse_duration(text: &str) -> Result<i64, Invalid> {
+    let invalid = || {
+        Invalid(format!(
+            "invalid duration {text:?}: write numbers with units, such as 10s or 1m30s"
+        ))
+    };
     let (negative, mut rest) = match text.strip_prefix('-') {
         Some(rest) => (true, rest),
         None => (false, text.strip_prefix('+').unwrap_or(text)),

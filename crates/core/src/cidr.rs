@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use serde::{Deserialize, Deserializer};
+use wharfie_compose::Invalid;
 
 /// Operations on address ranges that `ipnet` lacks.
 pub trait IpNetExt: Sized {
@@ -81,8 +82,8 @@ fn parse_error(text: &str) -> String {
 }
 
 /// Parses `10.1.0.0/16`. Like the Engine, it ignores bits after the prefix.
-pub fn parse_cidr(text: &str) -> Result<IpNet, String> {
-    let wrong = || parse_error(text);
+pub fn parse_cidr(text: &str) -> Result<IpNet, Invalid> {
+    let wrong = || Invalid(parse_error(text));
     let (address, prefix) = text.split_once('/').ok_or_else(wrong)?;
     let address: IpAddr = address.parse().map_err(|_| wrong())?;
     // A sign is more likely a typo than intended.
@@ -101,7 +102,7 @@ impl TryFrom<String> for Parsed {
     type Error = String;
 
     fn try_from(text: String) -> Result<Self, String> {
-        parse_cidr(&text).map(Self)
+        Ok(Self(parse_cidr(&text)?))
     }
 }
 

@@ -19,6 +19,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use serde_json::Value;
+use wharfie_compose::Invalid;
 use wharfie_compose::model::{Project, Service};
 
 use crate::cidr::parse_cidr;
@@ -137,7 +138,7 @@ pub struct Firewall {
 ///
 /// Returns a message if the settings are invalid. The loader refuses such files, unless another
 /// version loaded the file. Callers must then block all packets instead of letting them pass.
-pub fn firewall(project: &Project, service: &Service) -> Result<Option<Firewall>, String> {
+pub fn firewall(project: &Project, service: &Service) -> Result<Option<Firewall>, Invalid> {
     let mode = service.network_mode.as_str();
     if mode == "host" || mode.starts_with("service:") || mode.starts_with("container:") {
         return Ok(None);
@@ -145,6 +146,10 @@ pub fn firewall(project: &Project, service: &Service) -> Result<Option<Firewall>
     let Some(value) = extension::setting(project, service, "firewall") else {
         return Ok(None);
     };
+    parse_firewall(value).map(Some).map_err(Invalid)
+}
+
+fn parse_firewall(value: &Value) -> Result<Firewall, String> {
     let known = ["default", "dns", "log", "ingress", "egress"];
     let fields = fields(value, "firewall", &known)?;
     let flag = |name: &str, default: bool| match fields.get(name) {
@@ -168,13 +173,13 @@ pub fn firewall(project: &Project, service: &Service) -> Result<Option<Firewall>
         ingress = Some(Vec::new());
         egress = Some(Vec::new());
     }
-    Ok(Some(Firewall {
+    Ok(Firewall {
         default: action(fields.get("default"), Action::Drop)?,
         dns: flag("dns", true)?,
         log: flag("log", false)?,
         ingress,
         egress,
-    }))
+    })
 }
 
 /// Whether a service has a firewall. Invalid settings count as one.
@@ -266,6 +271,6 @@ fn rule(value: &Value) -> Result<Rule, String> {
 fn parse_range(text: &str) -> Result<IpNet, String> {
     match text.parse::<IpAddr>() {
         Ok(address) => Ok(IpNet::from(address)),
-        Err(_) => parse_cidr(text),
+        Err(_) => parse_cidr(text).map_err(String::from),
     }
 }

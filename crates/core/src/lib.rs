@@ -70,5 +70,7 @@ pub use desired::Stack;
 pub use intent::Intent;
 pub use observed::{Container, Health, Image, Network, Observed, State, Volume};
 pub use plan::{Operation, Plan, Step};
+pub use refusal::Conflict;
 pub use share::LocalTasks;
 pub use snapshot::ClusterSnapshot;
+pub use wharfie_compose::Invalid;

@@ -1,6 +1,17 @@
-//! The reasons for which a request cannot be planned.
+//! The reasons for which a request is refused.
 
 use wharfie_compose::limits::TooManyTasks;
+
+/// A change is valid, but clashes with what exists. The message names that.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Conflict(pub String);
+
+impl From<Conflict> for String {
+    fn from(error: Conflict) -> Self {
+        error.0
+    }
+}
 
 /// Why no plan can be made.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::Invalid;
 use wharfie_compose::model::{FileObject, FileReference, Project, Service, StoredContent};
 
 use crate::assignment::Assignments;
@@ -128,7 +129,7 @@ pub struct FileAccess {
 ///
 /// # Errors
 /// The name is invalid.
-pub fn check_name(name: &str) -> Result<(), String> {
+pub fn check_name(name: &str) -> Result<(), Invalid> {
     let (stack, key) = match name.split_once('/') {
         Some((stack, key)) => (Some(stack), key),
         None => (None, name),
@@ -140,16 +141,16 @@ pub fn check_name(name: &str) -> Result<(), String> {
             && part.ends_with(|c: char| c.is_ascii_alphanumeric())
     };
     match () {
-        () if key.is_empty() => Err("the name is empty".to_owned()),
-        () if key.len() > MAX_NAME_LENGTH => Err(format!(
+        () if key.is_empty() => Err(Invalid("the name is empty".to_owned())),
+        () if key.len() > MAX_NAME_LENGTH => Err(Invalid(format!(
             "the name has {} characters, and the limit is {MAX_NAME_LENGTH}",
             key.len()
-        )),
+        ))),
         () if !is_name(key) || stack.is_some_and(|s| s.is_empty() || !s.chars().all(plain)) => {
-            Err(format!(
+            Err(Invalid(format!(
                 "{name:?} is not a valid name: use letters, digits, \"-\", \"_\" and \".\", and begin and end with a \
                  letter or a digit"
-            ))
+            )))
         }
         () => Ok(()),
     }

@@ -303,6 +303,7 @@ fn a_host_name_stays_with_its_first_owner() {
     assert!(
         check(&login, &[&blog], &around)
             .unwrap_err()
+            .0
             .contains("b.lan belongs to bob")
     );
 

@@ -157,16 +157,16 @@ impl Collector {
     ///
     /// # Errors
     /// Its process or its cgroup is not visible.
-    pub fn add(&mut self, inspected: Inspected) -> Result<(), String> {
+    pub fn add(&mut self, inspected: Inspected) -> std::io::Result<()> {
         let process = self.root.join(format!("proc/{}", inspected.pid));
         let name = &inspected.name;
+        let invisible =
+            |what| std::io::Error::other(format!("the {what} of {name} is not visible"));
         let memberships = self.reader.path(&process.join("cgroup"));
-        let memberships =
-            memberships.ok_or_else(|| format!("the process of {name} is not visible"))?;
+        let memberships = memberships.ok_or_else(|| invisible("process"))?;
         let location = Location::find(memberships, &inspected.id, &self.mounts);
         let found = location.and_then(|location| Some((location.inode()?, location)));
-        let (inode, location) =
-            found.ok_or_else(|| format!("the cgroup of {name} is not visible"))?;
+        let (inode, location) = found.ok_or_else(|| invisible("cgroup"))?;
         let is_open = self.open_left > 0;
         self.open_left -= usize::from(is_open);
         let watched = Watched {

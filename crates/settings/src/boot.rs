@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use wharfie_api::Fault;
+use wharfie_compose::Invalid;
 
 use super::{FILE, Given, Start, default_socket, is_root};
 
@@ -48,11 +49,13 @@ impl BootSettings {
 }
 
 /// Checks that a text can be the name of an image.
-pub fn parse_image(text: &str) -> Result<String, String> {
+pub fn parse_image(text: &str) -> Result<String, Invalid> {
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-:/@".contains(c);
     let is_part = |part: &str| part.starts_with(|c: char| c.is_ascii_alphanumeric());
-    match text.chars().all(is_allowed) && text.split('/').all(is_part) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("{text:?} is not an image name such as dom0:latest")),
+    if text.chars().all(is_allowed) && text.split('/').all(is_part) {
+        return Ok(text.to_owned());
     }
+    Err(Invalid(format!(
+        "{text:?} is not an image name such as dom0:latest"
+    )))
 }

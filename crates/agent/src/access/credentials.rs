@@ -95,7 +95,7 @@ pub(super) async fn put_socket(
     Json(rights): Json<Socket>,
 ) -> Response {
     let put = |directory: &Directory| {
-        check_name("socket", &name).map_err(AgentError::invalid)?;
+        check_name("socket", &name)?;
         match &rights {
             Socket::User { user } => drop(existing(directory, user)?),
             Socket::Role { stacks, .. } => stacks.iter().try_for_each(|s| check_stack_name(s))?,

@@ -112,7 +112,7 @@ impl AccessManager {
         existing(&self.context.access.directory(), user)?;
         let mut stored = None;
         if let Some(password) = password {
-            check_password(&password).map_err(AgentError::invalid)?;
+            check_password(&password)?;
             // The port opens to the network, with a certificate.
             self.certificates.ensure_authority().await?;
             let hash = self

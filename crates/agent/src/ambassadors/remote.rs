@@ -44,7 +44,9 @@ impl Ambassadors {
         let all = self.all();
         let each = all.iter().filter_map(|(name, near)| {
             let mut targets = near.to.iter().filter_map(|to| read_remote(to));
-            let why = targets.find_map(|(far, _)| far_end(&all, far, near.udp).err());
+            let why = targets
+                .find_map(|(far, _)| far_end(&all, far, near.udp).err())
+                .map(String::from);
             let why = why.or_else(|| Some(self.check_remote_nodes(near).err()?.text()))?;
             Some(format!("ambassador {name} cannot reach a target: {why}"))
         });

@@ -56,7 +56,7 @@ pub(super) async fn connect(
 
 impl IngressManager {
     fn find_service(&self, to: &str) -> Result<(Target, String, String), AgentError> {
-        let target = read_target(to).map_err(AgentError::invalid)?;
+        let target = read_target(to)?;
         let (stack, service) = target
             .service
             .split_once('/')

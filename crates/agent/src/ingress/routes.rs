@@ -325,7 +325,7 @@ impl IngressManager {
             )
         })?;
         let table = self.table(&settings);
-        let explained = explain(&table, url).map_err(AgentError::invalid)?;
+        let explained = explain(&table, url)?;
         let services = self.known_services(&table);
         let route = explained.route;
         let targets = route.iter().flat_map(|r| &r.targets);

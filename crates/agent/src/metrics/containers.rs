@@ -74,7 +74,7 @@ impl Cache {
 
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {
         let added = new.into_iter().map(|one| self.collector.add(one));
-        let errors: Vec<String> = added.filter_map(Result::err).collect();
+        let errors: Vec<_> = added.filter_map(Result::err).collect();
         if let Some(why) = errors.first().filter(|_| !self.has_warned) {
             warn!(
                 "containers are missing from the metrics: {why}; an agent in a container needs --pid host and \

@@ -2,7 +2,7 @@
 //! state.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +37,6 @@ use super::overlays::NodeOverlays;
 use super::pid_lookup::PidLookup;
 use super::published_ports::{PortPublisher, PublishedPorts};
 use super::quarantine::Quarantine;
-use super::resolver;
 use super::resolvers::{container_resolvers, dns_listen_addresses};
 use super::state::{NetworkState, STARTUP_POLL_INTERVAL, bridged_networks, service_of};
 use super::timings::Timings;

@@ -22,7 +22,6 @@ use wharfie_edge::forward::Port;
 
 use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
 use crate::network::NetworkManager;
-use crate::network::reconciler::bridged_networks;
 use crate::sleep::Sleeper;
 
 /// The node label that names the node's zone.

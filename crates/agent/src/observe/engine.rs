@@ -1,7 +1,6 @@
 //! The connection to the Engine, and its events.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::StreamExt;
 use tracing::{info, warn};

@@ -161,7 +161,7 @@ impl StackManager {
         let objects = self.context.cache.ingress();
         let settings = objects.settings.as_ref();
         let claims = ingress::check(stack, &stacks, &self.context.route_surroundings(), settings);
-        let claims = claims.map_err(AgentError::failed)?.into_iter();
+        let claims = claims?.into_iter();
         self.networks.ambassadors.check_stack(stack)?;
         let put = |(host, claim)| {
             (

@@ -1,8 +1,6 @@
 //! Accepts a request, passes it to the stack's coordinator, and reports its progress to the client.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::{Path, Request as HttpRequest, State};
@@ -11,18 +9,13 @@ use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
-use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Request, What};
-use wharfie_cluster::Record;
-use wharfie_core::controller::Requested;
+use wharfie_api::{Fault, Message, Request, What};
+use wharfie_core::Intent;
 use wharfie_core::desired::setting_changes;
-use wharfie_core::{Intent, Stack, rollout};
 
+use super::StackManager;
 use super::carry_out::Done;
-use super::local::Work;
 use super::status::Coordinator;
-use super::store::unfinished;
-use super::worker::{Locked, StackState, StackWorker};
-use super::{StackManager, fan_out};
 use crate::context::now;
 use crate::error::AgentError;
 use crate::forward::forward_counted;

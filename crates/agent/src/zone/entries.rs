@@ -132,9 +132,9 @@ pub(super) fn parse_record_set(
     let fault = |what: String| format!("{object}: {what}");
     let no_type = || fault("the record type is missing".to_owned());
     let (name, kind) = record_of_name(object).ok_or_else(no_type)?;
-    let name = Name::read(name, zone).map_err(fault)?;
+    let name = Name::read(name, zone).map_err(|e| fault(e.0))?;
     let each = set.values.iter();
-    each.map(|value| read_record(&name, set.ttl, kind, value, zone).map_err(fault))
+    each.map(|value| read_record(&name, set.ttl, kind, value, zone).map_err(|e| fault(e.0)))
         .collect()
 }
 

@@ -428,7 +428,7 @@ impl AccessSettings {
         for key in &self.keys {
             match Key::new(&key.name, &key.algorithm, &key.secret) {
                 Ok(key) => all.keys.push(Arc::new(key)),
-                Err(why) => faults.push(why),
+                Err(why) => faults.push(why.0),
             }
         }
         let parse_key_name = |key: &str, faults: &mut Vec<String>| match key {

@@ -28,7 +28,7 @@ pub(super) fn parse_name(typed: &str, zone: &Name) -> Result<Name, AgentError> {
         true => format!("{typed}."),
         false => typed.to_owned(),
     };
-    let name = Name::read(&text, zone).map_err(AgentError::invalid)?;
+    let name = Name::read(&text, zone)?;
     match name.is_in(zone) {
         true => Ok(name),
         false => Err(

@@ -16,7 +16,7 @@ use crate::control::{Container, ContainerEvent, Control, LogOptions};
 use crate::follow::{FollowEvent, LogFollower, short_name};
 use crate::output::logs::{LogStyle, StdioPrinter};
 use crate::output::progress::Progress;
-use crate::output::{self, say, style, when};
+use crate::output::{self, say, style};
 use crate::signals::Interrupts;
 
 /// What happens when a container exits.

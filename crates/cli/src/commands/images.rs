@@ -14,7 +14,7 @@ use super::pick;
 use crate::context::Context;
 use crate::control::Container;
 use crate::output::table::Table;
-use crate::output::{self, Listing, format, when};
+use crate::output::{self, Listing, format};
 
 /// Lists the images that the containers of a project were made from.
 #[derive(Debug, Args)]

@@ -16,7 +16,7 @@ use wharfie_core::jobs::{self, RunState, before_rollout};
 
 use crate::context::Context;
 use crate::output::table::Table;
-use crate::output::{self, Listing, say, warn, when};
+use crate::output::{self, Listing, say, warn};
 
 /// Interval of the checks whether a run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

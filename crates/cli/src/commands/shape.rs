@@ -12,7 +12,7 @@ use super::{images_of_others, secret_commands};
 use crate::context::Context;
 use crate::control::{Control, Execution, Observed};
 use crate::output::progress::Progress;
-use crate::output::{warn, when};
+use crate::output::warn;
 
 /// Which images are pulled and built.
 #[derive(Debug, Clone, Default, Args)]

@@ -9,7 +9,7 @@ use wharfie_client::failure::Failure;
 use wharfie_client::status::verdict;
 
 use crate::context::Context;
-use crate::output::{self, Listing, when};
+use crate::output::{self, Listing};
 
 /// Shows whether all is well, what is wrong, and what to do about it.
 #[derive(Debug, Args)]

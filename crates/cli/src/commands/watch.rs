@@ -21,7 +21,7 @@ use crate::control::{Container, Control, ExecOptions, Execution};
 use crate::file_watcher::{self, FileWatcher};
 use crate::input;
 use crate::output::progress::Mode;
-use crate::output::{self, say, warn, when};
+use crate::output::{self, say, warn};
 use crate::signals::Interrupts;
 
 /// Time in which the Engine shows that a container has ended.

@@ -225,7 +225,9 @@ impl Checker<'_> {
                     .map_err(|_| format!("{text:?} is not a number"))
             }),
             Shape::Size => self.parsed(node, "a size", |text| {
-                units::parse_bytes(text).map(Value::Int)
+                units::parse_bytes(text)
+                    .map(Value::Int)
+                    .map_err(String::from)
             }),
             Shape::NaturalSize => {
                 let size = self.check_value(node, &Shape::Size);
@@ -236,7 +238,9 @@ impl Checker<'_> {
             }
             Shape::SizeText => match node.value {
                 Value::Str(_) => self.parsed(node, "a size", |text| {
-                    units::parse_bytes(text).map(Value::Int)
+                    units::parse_bytes(text)
+                        .map(Value::Int)
+                        .map_err(String::from)
                 }),
                 _ => self.reject_type(node, "a string with a size, such as \"512m\""),
             },
@@ -247,7 +251,7 @@ impl Checker<'_> {
                         self.reject_value(node, "it cannot be negative; 0s does not wait")
                     }
                     Ok(_) => node,
-                    Err(message) => self.reject_value(node, &message),
+                    Err(message) => self.reject_value(node, &message.0),
                 },
                 _ => self.reject_type(node, "a duration, such as 10s or 1m30s"),
             },

@@ -103,7 +103,7 @@ fn check_job(service: &Service, job: &JobSettings) -> Result<(), (&'static str, 
     }
     schedule::time_zone(&job.time_zone).map_err(|why| ("time-zone", why))?;
     if !job.cron.is_empty() {
-        Schedule::parse(&job.cron, &job.time_zone).map_err(|why| ("cron", why))?;
+        Schedule::parse(&job.cron, &job.time_zone).map_err(|why| ("cron", why.0))?;
     }
     let durations = [
         ("jitter", job.jitter),

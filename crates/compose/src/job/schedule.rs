@@ -9,6 +9,7 @@ use croner::{
 use jiff::tz::{AmbiguousOffset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};
 
+use crate::Invalid;
 use crate::units::parse_duration;
 
 /// Longest schedule, in bytes. A list of every value of every field has about 560.
@@ -39,28 +40,34 @@ impl Schedule {
     ///
     /// # Errors
     /// The text or the zone is invalid, or the schedule is never due.
-    pub fn parse(text: &str, zone: &str) -> Result<Self, String> {
+    pub fn parse(text: &str, zone: &str) -> Result<Self, Invalid> {
         if text.len() > MAX_BYTES {
-            return Err(format!("a schedule may have at most {MAX_BYTES} bytes"));
+            return Err(Invalid(format!(
+                "a schedule may have at most {MAX_BYTES} bytes"
+            )));
         }
         let text = text.trim();
         let prefixed = text.strip_prefix("CRON_TZ=").or(text.strip_prefix("TZ="));
         let prefixed = prefixed.and_then(|rest| rest.split_once(char::is_whitespace));
         let (zone, text) = prefixed.unwrap_or((zone, text));
-        let zone = time_zone(zone)?;
+        let zone = time_zone(zone).map_err(Invalid)?;
         if let Some(interval) = text.to_ascii_lowercase().strip_prefix("@every") {
             let nanoseconds = parse_duration(interval.trim())?;
             if nanoseconds <= 0 || nanoseconds % 1_000_000_000 != 0 {
-                return Err("`@every` takes whole seconds, at least 1s".to_owned());
+                return Err(Invalid(
+                    "`@every` takes whole seconds, at least 1s".to_owned(),
+                ));
             }
             return Ok(Self(Kind::Every(nanoseconds / 1_000_000)));
         }
         let fields: Vec<&str> = text.split_whitespace().collect();
-        let cron = parse_fields(&fields).ok_or_else(|| describe_mistake(&fields))?;
+        let cron = parse_fields(&fields).ok_or_else(|| Invalid(describe_mistake(&fields)))?;
         let schedule = Self(Kind::Cron(Box::new(cron), zone));
         match schedule.after(0) {
             Some(_) => Ok(schedule),
-            None => Err(format!("{text:?} is never due: no year has such a date")),
+            None => Err(Invalid(format!(
+                "{text:?} is never due: no year has such a date"
+            ))),
         }
     }
 
@@ -254,7 +261,7 @@ mod tests {
             ("@every 10ms", "whole seconds"),
             ("TZ=Mars/Base @daily", "not a time zone"),
         ] {
-            let message = Schedule::parse(text, "").unwrap_err();
+            let message = Schedule::parse(text, "").unwrap_err().0;
             assert!(message.contains(expected), "{text}: {message}");
         }
     }

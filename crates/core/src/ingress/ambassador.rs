@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::Invalid;
 
 use wharfie_compose::model::Project;
 
@@ -10,6 +11,7 @@ use super::forwarded::{ForwardedPort, MAX_WEIGHT, read_target};
 use super::{Settings, is_on, publisher};
 use crate::desired::Stack;
 use crate::extension::KEY;
+use crate::refusal::Conflict;
 
 /// Begins the names of the objects of ambassadors.
 pub const AMBASSADOR: &str = "ambassador/";
@@ -40,9 +42,11 @@ impl Ambassador {
     ///
     /// # Errors
     /// It lacks a port or a target, or a target is malformed.
-    pub fn check_form(&self) -> Result<(), String> {
+    pub fn check_form(&self) -> Result<(), Invalid> {
         if self.to.is_empty() || self.port == 0 {
-            return Err("an ambassador needs a port and a target".to_owned());
+            return Err(Invalid(
+                "an ambassador needs a port and a target".to_owned(),
+            ));
         }
         self.to.iter().try_for_each(|to| check_target(to))
     }
@@ -153,7 +157,7 @@ pub fn check<'a>(
     others: impl IntoIterator<Item = &'a Stack>,
     added: &BTreeMap<String, Ambassador>,
     settings: Option<&Settings>,
-) -> Result<(), String> {
+) -> Result<(), Conflict> {
     let mut stacks: Vec<&Stack> = others.into_iter().collect();
     let mut known = all(stacks.iter().copied(), added);
     stacks.push(stack);
@@ -167,9 +171,9 @@ pub fn check<'a>(
         let publisher = || stacks.iter().find_map(|s| publisher(s, own.port, own.udp));
         if let Some(owner) = holder.or_else(publisher) {
             let port = own.port;
-            return Err(format!(
+            return Err(Conflict(format!(
                 "{owner} has port {port}, which ambassador {name} needs"
-            ));
+            )));
         }
         known.insert(name, own);
     }
@@ -182,15 +186,15 @@ pub fn check<'a>(
     for (name, other) in &known {
         let port = other.port;
         if let Some(service) = publisher(stack, port, other.udp) {
-            return Err(format!(
+            return Err(Conflict(format!(
                 "ambassador {name} has port {port}, which {service} publishes"
-            ));
+            )));
         }
         if has_proxy && !other.udp && proxy_ports.contains(&port) {
-            return Err(format!(
+            return Err(Conflict(format!(
                 "ambassador {name} has port {port}, which the HTTP proxy needs: choose another port for it, or for \
                  the proxy with `wharfie ingress init`"
-            ));
+            )));
         }
     }
     Ok(())
@@ -206,7 +210,7 @@ pub fn check_added<'a>(
     mut all: BTreeMap<String, Ambassador>,
     stacks: impl IntoIterator<Item = &'a Stack>,
     proxy: Option<&Settings>,
-) -> Result<(), String> {
+) -> Result<(), Conflict> {
     all.insert(name.to_owned(), new.clone());
     check_remote(&all, name)?;
     let mut others = all.iter().filter(|(other, _)| *other != name);
@@ -221,7 +225,7 @@ pub fn check_added<'a>(
         })
         .or_else(|| is_of_proxy.then(|| "the HTTP proxy".to_owned()));
     match owner {
-        Some(owner) => Err(format!("{owner} has port {}", new.port)),
+        Some(owner) => Err(Conflict(format!("{owner} has port {}", new.port))),
         None => Ok(()),
     }
 }
@@ -244,27 +248,29 @@ pub fn far_end<'a>(
     all: &'a BTreeMap<String, Ambassador>,
     name: &str,
     udp: bool,
-) -> Result<&'a Ambassador, String> {
+) -> Result<&'a Ambassador, Conflict> {
     match all.get(name) {
-        None => Err(format!("there is no ambassador {name}")),
+        None => Err(Conflict(format!("there is no ambassador {name}"))),
         Some(far) if far.udp != udp => {
             let protocol = if far.udp { "UDP" } else { "TCP" };
-            Err(format!("ambassador {name} forwards {protocol}"))
+            Err(Conflict(format!("ambassador {name} forwards {protocol}")))
         }
-        Some(far) if far.to.iter().any(|to| read_remote(to).is_some()) => Err(format!(
+        Some(far) if far.to.iter().any(|to| read_remote(to).is_some()) => Err(Conflict(format!(
             "ambassador {name} itself forwards to an ambassador"
-        )),
+        ))),
         Some(far) => Ok(far),
     }
 }
 
 /// Checks the targets `NAME@node` of a changed ambassador, and those that lead to it.
-fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result<(), String> {
+fn check_remote(all: &BTreeMap<String, Ambassador>, changed: &str) -> Result<(), Conflict> {
     for (name, near) in all {
         let targets = near.to.iter().filter_map(|to| read_remote(to));
         for (far, node) in targets.filter(|(far, _)| name == changed || *far == changed) {
             far_end(all, far, near.udp).map_err(|why| {
-                format!("ambassador {name} cannot forward to {far}@{node}: {why}")
+                Conflict(format!(
+                    "ambassador {name} cannot forward to {far}@{node}: {why}"
+                ))
             })?;
         }
     }
@@ -280,7 +286,7 @@ fn weight(text: &str) -> usize {
 }
 
 /// Checks the form of a target of any kind.
-fn check_target(text: &str) -> Result<(), String> {
+fn check_target(text: &str) -> Result<(), Invalid> {
     if !text.contains('@') {
         return read_target(text).map(drop);
     }
@@ -288,9 +294,9 @@ fn check_target(text: &str) -> Result<(), String> {
     if read_remote(text).is_some() && weight.is_ok_and(|w: u32| w <= MAX_WEIGHT) {
         return Ok(());
     }
-    Err(format!(
+    Err(Invalid(format!(
         "{text:?} is not a valid target: write it as in redis@h2, with a weight of at most {MAX_WEIGHT}"
-    ))
+    )))
 }
 
 /// Reads the variables that links of Docker set, such as `REDIS_PORT_6379_TCP=tcp://192.168.1.52:6379`. Other variables are
@@ -300,7 +306,7 @@ fn check_target(text: &str) -> Result<(), String> {
 /// A link variable is malformed, or two lead the same port to different places.
 pub fn from_links(
     variables: impl IntoIterator<Item = (String, String)>,
-) -> Result<Vec<Ambassador>, String> {
+) -> Result<Vec<Ambassador>, Invalid> {
     let mut found: BTreeMap<(bool, u16), (String, String)> = BTreeMap::new();
     for (name, value) in variables {
         let link = PROTOCOLS.iter().find_map(|(end, scheme, udp)| {
@@ -314,12 +320,12 @@ pub fn from_links(
             .strip_prefix(scheme)
             .filter(|t| read_target(t).is_ok());
         let target = target.ok_or_else(|| {
-            format!("{name}={value} is not a valid link: it should be {scheme} with an address and a port")
+            Invalid(format!("{name}={value} is not a valid link: it should be {scheme} with an address and a port"))
         })?;
         if let Some((other, to)) = found.get(&(udp, port)).filter(|(_, to)| to != target) {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "{other} forwards port {port} to {to}, and {name} to {target}"
-            ));
+            )));
         }
         found.insert((udp, port), (name, target.to_owned()));
     }
@@ -365,7 +371,7 @@ mod tests {
         assert!(read(&[("A_PORT_1_TCP", "192.168.1.52:1")]).is_err());
         let twice = read(&[("A_PORT_1_TCP", "tcp://a:1"), ("B_PORT_1_TCP", "tcp://b:1")]);
         assert_eq!(
-            twice.unwrap_err(),
+            twice.unwrap_err().0,
             "A_PORT_1_TCP forwards port 1 to a:1, and B_PORT_1_TCP to b:1"
         );
     }
@@ -392,7 +398,7 @@ mod tests {
         let none = BTreeMap::new();
         let proxy = Settings::default();
         let web = stack("web", 443, "2");
-        let refused = check(&web, [], &none, Some(&proxy)).unwrap_err();
+        let refused = check(&web, [], &none, Some(&proxy)).unwrap_err().0;
         assert!(
             refused.starts_with("ambassador web/cache has port 443, which the HTTP proxy needs")
         );
@@ -411,7 +417,7 @@ mod tests {
                 "ambassador b/cache has port 1, which a/redis publishes",
             ),
         ] {
-            assert_eq!(check(&a, [&other], &none, None).unwrap_err(), why);
+            assert_eq!(check(&a, [&other], &none, None).unwrap_err().0, why);
         }
     }
 
@@ -472,7 +478,7 @@ mod tests {
     #[test]
     fn an_ambassador_leads_to_one_of_its_protocol_and_no_further() {
         let check = |to: &str, udp| {
-            check_target(to)?;
+            check_target(to).map_err(String::from)?;
             let near = Ambassador {
                 to: vec![to.to_owned()],
                 udp,
@@ -486,6 +492,7 @@ mod tests {
                 .into(),
                 "near",
             )
+            .map_err(String::from)
         };
         assert_eq!(check("far@h2=3", false), Ok(()));
         assert!(check("far@h2", true).is_err());

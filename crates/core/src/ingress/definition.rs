@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::Deserialize;
 use serde_json::Value;
+use wharfie_compose::Invalid;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
 
@@ -141,20 +142,20 @@ fn priority(host: Option<&str>, path: &str, conditions: usize) -> i64 {
 ///
 /// # Errors
 /// The requests or the server are invalid.
-pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, String> {
+pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, Invalid> {
     let (host, path) = requests.split_at(requests.find('/').unwrap_or(requests.len()));
     if requests.is_empty() || host.contains([':', ' ']) || path.contains(['?', ' ']) {
-        return Err(format!(
+        return Err(Invalid(format!(
             "{requests:?} is not a host with a path: write it as in nas.example.org/files"
-        ));
+        )));
     }
     let is_server = server.rsplit_once(':').is_some_and(|(host, port)| {
         !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok_and(|p| p > 0)
     });
     if !is_server {
-        return Err(format!(
+        return Err(Invalid(format!(
             "{server:?} is not a host with a port: write it as in 192.168.1.20:5000"
-        ));
+        )));
     }
     let some = |text: &str| Some(text.to_owned()).filter(|t| !t.is_empty());
     let definition = Definition {
@@ -164,7 +165,7 @@ pub fn added(requests: &str, server: &str, strip_prefix: bool) -> Result<Route, 
         ..Definition::default()
     };
     let route = definition.routes(server).into_iter().next();
-    route.ok_or_else(|| format!("{requests:?} matches no requests"))
+    route.ok_or_else(|| Invalid(format!("{requests:?} matches no requests")))
 }
 
 impl Definition {

@@ -1,6 +1,7 @@
 //! Says which route serves a URL, and why others do not.
 
 use std::net::Ipv4Addr;
+use wharfie_compose::Invalid;
 
 use super::rule::{Headers, RequestView, Rule};
 use super::{Route, Table, Tls};
@@ -32,11 +33,15 @@ impl Headers for NoHeaders {
 ///
 /// # Errors
 /// The text is no URL.
-pub fn explain<'t>(table: &'t Table, url: &str) -> Result<Explanation<'t>, String> {
+pub fn explain<'t>(table: &'t Table, url: &str) -> Result<Explanation<'t>, Invalid> {
     let (tls, rest) = match url.split_once("://") {
         Some(("https", rest)) => (true, rest),
         Some(("http", rest)) => (false, rest),
-        Some(_) => return Err(format!("{url:?} is not an http:// or https:// URL")),
+        Some(_) => {
+            return Err(Invalid(format!(
+                "{url:?} is not an http:// or https:// URL"
+            )));
+        }
         None => (false, url),
     };
     let (authority, target) = rest.split_at(rest.find('/').unwrap_or(rest.len()));

@@ -3,6 +3,7 @@
 use super::definition::range;
 use super::pattern::Pattern;
 use super::rule::{Rule, encode_path};
+use wharfie_compose::Invalid;
 
 /// Nesting of brackets and negations.
 const MAX_DEPTH: usize = 32;
@@ -11,8 +12,8 @@ const MAX_DEPTH: usize = 32;
 ///
 /// # Errors
 /// A part of the rule is not understood.
-pub fn parse(text: &str) -> Result<Rule, String> {
-    read(text, false)
+pub fn parse(text: &str) -> Result<Rule, Invalid> {
+    read(text, false).map_err(Invalid)
 }
 
 /// A rule for at least the requests that a text means, whatever its unsupported conditions say. `None` if the syntax is wrong.
@@ -323,7 +324,7 @@ mod tests {
             (&"!".repeat(100), "too many brackets"),
         ] {
             let error = parse(rule).unwrap_err();
-            assert!(error.contains(fault), "{rule}: {error}");
+            assert!(error.0.contains(fault), "{rule}: {error}");
         }
     }
 

@@ -1,6 +1,7 @@
 //! Ports of all nodes whose connections lead to a service or a server, whatever their protocol.
 
 use super::{Protocol, Target};
+use wharfie_compose::Invalid;
 
 /// Largest weight of a target.
 pub(super) const MAX_WEIGHT: u32 = 100;
@@ -27,19 +28,19 @@ pub struct ForwardedPort {
 ///
 /// # Errors
 /// The text is neither.
-pub fn read_target(text: &str) -> Result<Target, String> {
+pub fn read_target(text: &str) -> Result<Target, Invalid> {
     let wrong = || {
-        format!(
+        Invalid(format!(
             "{text:?} is not a valid target: write it as in shop/redis:6379 or 192.168.1.52:6379"
-        )
+        ))
     };
     let (text, weight) = match text.rsplit_once('=') {
         Some((text, weight)) => {
             let weight: u32 = weight.parse().map_err(|_| wrong())?;
             if weight > MAX_WEIGHT {
-                return Err(format!(
+                return Err(Invalid(format!(
                     "{text}={weight}: the largest weight is {MAX_WEIGHT}"
-                ));
+                )));
             }
             (text, Some(weight))
         }

@@ -5,6 +5,7 @@ use std::fmt;
 
 use regex_lite::{Regex, RegexBuilder};
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
+use wharfie_compose::Invalid;
 
 /// Memory that a compiled pattern may take, in bytes.
 const MAX_COMPILED_BYTES: usize = 256 << 10;
@@ -24,13 +25,13 @@ impl Pattern {
     ///
     /// # Errors
     /// The pattern is invalid.
-    pub fn new(text: &str) -> Result<Self, String> {
+    pub fn new(text: &str) -> Result<Self, Invalid> {
         let regex = RegexBuilder::new(text)
             .size_limit(MAX_COMPILED_BYTES)
             .build();
         regex
             .map(Self)
-            .map_err(|e| format!("{text:?} is not a regular expression: {e}"))
+            .map_err(|e| Invalid(format!("{text:?} is not a regular expression: {e}")))
     }
 
     /// Whether a text contains a match.

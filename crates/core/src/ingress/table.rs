@@ -9,6 +9,7 @@ use super::old_proxy::{Candidate, OldProxy};
 use super::traefik::{self, Labelled};
 use super::{Filter, Ignored, LabelKind, Route, Rule, Settings, Tls, classic, definition, order};
 use crate::desired::Stack;
+use crate::refusal::Conflict;
 
 /// The routes of the cluster.
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -165,7 +166,7 @@ pub fn check(
     before: &[&Stack],
     surroundings: &Surroundings,
     settings: Option<&Settings>,
-) -> Result<BTreeMap<String, Claim>, String> {
+) -> Result<BTreeMap<String, Claim>, Conflict> {
     let name = &stack.project.name;
     let others = before.iter().copied().filter(|s| s.project.name != *name);
     let stacks: Vec<&Stack> = others.chain([stack]).collect();
@@ -174,10 +175,10 @@ pub fn check(
     }
     let settings = settings.cloned().unwrap_or_default();
     if let Some((service, port)) = stacks.iter().find_map(|s| port_owner(s, &settings)) {
-        return Err(format!(
+        return Err(Conflict(format!(
             "{service} publishes port {port}, which the proxy of all nodes needs: remove it from `ports`, or choose \
              another port with `wharfie ingress init`"
-        ));
+        )));
     }
     let after = read(&stacks, surroundings, &settings);
     let (mut hosts, mut claims) = (surroundings.hosts.clone(), BTreeMap::new());
@@ -190,17 +191,17 @@ pub fn check(
     let table = finish(after, &hosts);
     let is_refused = |o: &&Overlap| o.taker == *name && o.is_named && !o.is_allowed;
     if let Some(overlap) = table.overlaps.iter().find(is_refused) {
-        return Err(format!(
+        return Err(Conflict(format!(
             "the host name {} belongs to {}: use another one, or ask an admin to run `{}`",
             overlap.host,
             hosts.describe_owner(&overlap.holder),
             overlap.command()
-        ));
+        )));
     }
     let own = format!("{name}/");
     let is_own = |c: &&Clash| c.route.starts_with(&own) || c.holder.starts_with(&own);
     match table.clashes.iter().find(is_own) {
-        Some(clash) => Err(clash.to_string()),
+        Some(clash) => Err(Conflict(clash.to_string())),
         None => Ok(claims),
     }
 }

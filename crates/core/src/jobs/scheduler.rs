@@ -9,6 +9,7 @@ use wharfie_time::Millis;
 use super::vote::Verdict;
 use super::{Job, Ledger, Ledgers, Run, Trigger};
 use crate::job_task::{Outcome, Reported, RunState, TaskId};
+use crate::refusal::Conflict;
 
 /// Interval of the checks while a run has not ended.
 const RECHECK_MS: Millis = 1_000;
@@ -286,8 +287,8 @@ impl Ledger {
         job: &Job,
         arguments: Vec<String>,
         now: Millis,
-    ) -> Result<Millis, String> {
-        make_room(job, self)?;
+    ) -> Result<Millis, Conflict> {
+        make_room(job, self).map_err(Conflict)?;
         let at = self.free_instant(now);
         self.runs.insert(
             at,

@@ -236,7 +236,7 @@ fn configured_pools(
             }
             return Err(wrong("`ipam.config` needs `subnet`".to_owned()));
         }
-        let subnet = parse_cidr(&config.subnet).map_err(wrong)?;
+        let subnet = parse_cidr(&config.subnet).map_err(|e| wrong(e.0))?;
         let inside = |what: &str, text: &str| -> Result<IpAddr, Refusal> {
             let address: IpAddr = text
                 .parse()
@@ -251,7 +251,7 @@ fn configured_pools(
             ..Pool::chosen(subnet)
         };
         if !config.ip_range.is_empty() {
-            let range = parse_cidr(&config.ip_range).map_err(wrong)?;
+            let range = parse_cidr(&config.ip_range).map_err(|e| wrong(e.0))?;
             if !subnet.contains(&range) {
                 let why = format!("`ip_range` {range} is not in subnet {subnet}");
                 return Err(wrong(why));

@@ -1,6 +1,7 @@
 //! Constraints on nodes (`deploy.placement.constraints`, `platform`), interpreted as Swarm does.
 
 use super::Node;
+use wharfie_compose::Invalid;
 
 /// Node attribute that a constraint or preference refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -121,8 +122,10 @@ impl Constraint {
 ///
 /// # Errors
 /// The constraint is invalid.
-pub fn meets_constraint(node: &Node, constraint: &str) -> Result<bool, String> {
-    Ok(Constraint::parse(constraint)?.is_met_by(node))
+pub fn meets_constraint(node: &Node, constraint: &str) -> Result<bool, Invalid> {
+    Ok(Constraint::parse(constraint)
+        .map_err(Invalid)?
+        .is_met_by(node))
 }
 
 /// Whether a node has a platform (`linux`, `linux/arm64`, `linux/arm/v7`). Unknown values match.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fmt::Write as _;
+use wharfie_core::Invalid;
 
 use super::name::Name;
 use super::record::{Record, is_zone_type, kind_name, kind_of};
@@ -116,19 +117,19 @@ pub fn read_record(
     kind: &str,
     data: &str,
     zone: &Name,
-) -> Result<Record, String> {
+) -> Result<Record, Invalid> {
     if data.contains(['\n', '\r']) {
-        return Err("a record must be on one line".to_owned());
+        return Err(Invalid("a record must be on one line".to_owned()));
     }
     let line = format!("{name} {ttl} IN {kind} {data}");
     let read = import(&line, "", zone, ttl).map_err(|faults| {
         let words: Vec<String> = faults.into_iter().map(|f| f.what).collect();
-        words.join("; ")
+        Invalid(words.join("; "))
     })?;
     match (read.left_out.first(), read.records.into_iter().next()) {
-        (Some(left_out), _) => Err(left_out.what.clone()),
+        (Some(left_out), _) => Err(Invalid(left_out.what.clone())),
         (None, Some(record)) => Ok(record),
-        (None, None) => Err("the text contains no record".to_owned()),
+        (None, None) => Err(Invalid("the text contains no record".to_owned())),
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+use wharfie_core::Invalid;
 
 /// Maximum size of a name in wire format (RFC 1035 section 2.3.4).
 pub(crate) const MAX_NAME_BYTES: usize = 255;
@@ -50,7 +51,7 @@ impl std::str::FromStr for Name {
 
     /// Parses a fully qualified name. The trailing dot is optional.
     fn from_str(text: &str) -> Result<Self, String> {
-        Self::read(text, &Self::root())
+        Ok(Self::read(text, &Self::root())?)
     }
 }
 
@@ -66,26 +67,26 @@ impl Name {
     ///
     /// # Errors
     /// A message, if the name is invalid.
-    pub fn read(text: &str, origin: &Self) -> Result<Self, String> {
+    pub fn read(text: &str, origin: &Self) -> Result<Self, Invalid> {
         match text {
             "@" => return Ok(origin.clone()),
             "." => return Ok(Self::root()),
-            "" => return Err("the name is missing".to_owned()),
+            "" => return Err(Invalid("the name is missing".to_owned())),
             _ => {}
         }
         let mut wire = Vec::with_capacity(text.len() + 2);
         let mut label = Vec::new();
-        let mut end = |label: &mut Vec<u8>| -> Result<(), String> {
+        let mut end = |label: &mut Vec<u8>| -> Result<(), Invalid> {
             if label.is_empty() {
-                return Err(format!(
+                return Err(Invalid(format!(
                     "`{text}` is not a valid name: it has an empty part"
-                ));
+                )));
             }
             let length = u8::try_from(label.len()).ok().filter(|l| *l <= 63);
             let Some(length) = length else {
-                return Err(format!(
+                return Err(Invalid(format!(
                     "`{text}` is not a valid name: a part has more than 63 characters"
-                ));
+                )));
             };
             wire.push(length);
             wire.append(label);
@@ -101,10 +102,10 @@ impl Name {
                     is_absolute = true;
                 }
                 b'\\' => label.push(unescape(&mut bytes).ok_or_else(|| {
-                    format!(
+                    Invalid(format!(
                         "`{text}` is not a valid name: \\ must be followed by a character or by \
                          three digits up to 255"
-                    )
+                    ))
                 })?),
                 _ => label.push(byte),
             }
@@ -115,8 +116,11 @@ impl Name {
             end(&mut label)?;
             wire.extend_from_slice(&origin.0);
         }
-        Self::from_wire(&wire)
-            .ok_or_else(|| format!("`{text}` is not a valid name: it has more than 255 bytes"))
+        Self::from_wire(&wire).ok_or_else(|| {
+            Invalid(format!(
+                "`{text}` is not a valid name: it has more than 255 bytes"
+            ))
+        })
     }
 
     /// Reads a name in wire format, without compression pointers. Returns `None` if it is invalid.

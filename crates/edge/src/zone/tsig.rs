@@ -1,6 +1,7 @@
 //! TSIG: signs and verifies messages with a shared key (RFC 8945).
 
 use ring::hmac;
+use wharfie_core::Invalid;
 
 use super::answer::write_empty;
 use super::name::Name;
@@ -63,26 +64,28 @@ impl Key {
     ///
     /// # Errors
     /// A message, if a value is invalid.
-    pub fn new(name: &str, algorithm: &str, secret: &str) -> Result<Self, String> {
+    pub fn new(name: &str, algorithm: &str, secret: &str) -> Result<Self, Invalid> {
         use base64::Engine as _;
-        let name: Name = name.parse().map_err(|e| format!("TSIG key: {e}"))?;
+        let name: Name = name
+            .parse()
+            .map_err(|e| Invalid(format!("TSIG key: {e}")))?;
         let known = ALGORITHMS.iter();
         let mut known = known.filter(|a| a.name.eq_ignore_ascii_case(algorithm));
         let Some(algorithm) = known.next() else {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "TSIG key {name}: `{algorithm}` is not supported: use hmac-sha256, hmac-sha384 or \
                  hmac-sha512"
-            ));
+            )));
         };
         let secret = base64::engine::general_purpose::STANDARD.decode(secret.trim());
-        let secret =
-            secret.map_err(|_| format!("TSIG key {name}: the secret is not valid base64"))?;
+        let secret = secret
+            .map_err(|_| Invalid(format!("TSIG key {name}: the secret is not valid base64")))?;
         if secret.len() < 16 {
-            return Err(format!(
+            return Err(Invalid(format!(
                 "TSIG key {name}: the secret has {} bytes, but needs at least 16; `tsig-keygen` \
                  generates one",
                 secret.len()
-            ));
+            )));
         }
         Ok(Self {
             name,
@@ -486,16 +489,19 @@ mod tests {
         assert!(
             Key::new("a", "hmac-md5", "AAAA")
                 .unwrap_err()
+                .0
                 .contains("not supported")
         );
         assert!(
             Key::new("a", "hmac-sha256", "AAAA")
                 .unwrap_err()
+                .0
                 .contains("3 bytes")
         );
         assert!(
             Key::new("a", "hmac-sha256", "?")
                 .unwrap_err()
+                .0
                 .contains("base64")
         );
     }

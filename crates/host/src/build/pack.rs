@@ -234,6 +234,8 @@ mod tests {
     use super::super::context::tests::Scratch;
     use super::*;
     use futures_util::StreamExt;
+    use std::fs::File;
+    use std::io::Read;
     use std::os::unix::fs::{PermissionsExt, symlink};
     use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,6 +1,7 @@
 //! Decides where a copy goes. The rules are those of `docker cp`: like `cp -a`, with special
 //! treatment of paths that end with `/.`.
 
+use wharfie_core::Conflict;
 /// The destination of a copy, and what exists there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {
@@ -25,7 +26,7 @@ pub struct CopyTarget {
 ///
 /// # Errors
 /// The reason why it cannot be copied there.
-pub fn resolve_target(source_is_directory: bool, to: &Destination) -> Result<CopyTarget, String> {
+pub fn resolve_target(source_is_directory: bool, to: &Destination) -> Result<CopyTarget, Conflict> {
     if to.exists && to.directory {
         return Ok(CopyTarget {
             directory: to.path.clone(),
@@ -33,13 +34,13 @@ pub fn resolve_target(source_is_directory: bool, to: &Destination) -> Result<Cop
         });
     }
     if to.exists && source_is_directory {
-        return Err(format!(
+        return Err(Conflict(format!(
             "{} is a file: a directory cannot be copied onto it",
             to.path
-        ));
+        )));
     }
     if !source_is_directory && means_directory(&to.path) {
-        return Err(format!("there is no directory {}", to.path));
+        return Err(Conflict(format!("there is no directory {}", to.path)));
     }
     let (directory, name) = split(&to.path);
     Ok(CopyTarget {

@@ -334,7 +334,7 @@ fn a_process_of_another_container_is_not_taken() {
         ..web()
     };
     let refusal = host.collector(0).add(other).unwrap_err();
-    assert_eq!(refusal, "the cgroup of web is not visible");
+    assert_eq!(refusal.to_string(), "the cgroup of web is not visible");
 }
 
 #[test]

@@ -119,9 +119,9 @@ impl From<Recipients> for AddressPolicy {
 type OrNone<T> = Option<T>;
 
 /// Parses a value of a repeatable option, or [`NONE`].
-fn or_none<T: Clone + Send + Sync + 'static>(
-    read: fn(&str) -> Result<T, String>,
-) -> impl Fn(&str) -> Result<OrNone<T>, String> + Clone + Send + Sync + 'static {
+fn or_none<T: Clone + Send + Sync + 'static, E: 'static>(
+    read: fn(&str) -> Result<T, E>,
+) -> impl Fn(&str) -> Result<OrNone<T>, E> + Clone + Send + Sync + 'static {
     move |text| match text {
         NONE => Ok(None),
         text => read(text).map(Some),

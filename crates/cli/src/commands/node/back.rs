@@ -14,7 +14,7 @@ use crate::hosts::health::Expected;
 use crate::hosts::{Host, checks, each};
 use crate::install::store_failure;
 use crate::output::progress::Progress;
-use crate::output::{self, format, when};
+use crate::output::{self, format};
 use crate::terminal;
 
 /// Replaces the state of this host's agent with the copy from before its last upgrade.

@@ -18,7 +18,7 @@ use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;
-use crate::output::{self, Listing, format, when};
+use crate::output::{self, Listing, format};
 
 /// Manages the nodes of the cluster.
 #[derive(Debug, Args)]

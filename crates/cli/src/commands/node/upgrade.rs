@@ -14,7 +14,7 @@ use crate::hosts::facts::Member;
 use crate::hosts::health::Expected;
 use crate::hosts::{Cluster, Destination, Host, Program, Programs, Shell, checks, each};
 use crate::output::progress::Progress;
-use crate::output::{self, when};
+use crate::output::{self};
 
 /// Time for which an upgraded node must be well before the next one follows.
 const STABLE_AFTER: Duration = Duration::from_secs(5);

@@ -93,7 +93,7 @@ impl<'a> Options<'a> {
     }
 
     fn pattern(&mut self, name: &str) -> Result<Pattern, String> {
-        Pattern::new(self.need(name)?)
+        Ok(Pattern::new(self.need(name)?)?)
     }
 
     /// The filters that do what the middleware does.

@@ -180,7 +180,7 @@ impl<'a> Labels<'a> {
                 }
                 default_rule(owner)
             }
-            Some(set) => match expression::parse(set.value) {
+            Some(set) => match expression::parse(set.value).map_err(String::from) {
                 Ok(rule) => (rule, set.value.len()),
                 Err(why) => match expression::widen(set.value).filter(|r| r.hosts().is_some()) {
                     Some(wider) => {

@@ -125,8 +125,24 @@ impl<'de> Deserialize<'de> for Project {
     }
 }
 
+#[inline(never)]
 fn project_from_value(value: Value) -> Result<Project, serde_json::Error> {
     Project::deserialize(value)
+}
+
+/// Deserialises services outside of a project, also through a [`Value`].
+///
+/// # Errors
+/// The input is not a map of services.
+pub fn deserialize_services<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<String, Service>, D::Error> {
+    services_from_value(Value::deserialize(deserializer)?).map_err(D::Error::custom)
+}
+
+#[inline(never)]
+fn services_from_value(value: Value) -> Result<BTreeMap<String, Service>, serde_json::Error> {
+    BTreeMap::deserialize(value)
 }
 
 impl Project {

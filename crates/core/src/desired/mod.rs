@@ -27,6 +27,7 @@ use crate::up_options::UpOptions;
 pub struct Definition {
     project: Project,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    #[serde(deserialize_with = "wharfie_compose::model::deserialize_services")]
     disabled_services: BTreeMap<String, Service>,
     working_dir: PathBuf,
     files: Vec<PathBuf>,

@@ -3,11 +3,12 @@
 mod draft;
 mod source;
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::response::Response;
 use maud::{Markup, html};
-use similar::{ChangeTag, TextDiff};
+use similar::algorithms::{Capture, Compact, Replace, myers};
+use similar::{ChangeTag, DiffOp, group_diff_ops};
 use wharfie_api::StackInfo;
 use wharfie_api::counted;
 use wharfie_client::failure::Failure;
@@ -186,16 +187,14 @@ pub(crate) async fn diff(view: &View) -> Result<Update, Failure> {
         "" => String::new(),
         before => source::export(&version(view, before).await?),
     };
-    let diff = TextDiff::configure()
-        .timeout(DIFF_TIMEOUT)
-        .diff_lines(&before, &after);
+    let [old, new] = [&before, &after].map(|text| text.split_inclusive('\n').collect::<Vec<_>>());
     let body = html! {
         @if before == after { (empty("the compose file is the same as in the version before.")) }
         @else {
             pre.output.diff tabindex="0" {
-                @for (i, hunk) in diff.grouped_ops(3).iter().enumerate() {
+                @for (i, hunk) in hunks(&old, &new).iter().enumerate() {
                     @if i > 0 { span.muted { "  ⋮\n" } }
-                    @for change in hunk.iter().flat_map(|op| diff.iter_changes(op)) {
+                    @for change in hunk.iter().flat_map(|op| op.iter_changes(&old, &new)) {
                         @match change.tag() {
                             ChangeTag::Delete => del { "- " (plain(change.value())) }
                             ChangeTag::Insert => ins { "+ " (plain(change.value())) }
@@ -211,4 +210,14 @@ pub(crate) async fn diff(view: &View) -> Result<Update, Failure> {
         &format!("Revision {id} of {}", view.params.get("stack")),
         &body,
     ))
+}
+
+/// The changed lines, in groups with three lines around them. `similar::TextDiff` would compile all of its algorithms,
+/// which are 0.7 MiB.
+fn hunks(old: &[&str], new: &[&str]) -> Vec<Vec<DiffOp>> {
+    let mut found = Compact::new(Replace::new(Capture::new()), old, new);
+    let deadline = Some(Instant::now() + DIFF_TIMEOUT);
+    let Ok(()) =
+        myers::diff_deadline_raw(&mut found, old, 0..old.len(), new, 0..new.len(), deadline);
+    group_diff_ops(found.into_inner().into_inner().into_ops(), 3)
 }

@@ -1,4 +1,5 @@
-//! A fake Engine. It lists containers and records the changes that clients request.
+//! A fake Engine. It lists containers and records the changes that clients request. Containers that clients create also
+//! start, stop and disappear.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -17,7 +18,11 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixListener;
 use tokio::sync::broadcast;
+use tokio::time::Instant;
 use tokio_stream::wrappers::UnboundedReceiverStream;
+
+/// Begins the ids of containers that clients create.
+const CREATED: &str = "c0ffee";
 
 /// A fake Engine that listens on a Unix socket.
 pub struct FakeEngine {
@@ -27,6 +32,8 @@ pub struct FakeEngine {
     events: broadcast::Sender<Value>,
     /// Requested changes, such as `POST /containers/a1/stop`.
     changes: Mutex<Vec<String>>,
+    /// When containers were started.
+    starts: Mutex<Vec<Instant>>,
 }
 
 impl FakeEngine {
@@ -37,6 +44,7 @@ impl FakeEngine {
             logs: Mutex::default(),
             events: broadcast::channel(64).0,
             changes: Mutex::default(),
+            starts: Mutex::default(),
         });
         let path = dir.join("docker.sock");
         let listener = UnixListener::bind(&path).unwrap();
@@ -51,6 +59,7 @@ impl FakeEngine {
                 get(|| async { Json(json!({"NCPU": 4, "MemTotal": 1024})) }),
             )
             .route("/containers/json", get(containers))
+            .route("/containers/create", post(create))
             .route("/images/json", get(|| async { Json(json!([])) }))
             .route(
                 "/images/{id}/json",
@@ -111,6 +120,71 @@ impl FakeEngine {
     pub fn changes(&self) -> Vec<String> {
         self.changes.lock().unwrap().clone()
     }
+
+    /// When clients have started containers that they created.
+    pub fn starts(&self) -> Vec<Instant> {
+        self.starts.lock().unwrap().clone()
+    }
+
+    /// The commands of the running containers, sorted.
+    pub fn running(&self) -> Vec<String> {
+        let all = self.containers.lock().unwrap();
+        let running = all.iter().filter(|c| c["State"] == "running");
+        let mut commands: Vec<String> = running
+            .filter_map(|c| c["Command"].as_str().map(str::to_owned))
+            .collect();
+        commands.sort();
+        commands
+    }
+
+    /// Removes all containers, and sends no event.
+    pub fn lose_containers(&self) {
+        self.containers.lock().unwrap().clear();
+    }
+
+    /// Does to a created container what a request asks for. One whose command is `false` exits as soon as it starts.
+    fn apply(&self, id: &str, action: &str, query: &BTreeMap<String, String>) {
+        let mut all = self.containers.lock().unwrap();
+        let Some(at) = all
+            .iter()
+            .position(|c| c["Id"] == id && id.starts_with(CREATED))
+        else {
+            return;
+        };
+        let (container, exit_code) = (&mut all[at], if action == "start" { 1 } else { 0 });
+        let events: &[&str] = match action {
+            "start" if container["Command"] == "false" => &["start", "die"],
+            "start" => &["start"],
+            "stop" | "kill" if container["State"] == "running" => &["die", "stop"],
+            "rename" => &["rename"],
+            "" => &["destroy"],
+            _ => &[],
+        };
+        let mut attributes = container["Labels"].clone();
+        attributes["exitCode"] = json!(exit_code.to_string());
+        for event in events {
+            match *event {
+                "start" => {
+                    self.starts.lock().unwrap().push(Instant::now());
+                    (container["State"], container["Status"]) =
+                        (json!("running"), json!("Up 1 second"));
+                }
+                "die" => {
+                    let status = format!("Exited ({exit_code}) 1 second ago");
+                    (container["State"], container["Status"]) = (json!("exited"), json!(status));
+                }
+                "rename" => container["Names"] = json!([format!("/{}", query["name"])]),
+                _ => {}
+            }
+            let actor = json!({"ID": id, "Attributes": attributes});
+            let _ = self
+                .events
+                .send(json!({"Type": "container", "Action": event, "Actor": actor}));
+        }
+        if action.is_empty() {
+            all.remove(at);
+        }
+    }
 }
 
 type Engine = State<Arc<FakeEngine>>;
@@ -137,10 +211,30 @@ async fn containers(
     Json(list)
 }
 
+async fn create(
+    State(engine): Engine,
+    Query(query): Query<BTreeMap<String, String>>,
+    Json(body): Json<Value>,
+) -> Json<Value> {
+    let mut changes = engine.changes.lock().unwrap();
+    changes.push("POST /containers/create".to_owned());
+    let id = format!("{CREATED}{:06}{:052}", changes.len(), 0);
+    engine.containers.lock().unwrap().push(json!({
+        "Id": id, "Names": [format!("/{}", query["name"])], "Image": body["Image"], "ImageID": "sha256:1",
+        "Command": body["Cmd"][0], "State": "created", "Status": "Created", "Labels": body["Labels"], "Created": 1,
+    }));
+    Json(json!({"Id": id, "Warnings": []}))
+}
+
 async fn inspect(State(engine): Engine, UrlPath(id): UrlPath<String>) -> Response {
     let list = engine.containers.lock().unwrap();
     match list.iter().find(|c| c["Id"] == id) {
-        Some(c) => Json(json!({"Id": c["Id"], "Config": {"Tty": false}})).into_response(),
+        Some(c) => {
+            let state = json!({"Status": c["State"], "Running": c["State"] == "running"});
+            let config = json!({"Tty": false, "Labels": c["Labels"]});
+            Json(json!({"Id": c["Id"], "Image": c["ImageID"], "State": state, "Config": config}))
+                .into_response()
+        }
         None => (
             StatusCode::NOT_FOUND,
             Json(json!({"message": "No such container"})),
@@ -205,7 +299,15 @@ async fn start_exec(mut request: Request) -> Response {
         .into_response()
 }
 
-async fn change(State(engine): Engine, request: Request) -> StatusCode {
+async fn change(
+    State(engine): Engine,
+    Query(query): Query<BTreeMap<String, String>>,
+    request: Request,
+) -> StatusCode {
+    if let Some(rest) = request.uri().path().strip_prefix("/containers/") {
+        let (id, action) = rest.split_once('/').unwrap_or((rest, ""));
+        engine.apply(id, action, &query);
+    }
     let change = format!("{} {}", request.method(), request.uri().path());
     // Without this the connection could close before the client has sent everything.
     let mut body = request.into_body().into_data_stream();

@@ -1,6 +1,7 @@
 //! Tests with several agents in one process.
 
 mod images;
+mod loops;
 mod nodes;
 mod rollouts;
 

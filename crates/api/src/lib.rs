@@ -27,3 +27,4 @@ pub use messages::*;
 pub use nodes::{JoinRequest, Joined, Labels, Node, NodeState, TokenReply, TokenRequest, host_of};
 pub use text::{counted, percent_encode};
 pub use volumes::*;
+pub use wharfie_core::plan::StepEvent;

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 use wharfie_core::crashes::CrashLoop;
 use wharfie_core::heal::Trouble;
+use wharfie_core::plan::StepEvent;
 use wharfie_core::rollout::Status;
 use wharfie_core::{Intent, Plan, Stack};
 
@@ -389,20 +390,6 @@ pub enum Message {
         /// Everything that went wrong.
         failures: Vec<Fault>,
     },
-}
-
-/// An event of a step.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "kebab-case")]
-pub enum StepEvent {
-    /// The step has started.
-    Started,
-    /// A line of output.
-    Note(String),
-    /// The step has succeeded.
-    Done,
-    /// The step has failed, with the reason.
-    Failed(String),
 }
 
 /// `POST /v1/stacks/{name}/plan`: what a [`Request`] would do.

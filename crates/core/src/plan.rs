@@ -3,10 +3,25 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Condition;
 
 use crate::reason::Reason;
+
+/// An event of a step.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum StepEvent {
+    /// The step has started.
+    Started,
+    /// A line of output.
+    Note(String),
+    /// The step has succeeded.
+    Done,
+    /// The step has failed, with the reason.
+    Failed(String),
+}
 
 /// Operations and notices for one command.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

@@ -31,7 +31,7 @@ pub(crate) struct KindRules {
     pub(crate) history: History,
     pub(crate) backup: Backup,
     pub(crate) owner: Owner,
-    pub(crate) conflict: Conflict,
+    pub(crate) conflict: OnConflict,
     pub(crate) cache: Cache,
     /// Set for kinds with a [`Cache::Snapshot`].
     pub(crate) reread: Option<Reread>,
@@ -74,7 +74,7 @@ pub(crate) enum Owner {
 
 /// What happens when a concurrent edit overwrites another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Conflict {
+pub(crate) enum OnConflict {
     /// Somebody's edit is lost, so the agent says so.
     Warn,
     /// Agents merge the versions, or decide again.

@@ -18,11 +18,11 @@ use wharfie_core::{Stack, ingress};
 
 use Backup::{All, Nothing, Only, Unlisted};
 use Cache::{Networks, Snapshot, Uncached, Whole};
-use Conflict::{Ignore, Warn};
 use History::{Configured, Versions};
+use OnConflict::{Ignore, Warn};
 use Owner::{Cluster, ClusterUntilJoin, Node, NodeIn};
 pub(crate) use kind::{
-    AnyObjects, Backup, Cache, Conflict, ObjectKind, Objects, Owner, Put, Wakes,
+    AnyObjects, Backup, Cache, ObjectKind, Objects, OnConflict, Owner, Put, Wakes,
 };
 use kind::{History, KindRules};
 pub(crate) use objects::{

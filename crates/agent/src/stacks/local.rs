@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use tracing::info;
-use wharfie_api::StepEvent;
 use wharfie_api::{Fault, Message};
 use wharfie_compose::model::Project;
 use wharfie_core::reconcile::{lifecycle, selection};
@@ -258,12 +257,7 @@ impl Progress for ProgressSender<'_> {
         let _ = self.tell.send(Message::Step {
             node: String::new(),
             step,
-            event: match event {
-                Event::Started => StepEvent::Started,
-                Event::Note(line) => StepEvent::Note(line),
-                Event::Done => StepEvent::Done,
-                Event::Failed(why) => StepEvent::Failed(why),
-            },
+            event,
         });
     }
 }

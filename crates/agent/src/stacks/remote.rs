@@ -19,7 +19,7 @@ use super::worker::StackState;
 use crate::context::cache::{self};
 use crate::context::with_replica;
 use crate::error::AgentError;
-use crate::kinds::{ASSIGNMENT, CONFIG, Cache, Conflict, SECRET, STACK, VOLUME, rules_of};
+use crate::kinds::{ASSIGNMENT, CONFIG, Cache, OnConflict, SECRET, STACK, VOLUME, rules_of};
 
 /// Follows the events of the cluster as long as the agent runs.
 pub(crate) async fn follow(
@@ -43,7 +43,7 @@ pub(crate) async fn follow(
             Ok(Event::Changed(keys)) => stacks.read_changed(keys),
             Ok(Event::Lost(lost)) => lost
                 .into_iter()
-                .filter(|lost| rules_of(&lost.key.kind).conflict == Conflict::Warn)
+                .filter(|lost| rules_of(&lost.key.kind).conflict == OnConflict::Warn)
                 .for_each(|lost| stacks.edit_overwritten(&cluster, &lost)),
             Ok(Event::Expelled) => {
                 if let Err(e) = stacks.leave_cluster(contact.was_away()).await {
@@ -111,7 +111,7 @@ impl StackManager {
         self.context.notify.repair_stacks();
     }
 
-    /// Reads objects that other nodes changed, and wakes whom they concern.
+    /// Reads objects that other nodes changed, and wakes the loops that they concern.
     fn read_changed(self: &Arc<Self>, keys: Vec<Key>) {
         // Any object may change where a job runs.
         self.context.notify.jobs.notify_one();

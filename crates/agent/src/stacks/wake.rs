@@ -85,12 +85,12 @@ impl StackManager {
         if changed.any(|key| network::may_conflict(&key.name, &known.networks)) {
             woken.insert(Wakes::AllPlacements);
         }
-        woken.into_iter().for_each(|whom| self.wake(whom));
+        woken.into_iter().for_each(|wakes| self.wake(wakes));
     }
 
-    fn wake(self: &Arc<Self>, whom: Wakes) {
+    fn wake(self: &Arc<Self>, wakes: Wakes) {
         let (cache, notify) = (&self.context.cache, &self.context.notify);
-        match whom {
+        match wakes {
             Wakes::Nobody => {}
             Wakes::Stack(name) => {
                 // In a task of its own, since a request may lock the stack for long.

@@ -44,7 +44,6 @@ use wharfie_client::failure::{Failure, Message};
 
 use places::Places;
 use report::Reporter;
-use wharfie_api::StepEvent;
 use wharfie_api::routes::{self, Route};
 
 pub(crate) use self::protect::near_miss;
@@ -269,7 +268,7 @@ impl Control {
             }
             Told::Step { node, step, event } => {
                 if let Some(reporter) = reporters.get(&node) {
-                    wharfie_host::Progress::event(reporter, step, host_event(event));
+                    wharfie_host::Progress::event(reporter, step, event);
                 }
             }
             Told::Noted { why } => warn(&format!(
@@ -690,15 +689,5 @@ fn add_others(seen: &mut Observed, all: Vec<Container>, project: &Project) {
             container.image_id.clone_from(&image.id);
         }
         seen.containers.push(container);
-    }
-}
-
-/// An event of a step on any node, as the display of progress takes it.
-fn host_event(event: StepEvent) -> wharfie_host::Event {
-    match event {
-        StepEvent::Started => wharfie_host::Event::Started,
-        StepEvent::Note(line) => wharfie_host::Event::Note(line),
-        StepEvent::Done => wharfie_host::Event::Done,
-        StepEvent::Failed(why) => wharfie_host::Event::Failed(why),
     }
 }

@@ -26,18 +26,7 @@ pub use containers::CreatedContainer;
 use containers::{Note, RecreateOptions};
 use step_slots::StepSlots;
 
-/// Progress of a step.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Event {
-    /// It has started.
-    Started,
-    /// A line of its output.
-    Note(String),
-    /// It is finished.
-    Done,
-    /// It has failed.
-    Failed(String),
-}
+pub use wharfie_core::plan::StepEvent as Event;
 
 /// Receives the progress of all steps.
 pub trait Progress: Send + Sync {

@@ -143,12 +143,10 @@ impl FakeEngine {
     }
 
     /// Does to a created container what a request asks for. One whose command is `false` exits as soon as it starts.
-    fn apply(&self, id: &str, action: &str, query: &BTreeMap<String, String>) {
+    fn apply(&self, name: &str, action: &str, query: &BTreeMap<String, String>) {
         let mut all = self.containers.lock().unwrap();
-        let Some(at) = all
-            .iter()
-            .position(|c| c["Id"] == id && id.starts_with(CREATED))
-        else {
+        let is_created = |c: &Value| c["Id"].as_str().is_some_and(|id| id.starts_with(CREATED));
+        let Some(at) = all.iter().position(|c| is_named(c, name) && is_created(c)) else {
             return;
         };
         let (container, exit_code) = (&mut all[at], if action == "start" { 1 } else { 0 });
@@ -176,7 +174,7 @@ impl FakeEngine {
                 "rename" => container["Names"] = json!([format!("/{}", query["name"])]),
                 _ => {}
             }
-            let actor = json!({"ID": id, "Attributes": attributes});
+            let actor = json!({"ID": container["Id"], "Attributes": attributes});
             let _ = self
                 .events
                 .send(json!({"Type": "container", "Action": event, "Actor": actor}));
@@ -185,6 +183,10 @@ impl FakeEngine {
             all.remove(at);
         }
     }
+}
+
+fn is_named(container: &Value, id_or_name: &str) -> bool {
+    container["Id"] == id_or_name || container["Names"][0] == format!("/{id_or_name}")
 }
 
 type Engine = State<Arc<FakeEngine>>;
@@ -228,7 +230,7 @@ async fn create(
 
 async fn inspect(State(engine): Engine, UrlPath(id): UrlPath<String>) -> Response {
     let list = engine.containers.lock().unwrap();
-    match list.iter().find(|c| c["Id"] == id) {
+    match list.iter().find(|c| is_named(c, &id)) {
         Some(c) => {
             let state = json!({"Status": c["State"], "Running": c["State"] == "running"});
             let config = json!({"Tty": false, "Labels": c["Labels"]});

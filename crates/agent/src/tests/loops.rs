@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use wharfie_api::{NodeState, Request, What};
 use wharfie_client::Client;
 use wharfie_compose::Project;
@@ -29,7 +29,8 @@ async fn up(node: &Member, command: &str, deploy: Value) {
         Client::new(node.socket.clone()),
         Request::new(What::Intent(Box::new(intent))),
     );
-    client.change_stack("shop", &request, drop).await.unwrap();
+    let done = timeout(60 * MINUTE, client.change_stack("shop", &request, drop));
+    done.await.expect("the rollout does not end").unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -166,6 +166,7 @@ fn browser_shows_every_page_to_everybody() {
     h1.ok("up -d");
     h1.ok("job run backup");
     h1.ok("secret create mail-password .env");
+    h1.ok("ambassador add line --port 18500 --to shop/web:80");
     h1.ok("user add ada --role operator --team web");
     h1.ok("token create ada");
     all.browser.open(&format!("{home}stack?stack=shop"));
@@ -189,6 +190,7 @@ fn browser_shows_every_page_to_everybody() {
         ("nodes", "nodes", "h3"),
         ("names", "names", "web.apps.example.org"),
         ("routes", "routes", "days"),
+        ("ambassadors", "routes?q=line", "18500/tcp"),
         ("jobs", "jobs", "succeeded"),
         ("secrets", "secrets", "mail-password"),
         ("volumes", "volumes", "shop_data"),

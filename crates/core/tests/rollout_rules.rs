@@ -371,6 +371,16 @@ fn a_container_that_the_update_stopped_is_no_failure_of_its_rollback() {
 }
 
 #[test]
+fn a_new_coordinator_waits_for_the_container_that_the_update_stopped() {
+    let mut world = undo_at_once(&[("old", None)]);
+    world.memory = Memory::default();
+    let mut seen = world.seen();
+    let first = seen.get_mut(&1).unwrap();
+    (first.running, first.exit_code) = (false, Some(143));
+    assert_eq!(world.decide_on(&seen).change, None);
+}
+
+#[test]
 fn a_restored_revision_that_fails_pauses_the_rollback() {
     let (stopped, crashed) = (("old", Some(143)), ("old", Some(1)));
     let paused = Phase::Paused("web/1: it exited with code 1".to_owned());

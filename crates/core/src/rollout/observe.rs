@@ -167,7 +167,8 @@ impl Memory {
     ) {
         self.mismatch = None;
         let key = (rollout.began, rollout.revision.clone());
-        if self.rollout != key {
+        let is_first_look = self.rollout != key;
+        if is_first_look {
             let away = std::mem::take(&mut self.away);
             *self = Self {
                 rollout: key,
@@ -200,18 +201,26 @@ impl Memory {
                 let trouble = task.trouble.iter().cloned();
                 self.trouble.extend(trouble.map(|t| (*number, t)));
             }
-            self.track_leftover(*number, task, rollout);
+            // A successor cannot know whether the containers of the current step are leftovers.
+            let may_be_old = is_outdated || (is_first_look && rollout.back.is_some());
+            self.track_leftover(*number, task, rollout, may_be_old);
         }
     }
 
-    fn track_leftover(&mut self, number: u32, task: &ObservedTask, rollout: &Rollout) {
+    fn track_leftover(
+        &mut self,
+        number: u32,
+        task: &ObservedTask,
+        rollout: &Rollout,
+        may_be_old: bool,
+    ) {
         let is_at_target = task.revision == rollout.revision;
         let state = if is_at_target && task.running {
             Leftover::Running
         } else {
             Leftover::Stopped
         };
-        if rollout.outdated_version(number).is_some() {
+        if may_be_old {
             // In a rollback, the container that was to replace the leftover may hide it.
             if is_at_target || rollout.back.is_some() {
                 self.leftovers.insert(number, state);

@@ -51,15 +51,17 @@ impl Ambassadors {
     /// Those that users added, by name.
     fn added(&self) -> BTreeMap<String, Ambassador> {
         let stored = self.context.cache.objects.of(&INGRESS);
-        let each = stored.iter().filter_map(|(name, value)| {
-            let name = name.strip_prefix(AMBASSADOR)?;
+        let from_first = stored.range(AMBASSADOR.to_owned()..);
+        let own =
+            from_first.map_while(|(name, value)| Some((name.strip_prefix(AMBASSADOR)?, value)));
+        let each = own.filter_map(|(name, value)| {
             Some((name.to_owned(), Ambassador::deserialize(value).ok()?))
         });
         each.collect()
     }
 
     /// Those of stacks too.
-    fn all(&self) -> BTreeMap<String, Ambassador> {
+    pub(crate) fn all(&self) -> BTreeMap<String, Ambassador> {
         let stacks = self.context.cache.extended_stacks();
         ambassador::all(stacks.values().map(|e| &*e.stack), &self.added())
     }
@@ -106,10 +108,11 @@ impl Ambassadors {
         new.into_iter().map(port_of).filter(is_new).collect()
     }
 
-    /// What the proxy has to forward. `services` has the addresses behind each target. The proxy reaches other nodes
+    /// What the proxy has to forward for `all`. `services` has the addresses behind each target. The proxy reaches other nodes
     /// through the agent's socket `relay`.
     pub(crate) fn forwards(
         &self,
+        all: &BTreeMap<String, Ambassador>,
         services: &BTreeMap<String, Vec<SocketAddr>>,
         relay: &Path,
     ) -> Vec<Forward> {
@@ -129,7 +132,6 @@ impl Ambassadors {
                 .map(|address| (*address).into())
                 .collect()
         };
-        let all = self.all();
         all.values()
             .map(|a| forward(a, |to| destinations(to, a.udp)))
             .collect()

@@ -6,37 +6,44 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::watch;
 use wharfie_cluster::{Error, Replica};
 
-use crate::kinds::{AnyObjects, KINDS, ObjectKind, Objects};
+use crate::kinds::{AnyObjects, KINDS, ObjectKind, Objects, Reread};
 
 /// The current snapshot of each kind that is declared with one.
 #[derive(Debug)]
-pub(crate) struct Snapshots {
-    by_kind: BTreeMap<&'static str, watch::Sender<AnyObjects>>,
-    /// Held while objects are read, so that an older state never replaces a newer one.
+pub(crate) struct Snapshots(BTreeMap<&'static str, Snapshot>);
+
+#[derive(Debug)]
+struct Snapshot {
+    objects: watch::Sender<AnyObjects>,
+    reread: Reread,
+    /// Held while the objects are read, so that an older state never replaces a newer one.
     reading: Mutex<()>,
 }
 
 impl Default for Snapshots {
     fn default() -> Self {
-        let cached = KINDS.iter().filter(|rules| rules.reread.is_some());
-        let unread = || watch::Sender::new(Arc::new(()) as AnyObjects);
-        Self {
-            by_kind: cached.map(|rules| (rules.name, unread())).collect(),
-            reading: Mutex::default(),
-        }
+        let cached = KINDS.iter().filter_map(|rules| {
+            let unread = Snapshot {
+                objects: watch::Sender::new(Arc::new(())),
+                reread: rules.reread?,
+                reading: Mutex::default(),
+            };
+            Some((rules.name, unread))
+        });
+        Self(cached.collect())
     }
 }
 
 impl Snapshots {
     /// The objects of a kind. Those that cannot be parsed are left out.
     pub(crate) fn of<T: Send + Sync + 'static>(&self, kind: &ObjectKind<T, true>) -> Objects<T> {
-        let objects = Arc::clone(&self.by_kind[kind.name].borrow());
+        let objects = Arc::clone(&self.0[kind.name].objects.borrow());
         objects.downcast().unwrap_or_default()
     }
 
     /// Tells when the objects of a kind change.
     pub(crate) fn changes<T>(&self, kind: &ObjectKind<T, true>) -> watch::Receiver<AnyObjects> {
-        self.by_kind[kind.name].subscribe()
+        self.0[kind.name].objects.subscribe()
     }
 
     /// Parses the kinds again whose names pass a test. A snapshot is replaced only if it differs.
@@ -45,15 +52,14 @@ impl Snapshots {
         replica: &Replica,
         wanted: impl Fn(&str) -> bool,
     ) -> Result<(), Error> {
-        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
-        for rules in KINDS.iter().filter(|rules| wanted(rules.name)) {
-            let Some(reread) = rules.reread else {
-                continue;
-            };
-            let current = &self.by_kind[rules.name];
-            let known = Arc::clone(&current.borrow());
-            if let Some(objects) = reread(replica, rules.name, &known)? {
-                current.send_replace(objects);
+        for (kind, snapshot) in self.0.iter().filter(|(kind, _)| wanted(kind)) {
+            let _reading = snapshot
+                .reading
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            let known = Arc::clone(&snapshot.objects.borrow());
+            if let Some(objects) = (snapshot.reread)(replica, kind, &known)? {
+                snapshot.objects.send_replace(objects);
             }
         }
         Ok(())

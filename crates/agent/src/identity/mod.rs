@@ -16,7 +16,6 @@ use tracing::warn;
 use wharfie_api::{Request, What};
 use wharfie_core::identity::{self, Claims, Grant, IDENTITY_LEVEL, Issuer};
 use wharfie_host::{Engine, FollowedFile, StoredFile};
-use wharfie_time::now_seconds;
 use zeroize::Zeroizing;
 
 use crate::context::{Context, now};
@@ -118,7 +117,7 @@ impl IdentityManager {
     /// Signs a token, and schedules its renewal.
     fn sign(&self, grant: &Grant, issuer: &Issuer) -> Result<Zeroizing<Vec<u8>>, String> {
         let id = format!("{:032x}", rand::random::<u128>());
-        let claims = grant.claims(issuer, id, now_seconds());
+        let claims = grant.claims(issuer, id, now() / 1_000);
         let token = self.key().and_then(|key| key.sign(&claims));
         let token = token.ok_or_else(|| {
             let container = &grant.container;
@@ -175,7 +174,7 @@ impl IdentityManager {
         let renewals = files.iter().map(|file| self.renew(engine, file, &issuer));
         for why in join_all(renewals).await.into_iter().filter_map(Result::err) {
             warn!("a token is not renewed: {why}");
-            self.renew_at(now_seconds() + RETRY_S);
+            self.renew_at(now() / 1_000 + RETRY_S);
         }
     }
 
@@ -190,7 +189,7 @@ impl IdentityManager {
             return Ok(());
         };
         let claims = self.key().and_then(|key| key.claims_of(&token));
-        let is_fresh = |claims: &Claims| !claims.is_due(issuer, now_seconds());
+        let is_fresh = |claims: &Claims| !claims.is_due(issuer, now() / 1_000);
         if let Some(claims) = claims.filter(is_fresh) {
             self.renew_at(claims.renewal());
             return Ok(());
@@ -213,7 +212,7 @@ impl IdentityManager {
             self.due.send_replace(None);
             if self.has_new_tokens.swap(false, Ordering::SeqCst) {
                 // One of them may still be on its way into a file.
-                self.renew_at(now_seconds() + RETRY_S);
+                self.renew_at(now() / 1_000 + RETRY_S);
             }
             if let Some(engine) = &engine {
                 self.renew_all(engine).await;

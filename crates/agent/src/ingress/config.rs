@@ -47,7 +47,8 @@ impl IngressManager {
         self.certificates.set_wanted(Wanted::of(&settings, &routes));
         let (certificates, challenges) = self.certificates.for_proxy().await;
         routes.splice(0..0, challenges);
-        let forwarded = self.networks.ambassadors.ports().into_iter();
+        let ambassadors = self.networks.ambassadors.all();
+        let forwarded = ambassadors.iter().map(|(name, a)| a.forwarded_port(name));
         let forwarded: Vec<Target> = forwarded.flat_map(|port| port.targets).collect();
         let of_routes = || routes.iter().flat_map(Route::all_targets);
         self.reach(of_routes());
@@ -68,10 +69,10 @@ impl IngressManager {
             .lookups
             .addresses(outside.collect(), super::lookups::resolve);
         services.extend(outside);
-        let forwards = self
-            .networks
-            .ambassadors
-            .forwards(&services, &self.relay_socket());
+        let forwards =
+            self.networks
+                .ambassadors
+                .forwards(&ambassadors, &services, &self.relay_socket());
         let stacks = self.context.cache.stacks();
         let mut stacks = stacks.values().map(|e| &e.stack);
         let mut config = Config {

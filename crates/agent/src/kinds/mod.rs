@@ -22,7 +22,7 @@ use History::{Configured, Versions};
 use OnConflict::{Ignore, Warn};
 use Owner::{Cluster, ClusterUntilJoin, Node, NodeIn};
 pub(crate) use kind::{
-    AnyObjects, Backup, Cache, ObjectKind, Objects, OnConflict, Owner, Put, Wakes,
+    AnyObjects, Backup, Cache, ObjectKind, Objects, OnConflict, Owner, Put, Reread, Wakes,
 };
 use kind::{History, KindRules};
 pub(crate) use objects::{

@@ -1,6 +1,7 @@
 //! Parses and formats sizes and durations in the syntax of Compose files.
 
 use crate::Invalid;
+
 /// Parses a size such as `512`, `10m`, `1.5gb` or `2GiB` into bytes; units are powers of 1024.
 ///
 /// # Errors

@@ -3,13 +3,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::model::{Model, any_project, images, project, running, service};
 use proptest::prelude::*;
 use wharfie_compose::model::{Condition, Dependency, Project};
 use wharfie_core::desired::task;
 use wharfie_core::heal::{self, End, EngineEvents, Policy, RepairTiming, TaskHistory, heal};
 use wharfie_core::reconcile::{UpOptions, lifecycle, up};
 use wharfie_core::{Health, Observed, Operation, Stack, State};
+
+use crate::model::{Model, any_project, images, project, running, service};
 
 fn stack(project: &Project) -> Stack {
     Stack::after_up(None, project, &UpOptions::default(), &Observed::default()).unwrap()

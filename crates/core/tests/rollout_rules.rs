@@ -2,13 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::rollout_model::{
-    Behaviour, SECOND, TestCluster, config, ratio, revision, seconds, stack,
-};
 use wharfie_compose::model::UpdateConfig;
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignment;
 use wharfie_core::rollout::{Memory, Phase, Refused, pause, resume, status, undo};
+
+use crate::rollout_model::{
+    Behaviour, SECOND, TestCluster, config, ratio, revision, seconds, stack,
+};
 
 /// Four tasks run `web:1`, and `web:2` is deployed.
 fn world(update: &UpdateConfig, back: Option<&UpdateConfig>) -> (TestCluster, Stack, Stack) {

@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
+
 use wharfie_time::{Backoff, millis};
 
 /// How long a task gets no requests after it refused a connection, in milliseconds. It doubles with each failure.

@@ -1,4 +1,4 @@
-//! Requests of users, which any node accepts (`stacks::request` and `stacks::maintenance` of the agent).
+//! Requests of users, which any node accepts (`stacks::carry_out` and `stacks::maintenance` of the agent).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -215,6 +215,27 @@ fn modules_of_core_use_only_those_below_them() {
     assert_layered(&order, &uses_of_modules("core"));
 }
 
+/// The lines of the files in a directory that contain a text.
+fn lines_with(dir: &Path, text: &str) -> Vec<String> {
+    let of_file = |path: PathBuf| {
+        if path.is_dir() {
+            return lines_with(&path, text);
+        }
+        let content = fs::read_to_string(path).unwrap();
+        let lines = content.lines().filter(|line| line.contains(text));
+        lines.map(str::to_owned).collect()
+    };
+    entries(dir).flat_map(of_file).collect()
+}
+
+#[test]
+fn core_does_not_read_the_clock() {
+    let mut uses = lines_with(&crates().join("core/src"), "wharfie_time::");
+    assert!(!uses.is_empty());
+    uses.retain(|line| line.contains("now") || line.contains("since_epoch"));
+    assert_eq!(uses, [""; 0]);
+}
+
 #[test]
 fn every_form_of_an_import_is_noticed() {
     let file = "use crate::{a::{x, y}, b};\nuse super::super::c::z;\nuse super::own;\n// crate::comment\nfn f() { crate::d::g() }";

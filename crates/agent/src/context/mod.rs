@@ -58,7 +58,7 @@ pub(crate) type Puts = Vec<Put>;
 /// A service: its stack and its name.
 pub(crate) type ServiceName = (String, String);
 
-/// State that all parts of the agent share. The state of a feature is in its own module.
+/// State that all parts of the agent share. What a feature observes or remembers is in its own module.
 pub(crate) struct Context {
     /// The replicated store. It also has values that are local to this node.
     pub(crate) replica: Arc<Replica>,

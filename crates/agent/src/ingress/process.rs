@@ -8,8 +8,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use tracing::info;
-use wharfie_edge::forward::Destination;
-use wharfie_edge::forward::Port;
+use wharfie_edge::forward::{Destination, Port};
 use wharfie_proxy::Config;
 use wharfie_proxy::control::{self, Reply, Request};
 

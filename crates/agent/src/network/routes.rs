@@ -22,17 +22,16 @@ use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
 use wharfie_host::sweep::{CleanupScope, sweep};
 
-use super::resolvers::{container_resolvers, dns_listen_addresses};
-use crate::json::Json;
-
 use super::firewall::compile_firewalls;
 use super::firewall_log::is_selected;
 use super::probes::{ProbeOutcome, ProbeRequest};
+use super::resolvers::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::Serve;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response, stream_lines};
+use crate::json::Json;
 use crate::network::NetworkManager;
 use crate::nodes::proxy::forward_request;
 

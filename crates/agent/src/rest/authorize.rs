@@ -23,7 +23,6 @@ use wharfie_docker::replaces_image as replaces;
 
 use super::Rest;
 use super::gate::Call;
-
 use crate::error::AgentError;
 use crate::handler::error_response;
 

@@ -41,7 +41,6 @@ use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 
 use crate::context::Context;
 use crate::context::cache::{self};
-
 use crate::error::AgentError;
 use crate::handler::Serve;
 use crate::images::ImageManager;

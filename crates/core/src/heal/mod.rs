@@ -12,6 +12,8 @@ pub use history::{End, EngineEvents, Record, RepairTiming, TaskHistory};
 pub use policy::Policy;
 use wharfie_compose::model::Condition;
 
+pub use wharfie_time::Millis;
+
 use crate::desired::{Stack, service_of, task};
 use crate::names;
 use crate::observed::{Container, Health, Observed, State};
@@ -22,7 +24,6 @@ use crate::refusal::Refusal;
 pub use crate::repair::{Healing, Trouble};
 use crate::share::LocalTasks;
 use crate::up_options::UpOptions;
-pub use wharfie_time::Millis;
 
 /// Reason for a task that was not on this node before.
 const NEW: &str = "it is new on this node";

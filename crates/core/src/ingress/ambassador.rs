@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::Invalid;
-
 use wharfie_compose::model::Project;
 
 use super::forwarded::{ForwardedPort, MAX_WEIGHT, read_target};

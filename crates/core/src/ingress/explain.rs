@@ -1,6 +1,7 @@
 //! Says which route serves a URL, and why others do not.
 
 use std::net::Ipv4Addr;
+
 use wharfie_compose::Invalid;
 
 use super::rule::{Headers, RequestView, Rule};

@@ -1,9 +1,10 @@
 //! Reads rules in Traefik's syntax, such as ``Host(`shop.example.org`) && PathPrefix(`/cart`)``, of its versions 2 and 3.
 
+use wharfie_compose::Invalid;
+
 use super::definition::range;
 use super::pattern::Pattern;
 use super::rule::{Rule, encode_path};
-use wharfie_compose::Invalid;
 
 /// Nesting of brackets and negations.
 const MAX_DEPTH: usize = 32;

@@ -1,7 +1,8 @@
 //! Ports of all nodes whose connections lead to a service or a server, whatever their protocol.
 
-use super::{Protocol, Target};
 use wharfie_compose::Invalid;
+
+use super::{Protocol, Target};
 
 /// Largest weight of a target.
 pub(super) const MAX_WEIGHT: u32 = 100;

@@ -19,7 +19,6 @@ use serde_json::Value;
 use wharfie_compose::job;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
-
 use wharfie_time::Millis;
 
 use crate::desired::{Stack, service_of};

@@ -1,7 +1,8 @@
 //! Constraints on nodes (`deploy.placement.constraints`, `platform`), interpreted as Swarm does.
 
-use super::Node;
 use wharfie_compose::Invalid;
+
+use super::Node;
 
 /// Node attribute that a constraint or preference refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]

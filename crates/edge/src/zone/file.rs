@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::fmt::Write as _;
+
 use wharfie_core::Invalid;
 
 use super::name::Name;

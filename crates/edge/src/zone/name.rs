@@ -3,6 +3,7 @@
 
 use std::borrow::Borrow;
 use std::fmt;
+
 use wharfie_core::Invalid;
 
 /// Maximum size of a name in wire format (RFC 1035 section 2.3.4).

@@ -2,6 +2,7 @@
 //! treatment of paths that end with `/.`.
 
 use wharfie_core::Conflict;
+
 /// The destination of a copy, and what exists there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Destination {

@@ -13,8 +13,8 @@ use crate::context::Context;
 use crate::hosts::facts::Member;
 use crate::hosts::health::Expected;
 use crate::hosts::{Cluster, Destination, Host, Program, Programs, Shell, checks, each};
+use crate::output;
 use crate::output::progress::Progress;
-use crate::output::{self};
 
 /// Time for which an upgraded node must be well before the next one follows.
 const STABLE_AFTER: Duration = Duration::from_secs(5);

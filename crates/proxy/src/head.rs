@@ -10,7 +10,7 @@ use crate::fields::{Fields, Kind, words};
 /// Longest head of a response, in bytes. That of requests is a setting.
 pub(crate) const MAX_HEAD_BYTES: usize = 64 << 10;
 /// Most fields in a head.
-const MAX_FIELDS: usize = 128;
+pub(crate) const MAX_FIELDS: usize = 128;
 
 /// Why a request is refused, with the status for the client.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -10,7 +10,7 @@ use crate::body::{Http1Sink, Patience, relay};
 use crate::config::Config;
 use crate::exchange::{self, Peer};
 use crate::fields::{Kind, words};
-use crate::head::{Length, RequestHead};
+use crate::head::{Length, MAX_FIELDS, MAX_HEAD_BYTES, RequestHead};
 use crate::reader::{Http1Body, Reader};
 use crate::state::State;
 
@@ -79,6 +79,12 @@ pub fn check(bytes: &[u8]) {
     };
     // HTTP/1.0 has requests without a host. For HTTP/1.1 the field is empty then, which the proxy does not accept itself.
     if first.head.authority.is_empty() {
+        return;
+    }
+    // The fields that the proxy adds may take a head past its own limits. Tasks have theirs.
+    let head = memchr::memmem::find(&first.written, b"\r\n\r\n").unwrap_or(0);
+    let fields = memchr::memchr_iter(b'\n', &first.written[..head]).count();
+    if fields > MAX_FIELDS || head + 4 > MAX_HEAD_BYTES {
         return;
     }
     let text = String::from_utf8_lossy(&first.written);
@@ -161,6 +167,25 @@ mod tests {
         fn tasks_read_requests_as_the_proxy_does(request in request()) {
             check(&request);
         }
+    }
+
+    #[test]
+    fn a_request_at_the_limit_of_fields_is_passed_on_with_all_of_them() {
+        let fields = "X-A: 1\r\n".repeat(MAX_FIELDS - 1);
+        let request = format!("GET / HTTP/1.1\r\nHost: a.org\r\n{fields}\r\n");
+        check(request.as_bytes());
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .build();
+        let message = runtime
+            .unwrap()
+            .block_on(forward(request.as_bytes()))
+            .unwrap();
+        assert!(
+            String::from_utf8(message.written)
+                .unwrap()
+                .contains(&fields)
+        );
     }
 
     #[test]

@@ -185,7 +185,7 @@ fn crates_use_only_those_below_them_in_the_architecture() {
             .split("\n[")
             .find(|s| s.starts_with("dependencies]"));
         let own = section
-            .unwrap()
+            .unwrap_or_default()
             .lines()
             .filter_map(|l| l.strip_prefix("wharfie-"));
         uses.insert(stem(&dir), own.map(|l| first_name(l).to_owned()).collect());

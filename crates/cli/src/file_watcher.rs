@@ -19,7 +19,7 @@ const MAX_BATCH_TIME: Duration = Duration::from_secs(3);
 /// Watches files and directories.
 pub(crate) struct FileWatcher {
     /// Dropping it stops the watching.
-    _watcher: RecommendedWatcher,
+    watcher: RecommendedWatcher,
     events: mpsc::UnboundedReceiver<notify::Result<notify::Event>>,
     roots: Vec<PathBuf>,
 }
@@ -45,7 +45,7 @@ impl FileWatcher {
             }
         }
         Ok(Self {
-            _watcher: watcher,
+            watcher,
             events,
             roots,
         })
@@ -77,7 +77,7 @@ impl FileWatcher {
     }
 
     fn add_event(
-        &self,
+        &mut self,
         event: notify::Result<notify::Event>,
         batch: &mut BTreeSet<PathBuf>,
     ) -> Result<(), Failure> {
@@ -98,6 +98,7 @@ impl FileWatcher {
                     event.kind,
                     EventKind::Create(_) | EventKind::Modify(notify::event::ModifyKind::Name(_))
                 ) {
+                    self.watch_new_directory(path)?;
                     collect_files(path, batch);
                 }
             } else {
@@ -105,6 +106,19 @@ impl FileWatcher {
             }
         }
         Ok(())
+    }
+
+    /// `notify` reports a new directory before it watches it. A file that is created after the directory was listed,
+    /// and before that, would never be noticed.
+    fn watch_new_directory(&mut self, path: &Path) -> Result<(), Failure> {
+        if !self.roots.iter().any(|root| path.starts_with(root)) {
+            return Ok(());
+        }
+        match self.watcher.watch(path, RecursiveMode::Recursive) {
+            Err(e) if matches!(e.kind, notify::ErrorKind::MaxFilesWatch) => Err(failed(&e)),
+            // It may be gone already.
+            _ => Ok(()),
+        }
     }
 }
 
@@ -133,6 +147,23 @@ fn failed(error: &notify::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_new_directory_is_watched_before_it_is_listed() {
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().canonicalize().unwrap();
+        let mut watcher = FileWatcher::new(vec![root.clone()]).unwrap();
+        // The library has reported the directory, and does not watch it yet.
+        watcher.watcher.unwatch(&root).unwrap();
+        std::fs::create_dir(root.join("new")).unwrap();
+        let created = notify::Event::new(EventKind::Create(notify::event::CreateKind::Folder));
+        let created = Ok(created.add_path(root.join("new")));
+        watcher.add_event(created, &mut BTreeSet::new()).unwrap();
+        std::fs::write(root.join("new/page"), "").unwrap();
+        let batch = tokio::time::timeout(Duration::from_secs(60), watcher.next_batch());
+        let batch = batch.await.expect("the file is not noticed").unwrap();
+        assert_eq!(batch, [root.join("new/page")].into());
+    }
 
     #[tokio::test]
     async fn changes_come_in_batches() {

@@ -125,6 +125,32 @@ def undo(shop: Shop) -> None:
 
 
 @step
+def undo_during_a_rollout(shop: Shop) -> None:
+    """The operator changes their mind after the first replica."""
+    h1, h2, _ = shop.hosts()
+    old = shop.ids("web")
+    image = "    image: shop/web\n"
+    labelled = image + "    labels: {undone: test}\n"
+    shop.edit("compose.yaml", image, labelled)
+    shop.edit("compose.yaml", "failure_action: rollback", "failure_action: rollback, delay: 1h")
+
+    def first_is_replaced() -> None:
+        expect(len(old - shop.ids("web")) == 1, "the rollout has not replaced one replica")
+
+    with shop.untouched("db", "cache"), ThreadPoolExecutor() as pool:
+        deployed = pool.submit(h1.wharfie, "up", "-d", "web", code=None)
+        eventually(first_is_replaced)
+        output = h2.wharfie("undo")
+        expect("was restored" in output, f"`undo` does not report its end:\n{output}")
+        deployed.result()
+    for host in shop.hosts():
+        left = host.run("docker", "ps", "--quiet", "--filter", "label=undone")
+        expect(not left.strip(), f"a replica of the undone revision runs on {host.name}")
+    shop.edit("compose.yaml", ", delay: 1h", "")
+    shop.edit("compose.yaml", labelled, image)
+
+
+@step
 def bad_deploy(shop: Shop) -> None:
     """Another node builds a version that crashes at its start."""
     h2 = shop.lab.hosts["h2"]

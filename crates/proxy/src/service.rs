@@ -56,7 +56,7 @@ impl Drop for Open {
 /// Milliseconds since the first call.
 fn uptime_ms() -> u64 {
     static START: std::sync::OnceLock<Instant> = std::sync::OnceLock::new();
-    u64::try_from(START.get_or_init(Instant::now).elapsed().as_millis()).unwrap_or(u64::MAX)
+    millis(START.get_or_init(Instant::now).elapsed()).unsigned_abs()
 }
 
 impl Backend {

@@ -104,7 +104,8 @@ impl Ambassadors {
     }
 
     fn new_ports<'a>(&self, new: impl IntoIterator<Item = &'a Ambassador>) -> Vec<Port> {
-        let is_new = |new: &Port| self.all().values().all(|a| port_of(a) != *new);
+        let all = self.all();
+        let is_new = |new: &Port| all.values().all(|a| port_of(a) != *new);
         new.into_iter().map(port_of).filter(is_new).collect()
     }
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
-use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use serde_json::Value;
@@ -18,9 +17,6 @@ use super::Context;
 use super::audit::AuditLog;
 use crate::error::AgentError;
 use crate::kinds::{ACCESS, STACK};
-
-/// Longest wait until a change is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Users, owners and the audit trail.
 pub(crate) struct Access {
@@ -131,8 +127,7 @@ impl Context {
         drop(writing);
         // Routes depend on the owners of their stacks.
         self.notify.ingress.notify_one();
-        let (up, _) = self.nodes.count_up();
-        let confirmed = self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        let confirmed = self.nodes.replicate_to_all(records).await;
         let others = self.nodes.remaining().into_iter().filter(|node| !node.me);
         let unconfirmed = others.filter(|node| !confirmed.contains(&node.id));
         Ok(Revoked {

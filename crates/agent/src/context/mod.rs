@@ -18,7 +18,6 @@ mod volumes;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::time::Duration;
 
 use tokio::sync::watch;
 use wharfie_api::Fault;
@@ -48,9 +47,6 @@ pub(crate) use notify::{
 
 /// Size of the write that tests whether the disk is full.
 const DISK_PROBE_BYTES: usize = 256 << 10;
-
-/// Longest wait until a change is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Objects to write in one transaction.
 pub(crate) type Puts = Vec<Put>;
@@ -224,18 +220,27 @@ impl Context {
         .await
     }
 
+    /// Writes objects that the cache has, and updates it. Returns their records.
+    pub(crate) async fn put_cached(
+        &self,
+        puts: Puts,
+        note: &'static str,
+    ) -> Result<Vec<Record>, AgentError> {
+        let records = self.put_all(puts, note).await?;
+        if !records.is_empty() {
+            self.reread()?;
+        }
+        Ok(records)
+    }
+
     /// Writes an object that the cache has, and waits for a moment until the other nodes have it too.
     pub(crate) async fn put_everywhere(
         &self,
         put: Put,
         note: &'static str,
     ) -> Result<(), AgentError> {
-        let records = self.put_all(vec![put], note).await?;
-        if !records.is_empty() {
-            self.reread()?;
-        }
-        let (up, _) = self.nodes.count_up();
-        self.nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        let records = self.put_cached(vec![put], note).await?;
+        self.nodes.replicate_to_all(records).await;
         Ok(())
     }
 

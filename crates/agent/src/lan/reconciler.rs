@@ -232,7 +232,7 @@ impl LanManager {
         if repair {
             puts.extend(self.release_orphaned_addresses());
         }
-        match self.networks.put_networks(puts, "address").await {
+        match self.context.put_cached(puts, "address").await {
             Ok(records) => self.context.nodes.send_records(records),
             Err(e) => faults.push(e.text().to_owned()),
         }

@@ -73,7 +73,7 @@ impl LanManager {
         }
         let mut puts = vec![DIRECTOR.put(SETTINGS, &request.director)];
         puts.extend(records.iter().map(|(name, set)| RECORD.put(name, set)));
-        let records = self.networks.put_networks(puts, "director init").await?;
+        let records = self.context.put_cached(puts, "director init").await?;
         self.context.nodes.send_records(records);
         // The coordinators allocate addresses for the stacks that are already running.
         self.context.notify.repair_stacks();
@@ -175,7 +175,7 @@ impl LanManager {
         if objects.settings.is_some() {
             puts.push(DIRECTOR.delete(SETTINGS));
         }
-        let records = self.networks.put_networks(puts, "director release").await?;
+        let records = self.context.put_cached(puts, "director release").await?;
         self.context.nodes.send_records(records);
         Ok(objects.addresses.len())
     }

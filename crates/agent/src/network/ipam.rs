@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::LocalTasks;
 use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
@@ -15,7 +14,7 @@ use wharfie_host::translate::NetworkAssignment;
 use super::firewalled_start::firewalled_services;
 use super::resolver;
 use super::state::node_container;
-use crate::context::{NetworkObjects, Puts, addressed, now};
+use crate::context::{NetworkObjects, addressed, now};
 use crate::error::AgentError;
 use crate::kinds::SLICE;
 use crate::network::NetworkManager;
@@ -135,19 +134,6 @@ impl NetworkManager {
         project
     }
 
-    /// Writes objects of networks, and returns their records.
-    pub(crate) async fn put_networks(
-        &self,
-        puts: Puts,
-        note: &'static str,
-    ) -> Result<Vec<Record>, AgentError> {
-        let records = self.context.put_all(puts, note).await?;
-        if !records.is_empty() {
-            self.context.reread()?;
-        }
-        Ok(records)
-    }
-
     /// Claims a slice of a network if this node has no free address there.
     pub(super) async fn ensure_slice(
         &self,
@@ -175,7 +161,7 @@ impl NetworkManager {
             since: now(),
         };
         let put = SLICE.put(slice_name(name, index), &slice);
-        let records = self.put_networks(vec![put], "claim").await?;
+        let records = self.context.put_cached(vec![put], "claim").await?;
         self.context.nodes.send_records(records);
         Ok(())
     }

@@ -78,7 +78,7 @@ impl NetworkManager {
             return true;
         };
         let name = &stack.project.name;
-        match self.put_networks(networks, "schedule").await {
+        match self.context.put_cached(networks, "schedule").await {
             Ok(records) => {
                 info!(
                     stack = name,

@@ -57,7 +57,11 @@ impl NetworkManager {
                 };
                 SLICE.put(slice_name(name, *index), &slice)
             });
-            match self.put_networks(claims.collect(), "claim again").await {
+            match self
+                .context
+                .put_cached(claims.collect(), "claim again")
+                .await
+            {
                 Ok(records) => self.context.nodes.send_records(records),
                 Err(e) => failed.push(e.text().to_owned()),
             }
@@ -130,7 +134,7 @@ impl NetworkManager {
             let stale = stale.into_iter().filter(is_old);
             puts.extend(stale.map(|index| SLICE.delete(slice_name(name, index))));
         }
-        match self.put_networks(puts, "tidy").await {
+        match self.context.put_cached(puts, "tidy").await {
             Ok(records) => self.context.nodes.send_records(records),
             Err(e) => warn!("{}", e.text()),
         }

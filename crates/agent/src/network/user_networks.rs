@@ -40,7 +40,7 @@ impl NetworkManager {
         );
         let allocated = allocated.map_err(|refusal| AgentError::failed(refusal.to_string()))?;
         let put = NETWORK.put(&name, &allocated);
-        let records = self.put_networks(vec![put], "network create").await?;
+        let records = self.context.put_cached(vec![put], "network create").await?;
         self.context.nodes.send_records(records);
         let created = self.network_infos().into_iter().find(|n| n.name == name);
         created.ok_or_else(|| {
@@ -99,7 +99,7 @@ impl NetworkManager {
         puts.extend(slices.map(|(i, _)| SLICE.delete(slice_name(name, *i))));
         let vips = objects.vips.keys().filter(|k| k.network == name);
         puts.extend(vips.map(|key| VIP.delete(vip_name(key))));
-        let records = self.put_networks(puts, "network rm").await?;
+        let records = self.context.put_cached(puts, "network rm").await?;
         self.context.nodes.send_records(records);
         self.context.notify.planes();
         Ok(())

@@ -23,6 +23,8 @@ use crate::error::AgentError;
 
 /// Buffer size of a connection within this process, in bytes.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
+/// Longest wait until a change is on the disks of all nodes that are up.
+pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Connection to the other nodes. Tests have their own implementation.
 pub(crate) trait Peers: Send + Sync + 'static {
@@ -298,6 +300,15 @@ impl Nodes {
         patience: Duration,
     ) -> BoxFuture<'static, BTreeSet<String>> {
         self.peers.replicate(records, wanted, patience)
+    }
+
+    /// The same, until all nodes that are up have them, or [`REPLICATION_TIMEOUT`] is over.
+    pub(crate) fn replicate_to_all(
+        &self,
+        records: Vec<Record>,
+    ) -> BoxFuture<'static, BTreeSet<String>> {
+        let (up, _) = self.count_up();
+        self.replicate(records, up, REPLICATION_TIMEOUT)
     }
 
     /// Offers a service to all nodes. `prepare` is called for each connection.

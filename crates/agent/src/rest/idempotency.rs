@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::http::response::Parts;
@@ -37,8 +36,6 @@ const MAX_KEYS: usize = 10_000;
 const MAX_ANSWER_BYTES: usize = 8 << 20;
 /// Estimate of the memory of an answer without its body.
 const HEAD_BYTES: usize = 512;
-/// Longest wait until a key is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Answers to requests with a key.
 #[derive(Default)]
@@ -182,11 +179,7 @@ impl Rest {
         let records = context.put_all(puts, "request").await?;
         *count += 1;
         drop(kept);
-        let (up, _) = context.nodes.count_up();
-        context
-            .nodes
-            .replicate(records, up, REPLICATION_TIMEOUT)
-            .await;
+        context.nodes.replicate_to_all(records).await;
         Ok(None)
     }
 }

@@ -1,7 +1,6 @@
 //! Secrets and configs that are objects of their own: created, changed, listed, rolled back and removed.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -17,9 +16,6 @@ use super::SecretManager;
 use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::{SecretObject, of_secrets};
-
-/// Longest wait until a change is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads an object from its record. `None` if it was removed.
 pub(super) fn read_object(record: Record) -> Option<SecretObject> {
@@ -52,9 +48,7 @@ impl SecretManager {
         })
         .await?;
         self.notify_changed();
-        let (up, _) = self.context.nodes.count_up();
-        let nodes = &self.context.nodes;
-        nodes.replicate(records, up, REPLICATION_TIMEOUT).await;
+        self.context.nodes.replicate_to_all(records).await;
         Ok(())
     }
 

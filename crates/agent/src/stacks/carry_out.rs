@@ -217,7 +217,7 @@ impl StackManager {
         let word = note.unwrap_or(decided.intent.word());
         // Containers refer to networks, so the networks are written before the plan is made.
         let puts = std::mem::take(&mut decided.networks);
-        let networks = self.networks.put_networks(puts, word).await.map_err(one)?;
+        let networks = self.context.put_cached(puts, word).await.map_err(one)?;
         let before = state.controller.stack.clone();
         let planned = self.plan_decision(&mut decided, before.as_deref()).await?;
         let local_project = planned.as_ref().and_then(|(p, _)| p.project.clone());
@@ -321,7 +321,7 @@ impl StackManager {
         if matches!(intent, Intent::Down { .. }) && state.controller.stack.is_none() {
             let mut gone = self.networks.release_networks(name);
             gone.extend(self.lan.release_stack_addresses(name));
-            let gone = self.networks.put_networks(gone, accepted.word).await?;
+            let gone = self.context.put_cached(gone, accepted.word).await?;
             self.context.nodes.send_records(gone);
             self.secrets.release_files(name).await?;
         }

@@ -136,7 +136,7 @@ impl StackManager {
         if !addresses.is_empty() && may_take().await {
             puts.extend(addresses);
         }
-        match self.networks.put_networks(puts, "mend").await {
+        match self.context.put_cached(puts, "mend").await {
             Ok(records) => {
                 if shared {
                     self.context.notify.repair_stacks();

@@ -19,9 +19,8 @@ use super::{StackManager, UNFINISHED};
 use crate::context::{Puts, with_replica};
 use crate::error::AgentError;
 use crate::kinds::{STACK, VOLUME, VolumePlace};
+use crate::nodes::REPLICATION_TIMEOUT;
 
-/// Longest wait until a change is on the disks of all nodes that are up.
-const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The same if the user requests a number of nodes (`--replicated`).
 const REQUESTED_REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 

@@ -16,8 +16,9 @@ const CONFINED: &str = "attach build cap_drop cgroup command configs container_n
     pre_start pre_stop profiles pull_policy read_only restart scale secrets security_opt shm_size stdin_open \
     stop_grace_period stop_signal sysctls tmpfs tty ulimits user volumes volumes_from working_dir";
 /// Keys of `x-wharfie` that make an agent run, read or connect to nothing on its host.
-const CONFINED_SETTINGS: &str = "address address-per affinity before-rollout firewall heal identity ingress job-labels \
-    move-after names on-secret-change owner pod schedule singleton volumes wait-for when-isolated";
+const CONFINED_SETTINGS: &str = "address address-per affinity after-snapshot before-rollout before-snapshot every failover \
+    firewall freeze heal identity ingress job-labels max-loss move-after names on-secret-change owner pod rate schedule \
+    singleton snapshots standby volumes wait-for when-isolated";
 /// Longest name: that of a file.
 const MAX_NAME_BYTES: usize = 255;
 /// Log drivers that write only to the Engine's own directory.
@@ -61,6 +62,7 @@ pub fn findings(project: &Project, has_secret: impl Fn(&str, &str) -> bool) -> V
     for (key, volume) in &project.volumes {
         let path = format!("volumes.{key}");
         found.resource(&path, &volume.name, volume.external, &volume.labels);
+        found.settings(&format!("{path}.x-wharfie"), &volume.extensions);
         if !matches!(volume.driver.as_str(), "" | "local") || !volume.driver_opts.is_empty() {
             found.host(format!("{path}.driver_opts"), "can mount files of the host");
         }

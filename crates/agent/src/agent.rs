@@ -11,6 +11,7 @@ use wharfie_settings::{Settings, Start};
 
 use crate::access::AccessManager;
 use crate::context::Context;
+use crate::data::DataManager;
 use crate::dockermod::DockermodListener;
 use crate::error::AgentError;
 use crate::images::ImageManager;
@@ -37,6 +38,7 @@ pub(crate) struct Agent {
     pub(crate) stacks: Arc<StackManager>,
     pub(crate) jobs: Arc<JobManager>,
     pub(crate) volumes: Arc<VolumeManager>,
+    pub(crate) data: Arc<DataManager>,
     pub(crate) metrics: Arc<MetricsManager>,
     pub(crate) access: Arc<AccessManager>,
     pub(crate) rest: Arc<Rest>,

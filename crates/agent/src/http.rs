@@ -50,6 +50,7 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(crate::metrics::routes(&agent.metrics))
         .merge(templates::routes(&agent.context))
         .merge(volumes::routes(&agent.volumes))
+        .merge(crate::data::routes(&agent.data))
         .merge(network::api(&agent.networks))
         .merge(zone::api(&agent.zone))
         .merge(lan::api(&agent.lan))

@@ -9,6 +9,8 @@ mod ambassadors;
 mod boot;
 mod context;
 mod dashboard;
+mod data;
+mod data_status;
 mod detached;
 mod docker;
 mod dockermod;
@@ -65,6 +67,7 @@ use wharfie_settings::{Settings, Start};
 use crate::access::AccessManager;
 use crate::agent::Agent;
 use crate::context::Context;
+use crate::data::DataManager;
 use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
 use crate::error::AgentError;
@@ -123,12 +126,14 @@ impl Agent {
         );
         let parts = (Arc::clone(&networks), Arc::clone(&images));
         let stacks = StackManager::start(Arc::clone(&lan), parts, Arc::clone(&secrets))?;
+        let data = DataManager::open(&stacks)?;
         let jobs = JobManager::open(Arc::clone(&stacks))?;
         let agent = Arc::new(Self {
             start,
             metrics: MetricsManager::new(&stacks, &jobs, &zone, &ingress),
             jobs,
-            volumes: VolumeManager::new(Arc::clone(&stacks)),
+            volumes: VolumeManager::new(Arc::clone(&stacks), Arc::clone(&data)),
+            data: Arc::clone(&data),
             context: Arc::clone(&context),
             networks: Arc::clone(&networks),
             zone: Arc::clone(&zone),
@@ -159,6 +164,11 @@ impl Agent {
             observe::follow_engine(Arc::clone(&stacks)),
         );
         loops.spawn("jobs", Arc::clone(&agent.jobs).run());
+        loops.spawn("copies of volumes", Arc::clone(&data).run());
+        loops.spawn(
+            "drained volumes",
+            volumes::follow_drains(Arc::clone(&agent.volumes)),
+        );
         loops.spawn("kept logs", Arc::clone(&stacks).prune_kept_logs());
         loops.spawn("kept images", images::keep_images(images));
         loops.spawn("identity tokens", Arc::clone(&secrets.identity).run());
@@ -190,6 +200,7 @@ impl Agent {
             zone,
             lan,
             stacks,
+            data: data.reports.subscribe(),
             ended_runs: agent.jobs.ended_runs.subscribe(),
         };
         loops.spawn("the node's report", observer.run(report));
@@ -326,7 +337,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     listeners.abort();
     let drained = async {
         context.close();
-        lan::extend_for_shutdown(&agent.lan).await;
+        tokio::join!(lan::extend_for_shutdown(&agent.lan), agent.data.hold_all());
         tokio::join!(observe::leave(&context), metrics::flush_traces(&context));
         let served = async {
             if !served.is_finished() {

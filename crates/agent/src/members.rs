@@ -143,9 +143,28 @@ async fn label(
     answer(label.await)
 }
 
+/// A primary that is removed while it runs would go on writing beside the standby that takes over.
+fn check_is_no_primary(agent: &Agent, name: &str) -> Result<(), AgentError> {
+    let (node, terms) = (agent.context.nodes.find(name)?, agent.context.cache.terms());
+    let own = terms.0.values().find(|term| term.node == node.id);
+    match own.filter(|_| node.me || node.may_answer()) {
+        Some(term) => Err(AgentError::failed(format!(
+            "node {} is the primary of {}",
+            node.name,
+            term.members.join(" and ")
+        ))
+        .help(format!(
+            "move that to a standby first, with `wharfie node drain {}` or `wharfie volume move`",
+            node.name
+        ))),
+        None => Ok(()),
+    }
+}
+
 async fn remove(State(agent): State<Arc<Agent>>, Path(name): Path<String>) -> Response {
     let remove = async {
         let (cluster, node) = (cluster(&agent)?, node(&agent, &name)?);
+        check_is_no_primary(&agent, &name).map_err(|failure| (StatusCode::CONFLICT, failure))?;
         match cluster.remove(node).await {
             Ok(()) => Ok(Json(()).into_response()),
             Err(e) => Err(conflict(e).await),

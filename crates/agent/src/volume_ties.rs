@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 use tracing::warn;
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
+use wharfie_core::protection::tie_name;
 use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
 use wharfie_core::{Intent, labels};
 
-use crate::context::Context;
+use crate::context::{Context, Puts};
 use crate::error::AgentError;
-use crate::kinds::{VOLUME, VolumePlace};
+use crate::kinds::{TERM, VOLUME, VolumePlace};
 
 /// Id of the node that has a volume, if that is known.
 pub(crate) fn tied_to(context: &Context, volume: &str) -> Option<String> {
@@ -21,7 +22,15 @@ pub(crate) fn tied_to(context: &Context, volume: &str) -> Option<String> {
         .filter(|node| node != GIVEN_UP)
 }
 
-/// Writes which nodes have volumes. Without a place, the tie is deleted.
+/// The deletions of all terms of a lineage.
+pub(crate) fn end_lineage(context: &Context, lineage: &str) -> Puts {
+    let terms = context.cache.objects.of(&TERM);
+    let own = terms.iter().filter(|(_, term)| term.lineage == lineage);
+    own.map(|(key, _)| TERM.delete(key)).collect()
+}
+
+/// Writes which nodes have volumes. Without a place, the tie is deleted. A volume that is removed or given up has no
+/// standby copies any more.
 pub(crate) async fn tie(
     context: &Context,
     ties: Vec<(String, Option<VolumePlace>)>,
@@ -30,11 +39,24 @@ pub(crate) async fn tie(
     if ties.is_empty() {
         return Ok(Vec::new());
     }
-    let puts = ties
-        .into_iter()
-        .map(|(name, place)| VOLUME.put_or_delete(name, place.as_ref()));
-    let records = context.put_all(puts.collect(), note).await?;
-    context.reread()?;
+    let mut puts = Puts::new();
+    for term in context.cache.terms().0.values() {
+        let mut gone = ties
+            .iter()
+            .filter(|(_, place)| place.as_ref().is_none_or(|place| place.node == GIVEN_UP));
+        if gone.any(|(name, _)| {
+            term.members
+                .iter()
+                .any(|member| tie_name(&term.stack, member) == *name)
+        }) {
+            puts.extend(end_lineage(context, &term.lineage));
+        }
+    }
+    puts.extend(
+        ties.into_iter()
+            .map(|(name, place)| VOLUME.put_or_delete(name, place.as_ref())),
+    );
+    let records = context.put_cached(puts, note).await?;
     context.notify.place_stacks();
     Ok(records)
 }
@@ -60,7 +82,9 @@ fn is_of_stack(
     project: Option<&Project>,
 ) -> bool {
     let defined = project.and_then(|p| p.volumes.values().find(|v| v.name == volume));
-    defined.map_or(owner.is_some_and(|owner| owner == stack), |v| !v.external)
+    // The tie of a path stays, like its files.
+    !volume.contains(':')
+        && defined.map_or(owner.is_some_and(|owner| owner == stack), |v| !v.external)
 }
 
 /// The copies of its volumes that a stack has used. `home` is the node for those without a tie.

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod bytes;
+pub mod data;
 pub mod director;
 pub mod dns;
 mod fault;

@@ -201,6 +201,7 @@ pub(crate) enum Command {
     Doctor(commands::doctor::Doctor),
     Install(commands::install::Install),
     Uninstall(commands::uninstall::Uninstall),
+    Freeze(commands::freeze::Freeze),
     Tunnel(commands::tunnel::Tunnel),
     Proxy(commands::proxy::Proxy),
     Version(commands::version::Version),
@@ -218,6 +219,7 @@ impl Command {
                 | Self::DialStdio(_)
                 | Self::Dockermod(_)
                 | Self::Doctor(_)
+                | Self::Freeze(_)
                 | Self::Install(_)
                 | Self::Join(_)
                 | Self::Proxy(_)

@@ -104,6 +104,11 @@ impl Context {
             .unwrap_or_else(|| Client::new(self.socket()))
     }
 
+    /// The stack that `-p` names.
+    pub(crate) fn named_stack(&self) -> Option<String> {
+        self.global.project_name.clone()
+    }
+
     /// Whether `--dry-run` is set: the command must not change anything.
     pub(crate) fn dry_run(&self) -> bool {
         self.global.dry_run

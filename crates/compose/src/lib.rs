@@ -41,6 +41,7 @@ mod normalize;
 pub mod output;
 mod paths;
 mod pod;
+pub mod protection;
 mod schema;
 mod short;
 mod source;

@@ -7,6 +7,7 @@ use crate::firewall;
 use crate::identity;
 use crate::ingress;
 use crate::node::Node;
+use crate::protection;
 use crate::short;
 
 /// The type of a value.
@@ -797,13 +798,19 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 21] = [
+static X_WHARFIE: [Field; 31] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
+    f("after-snapshot", Command).merge(Merge::Replace),
     f("ambassadors", Dict(&Shape::Object(&AMBASSADOR))),
+    f("backup", Shape::Object(&BACKUP)),
     f("before-rollout", Command).merge(Merge::Replace),
+    f("before-snapshot", Command).merge(Merge::Replace),
+    f("every", INTERVAL),
+    f("failover", FAILOVER),
     f("firewall", Shape::Object(&FIREWALL)),
+    f("freeze", FREEZE),
     f("heal", Choice(&["auto", "always", "never"])),
     f("identity", Shape::Object(&IDENTITY)),
     f("ingress", OneOrMany(&Short(short::ingress, &INGRESS))),
@@ -811,6 +818,7 @@ static X_WHARFIE: [Field; 21] = [
         "job-labels",
         OneOrMany(&Choice(&["ofelia", "swarm-cronjob"])),
     ),
+    f("max-loss", INTERVAL),
     f("move-after", Wait),
     f("names", OneOrMany(&Text)),
     f("notify", OneOrMany(&Short(short::notify, &NOTIFY))),
@@ -820,8 +828,11 @@ static X_WHARFIE: [Field; 21] = [
     ),
     f("owner", Text),
     f("pod", Text),
+    f("rate", Shape::NaturalSize),
     f("schedule", OneOrMany(&Short(short::schedule, &SCHEDULE))).merge(Merge::Replace),
     f("singleton", Bool),
+    f("snapshots", Shape::Object(&SNAPSHOTS)),
+    f("standby", STANDBY),
     f("volumes", Choice(&["stay", "fresh"])),
     f("wait-for", Shape::Object(&WAIT_FOR)),
     f("when-isolated", Choice(&["keep", "stop"])),
@@ -911,6 +922,67 @@ static ON_SECRET_CHANGE: Object = closed(
 static X_WHARFIE_FILE: Object = closed(
     "x-wharfie of a secret or config",
     &[f("command", Text).required()],
+);
+
+static X_WHARFIE_VOLUME: Object = closed(
+    "x-wharfie of a volume",
+    &[
+        f("backup", Shape::Object(&BACKUP)),
+        f("every", INTERVAL),
+        f("failover", FAILOVER),
+        f("freeze", FREEZE),
+        f("max-loss", INTERVAL),
+        f("rate", Shape::NaturalSize),
+        f("snapshots", Shape::Object(&SNAPSHOTS)),
+        f("standby", STANDBY),
+    ],
+);
+
+const STANDBY: Shape = Int(0, 8);
+const FAILOVER: Shape = Choice(&["manual", "auto"]);
+const INTERVAL: Shape = Matching(
+    protection::is_interval,
+    "a duration of at least 1s, such as 5m",
+);
+const FREEZE: Shape = Matching(protection::is_freeze, "a duration from 1ms to 10m");
+const CRON: Shape = Matching(
+    protection::is_schedule,
+    "a schedule such as \"0 3 * * *\", \"@daily\" or \"@every 6h\"",
+);
+const KEPT: Shape = Int(1, 1_000_000);
+
+static SNAPSHOTS: Object = closed(
+    "snapshots",
+    &[f("keep", Int(1, 1000)), f("max-age", INTERVAL)],
+);
+
+static BACKUP: Object = closed(
+    "a backup",
+    &[
+        f("check", CRON),
+        f("keep", Shape::Object(&BACKUP_KEEP)),
+        f("schedule", CRON),
+        f(
+            "to",
+            Matching(
+                protection::is_repository,
+                "a restic repository without a password, such as s3:https://s3.example.org/shop or /mnt/backups",
+            ),
+        )
+        .required(),
+    ],
+);
+
+static BACKUP_KEEP: Object = closed(
+    "the backups to keep",
+    &[
+        f("daily", KEPT),
+        f("hourly", KEPT),
+        f("last", KEPT),
+        f("monthly", KEPT),
+        f("weekly", KEPT),
+        f("yearly", KEPT),
+    ],
 );
 
 static AMBASSADOR: Object = closed(
@@ -1052,6 +1124,7 @@ pub(crate) fn extension(object: &Object, name: &str) -> Shape {
         {
             Shape::Object(&X_WHARFIE_FILE)
         }
+        "x-wharfie" if std::ptr::eq(object, &raw const VOLUME) => Shape::Object(&X_WHARFIE_VOLUME),
         _ => Any,
     }
 }

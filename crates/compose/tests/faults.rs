@@ -814,7 +814,7 @@ fn warnings(name: &str, text: &str) -> Vec<String> {
 #[test]
 fn settings_without_effect_get_a_warning() {
     let misplaced = "compose.yaml:4:14: `x-wharfie` has no effect in `services.a.deploy`: it belongs directly in a \
-                     service, a secret or a config, or at the top of the file";
+                     service, a volume, a secret or a config, or at the top of the file";
     let misspelt =
         |key| format!("compose.yaml:4:5: `{key}` has no effect: did you mean `x-wharfie`?");
     for (attribute, expected) in [

@@ -57,6 +57,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         identity_key: _,
         crash_loops: _,
         disks: _,
+        data: _,
     } = new;
     let is_same_host = (level, cpus, memory, engine, os, arch)
         == (

@@ -15,6 +15,7 @@
 use crate::assignment::{Assignment, Assignments, Tasks, runs_isolated};
 use crate::desired::{Stack, task};
 use crate::pod;
+use crate::protection::has_standby;
 use crate::schedule::Readiness;
 use crate::snapshot::ClusterSnapshot;
 use crate::versions;
@@ -143,7 +144,12 @@ pub(crate) fn update(
         let displaced = waiting
             .cloned()
             .chain(moved.map(|(n, node)| (*n, node.clone())));
-        let displaced = displaced.filter(|entry| has_left(entry) && runs_isolated(stack, service));
+        let definition = stack.project.any_service(service);
+        let may_run_twice = || {
+            runs_isolated(stack, service)
+                && !definition.is_some_and(|s| has_standby(&stack.project, s))
+        };
+        let displaced = displaced.filter(|entry| has_left(entry) && may_run_twice());
         assignment.displaced = displaced.collect();
     }
 }

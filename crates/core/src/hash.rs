@@ -13,14 +13,16 @@ pub(crate) fn mix(mut h: u64) -> u64 {
 }
 
 /// The hash of a text.
-pub(crate) fn text(text: &str) -> u64 {
+#[must_use]
+pub fn text(text: &str) -> u64 {
     let mut hash = WordHasher::default();
     hash.write(text.as_bytes());
     hash.finish()
 }
 
 /// The hash of a pair of hashes.
-pub(crate) fn pair(a: u64, b: u64) -> u64 {
+#[must_use]
+pub fn pair(a: u64, b: u64) -> u64 {
     mix(a.wrapping_mul(GOLDEN_RATIO) ^ b)
 }
 

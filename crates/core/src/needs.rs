@@ -13,7 +13,7 @@ use crate::extension::{self, Heal};
 use crate::firewall;
 use crate::reason::Cause;
 use crate::repair::Healing;
-use crate::{LocalTasks, Operation};
+use crate::{LocalTasks, Operation, protection};
 
 /// Begins the reason of a task that waits.
 pub const WAITS_FOR: &str = "waits for ";
@@ -27,13 +27,15 @@ pub enum Need {
     Path(String),
     /// An address of the host.
     Address(IpAddr),
+    /// The right to use some data. The text names the data, and says what stands in the way.
+    Data(String),
 }
 
 impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Mount(path) => write!(f, "a mount at {path}"),
-            Self::Path(path) => f.write_str(path),
+            Self::Path(text) | Self::Data(text) => f.write_str(text),
             Self::Address(address) => write!(f, "the address {address}"),
         }
     }
@@ -82,10 +84,15 @@ pub fn all(project: &Project, service: &Service) -> Vec<Need> {
     needs
 }
 
+/// Whether a service waits for more than other services. Data with a standby may be in use on another node by now.
+fn has_needs(project: &Project, service: &Service) -> bool {
+    !all(project, service).is_empty() || protection::has_standby(project, service)
+}
+
 /// Whether only the agent starts the containers of a service. After a boot the Engine would start them at once.
 #[must_use]
 pub fn is_started_by_agent(project: &Project, service: &Service) -> bool {
-    let waits = !service.depends_on.is_empty() || !all(project, service).is_empty();
+    let waits = !service.depends_on.is_empty() || has_needs(project, service);
     waits && extension::heal(project, service) != Heal::Never
         || firewall::is_started_by_agent(project, service)
 }
@@ -100,7 +107,7 @@ pub fn is_started_by_engine(
 ) -> bool {
     let survives_boot = matches!(service.restart.as_str(), "always" | "unless-stopped");
     let has_only_dependencies =
-        all(project, service).is_empty() && !firewall::is_started_by_agent(project, service);
+        !has_needs(project, service) && !firewall::is_started_by_agent(project, service);
     !is_started_by_agent(project, service)
         || (!agent_starts_at_boot && survives_boot && has_only_dependencies)
 }

@@ -134,6 +134,25 @@ pub struct Report {
     /// The file systems with the Engine's data and the agent's state. Empty from older versions.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<DiskUsage>,
+    /// The data sets of which the node is the primary or a standby.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub data: Vec<DataReport>,
+}
+
+/// What a node has of a data set with standby copies.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct DataReport {
+    /// Identifies the set.
+    pub lineage: String,
+    /// The instant that the node's complete copy shows, by its own clock. `None` if it has none.
+    pub taken: Option<i64>,
+    /// Orders copies: the epoch of their primary, and its time.
+    pub serial: (u64, i64),
+    /// Why the node cannot do its part. Empty if it can.
+    pub problem: String,
+    /// What to do about it.
+    pub fix: String,
 }
 
 /// Usage of a file system. It is rounded, so that a report does not change with every write.

@@ -11,6 +11,7 @@ use wharfie_compose::model::{MountKind, Project};
 use crate::assignment::Assignments;
 use crate::desired::{service_of, task};
 pub use crate::observed::is_anonymous;
+use crate::protection::tie_name;
 use crate::report::AnonymousVolumes;
 pub use crate::schedule::GIVEN_UP;
 use crate::schedule::LocalData;
@@ -82,7 +83,7 @@ pub fn held_services(snapshot: &ClusterSnapshot, stack: &Stack) -> BTreeMap<Stri
     let is_lost = |name: &String| ties.get(name).is_some_and(|node| is_foreign(node));
     let mut held = BTreeMap::new();
     if !snapshot.is_alone()
-        || !(is_foreign(&stack.home) || project.volumes.values().any(|v| is_lost(&v.name)))
+        || !(is_foreign(&stack.home) || ties.values().any(|node| is_foreign(node)))
     {
         return held;
     }
@@ -97,7 +98,13 @@ pub fn held_services(snapshot: &ClusterSnapshot, stack: &Stack) -> BTreeMap<Stri
         };
         let data = LocalData::of(project, service);
         let volume = data.volumes.iter().find(|(volume, _)| is_lost(volume));
-        let what = match (volume, data.host_path.filter(|_| is_foreign(&stack.home))) {
+        let is_elsewhere = |path: &String| {
+            is_foreign(
+                ties.get(&tie_name(&project.name, path))
+                    .unwrap_or(&stack.home),
+            )
+        };
+        let what = match (volume, data.host_path.filter(is_elsewhere)) {
             (Some((volume, _)), _) => format!("its volume {volume}"),
             (None, Some(path)) => format!("its path {path}"),
             (None, None) => continue,

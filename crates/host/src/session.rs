@@ -223,7 +223,11 @@ impl Engine {
     }
 
     /// Runs a command until it exits, and returns its exit code and output.
-    pub(crate) async fn exec_until_exit(
+    ///
+    /// # Errors
+    /// The Engine refuses.
+    #[compiled_here]
+    pub async fn exec_until_exit(
         &self,
         container: &str,
         options: &ExecOptions,

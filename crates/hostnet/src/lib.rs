@@ -58,6 +58,7 @@ pub use meter::Meter;
 pub use mtu::link_mtu;
 pub use netns::Namespace;
 pub use nflog::{NflogPacket, NflogReader};
+pub use nft::{Fence, Timer};
 pub use overlay::{
     BypassRules, BypassedOverlay, Endpoint, LinkMonitor, Overlay, OverlayChanges, OverlayProbe,
     Overlays, VXLAN_PORT, VethPair, enable_hairpin, overlay_device_name, probe_overlays,

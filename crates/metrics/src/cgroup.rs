@@ -25,27 +25,46 @@ pub(crate) struct Location {
     pids: Option<PathBuf>,
 }
 
+/// The path and the directory of a container's cgroup for a controller. Version 2 has the empty name.
+fn locate<'m>(
+    memberships: &'m str,
+    id: &str,
+    mounts: &[Mount],
+    controller: &str,
+) -> Option<(&'m str, PathBuf)> {
+    let path = memberships.lines().find_map(|line| {
+        let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
+        let is_wanted = controllers.split(',').any(|c| c == controller);
+        is_wanted.then_some(path)
+    })?;
+    let after = path.find(id)? + id.len();
+    let end = path[after..].find('/').map_or(path.len(), |n| after + n);
+    let path = &path[..end];
+    let mut mounts = mounts.iter().rev().filter(|m| m.has_cgroups(controller));
+    let dir = mounts.find_map(|mount| {
+        let below = Path::new(path).strip_prefix(&mount.root).ok()?;
+        (!below.starts_with("..")).then(|| mount.point.join(below))
+    })?;
+    Some((path, dir))
+}
+
+/// The directory of the cgroup that freezes a container, given its id and one of its processes.
+#[must_use]
+pub fn freezer_of(id: &str, pid: u32) -> Option<PathBuf> {
+    let memberships = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
+    let mounts = std::fs::read("/proc/self/mountinfo").ok()?;
+    let mounts = crate::procfs::mounts(&String::from_utf8_lossy(&mounts), Path::new("/"));
+    let mut found = ["freezer", ""]
+        .into_iter()
+        .filter_map(|controller| locate(&memberships, id, &mounts, controller));
+    found.next().map(|(_, dir)| dir)
+}
+
 impl Location {
     /// Finds a container's cgroup in the text of `/proc/PID/cgroup`. The path has the container's id with every driver
     /// (`/docker/ID`, `/system.slice/docker-ID.scope`). The process may have moved to a cgroup below that.
     pub(crate) fn find(memberships: &str, id: &str, mounts: &[Mount]) -> Option<Self> {
-        // Version 2 has the empty name.
-        let locate = |controller: &str| {
-            let path = memberships.lines().find_map(|line| {
-                let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-                let is_wanted = controllers.split(',').any(|c| c == controller);
-                is_wanted.then_some(path)
-            })?;
-            let after = path.find(id)? + id.len();
-            let end = path[after..].find('/').map_or(path.len(), |n| after + n);
-            let path = &path[..end];
-            let mut mounts = mounts.iter().rev().filter(|m| m.has_cgroups(controller));
-            let dir = mounts.find_map(|mount| {
-                let below = Path::new(path).strip_prefix(&mount.root).ok()?;
-                (!below.starts_with("..")).then(|| mount.point.join(below))
-            })?;
-            Some((path, dir))
-        };
+        let locate = |controller| locate(memberships, id, mounts, controller);
         let dir = |controller| locate(controller).map(|(_, dir)| dir);
         // A host with both versions has the controllers in version 1.
         if let Some((path, accounting)) = locate("cpuacct") {

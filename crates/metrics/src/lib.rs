@@ -19,6 +19,7 @@ pub mod series;
 pub mod text;
 pub mod trace;
 
+pub use cgroup::freezer_of;
 pub use collector::{Collector, Inspected};
 pub use procfs::own_usage;
 pub use reading::{

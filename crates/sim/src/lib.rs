@@ -13,6 +13,7 @@ mod agent;
 mod checks;
 mod coordinate;
 mod engine;
+pub mod failover;
 mod faults;
 pub mod figures;
 pub mod jobs;

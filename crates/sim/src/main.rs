@@ -14,6 +14,7 @@ wharfie-sim [--seeds N] [--nodes N] [--mutation NAME]   runs N seeds with cluste
 wharfie-sim --seed S [--nodes N] [--trace]              runs one seed and prints its events
 wharfie-sim --figures [--nodes N] [--tasks N]           measures placement, state and traffic
 wharfie-sim --jobs [--seeds N]                          checks the promises of scheduled jobs
+wharfie-sim --failover [--seeds N]                      checks that a volume never has two writers
 wharfie-sim --mutations                                 finds the first seed that detects each mutation
 
   --nodes N      size of the cluster; by default 3 to 20, depending on the seed
@@ -35,6 +36,7 @@ struct Arguments {
     mutations: bool,
     figures: bool,
     jobs: bool,
+    failover: bool,
     tasks: Option<usize>,
     calm: bool,
     all: bool,
@@ -65,6 +67,7 @@ fn arguments() -> Result<Arguments, String> {
             "--tasks" => all.tasks = usize::try_from(number(value()?)?).ok(),
             "--mutations" => all.mutations = true,
             "--jobs" => all.jobs = true,
+            "--failover" => all.failover = true,
             "--all" => all.all = true,
             "--calm" => all.calm = true,
             "--trace" => all.trace = true,
@@ -129,8 +132,16 @@ fn main() -> ExitCode {
         }
     };
     let started_at = Instant::now();
+    let seeds = arguments.from..arguments.from + arguments.seeds.unwrap_or(200);
     if arguments.jobs {
-        return jobs(arguments.from..arguments.from + arguments.seeds.unwrap_or(200));
+        return run_model(seeds, "runs of jobs", |seed| {
+            wharfie_sim::jobs::run(seed, None)
+        });
+    }
+    if arguments.failover {
+        return run_model(seeds, "takeovers", |seed| {
+            wharfie_sim::failover::run(seed, None)
+        });
     }
     if arguments.mutations {
         return mutations(&arguments);
@@ -159,10 +170,15 @@ fn main() -> ExitCode {
     }
 }
 
-fn jobs(seeds: std::ops::Range<u64>) -> ExitCode {
+/// Runs seeds of a model, which counts some events.
+fn run_model(
+    seeds: std::ops::Range<u64>,
+    events: &str,
+    run: fn(u64) -> Result<usize, String>,
+) -> ExitCode {
     let mut started = 0;
     for seed in seeds.clone() {
-        match wharfie_sim::jobs::run(seed, None) {
+        match run(seed) {
             Ok(runs) => started += runs,
             Err(violation) => {
                 println!("seed {seed}: {violation}");
@@ -171,7 +187,7 @@ fn jobs(seeds: std::ops::Range<u64>) -> ExitCode {
         }
     }
     println!(
-        "{} seeds with {started} runs of jobs, without a violation",
+        "{} seeds with {started} {events}, without a violation",
         seeds.count()
     );
     ExitCode::SUCCESS

@@ -9,18 +9,18 @@ use std::path::{Path, PathBuf};
 /// The modules of `agent`, from the top to the bottom.
 const AGENT: &str = "
     http dashboard members agent
-    metrics templates dockermod jobs observe rest volumes
+    metrics templates dockermod jobs observe rest volumes data
     access stacks ingress lan zone images network secrets
-    ambassadors sleep boot docker forward identity volume_ties
+    ambassadors sleep boot docker forward identity data_status volume_ties
     context accept nodes
     handler guards json log socket detached http_client runtime_dir executors supervisor traces kinds error";
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "
-    director controller network secrets boot ingress jobs heal intent placement reconcile concerned displaced
+    data director controller network secrets boot ingress jobs heal intent placement reconcile concerned displaced
     drain volumes snapshot presence builds rollout schedule assignment report_text report scrape
     published_port labels needs outcome rollout_state versions desired up_options adoption pre_start shared
-    firewall identity pod repair share unused_resources crashes extension job_task observed plan select
+    protection firewall identity pod repair share unused_resources crashes extension job_task observed plan select
     attachment boot_report encrypt cidr exit_code hash image_identity listing names reason refusal
     service_address shared_list";
 

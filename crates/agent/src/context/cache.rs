@@ -7,16 +7,18 @@ use tracing::warn;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
+use wharfie_core::data::Terms;
 use wharfie_core::heal::Millis;
 use wharfie_core::ingress::hosts::{Claim, HOST};
 use wharfie_core::ingress::old_proxy::{OLD_PROXY, OldProxy};
 use wharfie_core::ingress::{self, Route};
 use wharfie_core::presence::Presence;
+use wharfie_core::protection::tie_name;
 use wharfie_core::snapshot::{StackEntry, StoredState};
 
 use super::objects::Snapshots;
 use super::{DirectorObjects, NetworkObjects, Puts, now};
-use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, VOLUME, VolumePlace};
+use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, TERM, VOLUME, VolumePlace};
 
 /// The objects of the store, parsed.
 #[derive(Debug, Default)]
@@ -40,6 +42,7 @@ struct Parsed {
     removed: BTreeMap<String, Millis>,
     drained: BTreeSet<String>,
     volumes: Arc<BTreeMap<String, VolumePlace>>,
+    terms: Arc<Terms>,
     networks: Arc<NetworkObjects>,
     director: Arc<DirectorObjects>,
     ingress: Arc<IngressObjects>,
@@ -158,6 +161,11 @@ impl StateCache {
         self.lock().drained.contains(node)
     }
 
+    /// The current terms of the data sets with standby copies.
+    pub(crate) fn terms(&self) -> Arc<Terms> {
+        Arc::clone(&self.lock().terms)
+    }
+
     /// Whether the others have confirmed that exactly these nodes are down.
     pub(super) fn is_confirmed_down(&self, nodes: &BTreeSet<(String, Millis)>) -> bool {
         self.lock().confirmed_down == *nodes
@@ -198,7 +206,22 @@ impl StateCache {
         let nodes = self.objects.of(&NODE);
         let drained = nodes.iter().filter(|(_, node)| node.drained);
         let drained = drained.map(|(node, _)| node.clone()).collect();
-        let volumes = self.objects.of(&VOLUME);
+        let (mut volumes, terms) = (
+            self.objects.of(&VOLUME),
+            Terms::new(self.objects.of(&TERM).values()),
+        );
+        // A former primary may have written a tie later than the node that took over.
+        for term in terms.0.values() {
+            let place = VolumePlace {
+                node: term.node.clone(),
+                stack: term.stack.clone(),
+            };
+            let ties = term
+                .members
+                .iter()
+                .map(|member| (tie_name(&term.stack, member), place.clone()));
+            Arc::make_mut(&mut volumes).extend(ties);
+        }
         let networks = NetworkObjects::read(replica)?;
         let director = DirectorObjects::read(replica)?.after(&self.director());
         let ingress = IngressObjects::parse(&self.objects.of(&INGRESS));
@@ -209,6 +232,7 @@ impl StateCache {
         parsed.generation += u64::from(parsed.drained != drained || parsed.volumes != volumes);
         parsed.drained = drained;
         parsed.volumes = volumes;
+        parsed.terms = Arc::new(terms);
         if *parsed.networks != networks {
             parsed.networks = Arc::new(networks);
         }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use wharfie_api::{Node, bytes};
 use wharfie_compose::model::Project;
+use wharfie_core::data::describe_age;
 use wharfie_core::labels::PROJECT;
 use wharfie_core::snapshot::tasks;
 use wharfie_core::volumes::GIVEN_UP;
@@ -20,16 +21,6 @@ use crate::error::AgentError;
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time in which an Engine has to measure its volumes, for a message.
 const SIZE_TIMEOUT: Duration = Duration::from_secs(20);
-
-/// An age in its largest whole unit.
-fn describe_age(seconds: i64) -> String {
-    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
-    let (length, unit) = units
-        .into_iter()
-        .find(|(l, _)| seconds >= *l)
-        .unwrap_or((1, "second"));
-    wharfie_api::counted(usize::try_from(seconds / length).unwrap_or(0), unit)
-}
 
 impl Context {
     /// The Engine of this node or of another one.
@@ -157,7 +148,7 @@ impl Context {
             let engine = self.engine_on(&self.nodes.by_id(node)?).await.ok()?;
             let created: jiff::Timestamp =
                 engine.volume(volume).await.ok()??.created.parse().ok()?;
-            let age = describe_age(now() / 1000 - created.as_second());
+            let age = describe_age(now() - created.as_millisecond());
             let sizes = tokio::time::timeout(SIZE_TIMEOUT, engine.volume_sizes()).await;
             let size = sizes.ok().and_then(|sizes| sizes.ok()?.remove(volume));
             let size = size.map_or_else(|| "unknown size".to_owned(), bytes::decimal);

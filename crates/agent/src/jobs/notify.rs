@@ -18,6 +18,7 @@ use wharfie_core::jobs::alarm::{self, Notice, Problems, Receiver};
 
 use super::JobManager;
 use crate::context::{Context, now};
+use crate::data_status;
 use crate::http_client::{self, AnyError};
 
 /// Time for one delivery.
@@ -56,6 +57,7 @@ impl ProblemWatcher {
         let snapshot = manager.context.snapshot();
         let mut problems = alarm::problems(&snapshot);
         problems.extend(self.overdue.clone());
+        add_data_problems(&manager.context, &mut problems);
         let mut notices = Vec::new();
         for (key, problem) in &problems {
             if self.known.remove(key).is_none() {
@@ -79,6 +81,32 @@ impl ProblemWatcher {
         }
         self.known = problems;
         snapshot.wake
+    }
+}
+
+/// Adds the stale copies and failed backups, for the receivers of their stacks and services.
+fn add_data_problems(context: &Context, problems: &mut Problems) {
+    for status in data_status::all(context, false) {
+        let stack = context
+            .cache
+            .stack(&status.set.stack)
+            .unwrap_or_default()
+            .stack;
+        let receivers = status
+            .set
+            .services
+            .iter()
+            .flat_map(|service| alarm::receivers(&stack.project, service));
+        let receivers: Vec<Receiver> = receivers.collect();
+        for problem in status.problems {
+            let Some(event) = problem.event else { continue };
+            let notice = Notice {
+                event,
+                subject: status.set.name().to_owned(),
+                text: problem.text,
+            };
+            alarm::add_problem(problems, receivers.clone(), &notice);
+        }
     }
 }
 

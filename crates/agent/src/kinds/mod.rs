@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use wharfie_cluster::{NodeId, Record, Replica};
 use wharfie_core::assignment::{self, Assignment};
 use wharfie_core::boot::files::{self, ClusterFile};
+use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
 use wharfie_core::ingress::sleep::{self, Sleep};
 use wharfie_core::jobs::{self, Ledger};
@@ -97,6 +98,12 @@ kinds! {
     /// Which node has a local volume.
     VOLUME: VolumePlace = "volume",
         { history: Versions(1), backup: Nothing, owner: NodeIn("node"), conflict: Warn, cache: Snapshot, wakes: |name| Wakes::UsersOf(name.to_owned()) };
+    /// Which node is the primary of a data set with standby copies, by `lineage/epoch`.
+    TERM: Term = "term",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };
+    /// The backups of a data set so far, by `stack/volume`.
+    BACKUP_STATE: BackupState = "volume-backup",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// The nodes of a service's tasks, by `stack/service`.
     ASSIGNMENT: Assignment = assignment::ASSIGNMENT,
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |name| Wakes::Stack(stack_of(name).to_owned()) };
@@ -219,7 +226,7 @@ mod tests {
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "node volume assignment rollout slice vip address stack-file sleep request-key"
+            "node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use wharfie_api::data::DataSetInfo;
 use wharfie_core::desired::service_of;
 use wharfie_core::presence::Partition;
 use wharfie_core::report::Report;
@@ -53,6 +54,14 @@ const JOB_METRICS: [Column<JobFigures>; 8] = [
     ("wharfie_job_last_run_succeeded", "1 if that run succeeded.", |j| Some(j.last?.has_succeeded.into())),
     ("wharfie_job_last_run_duration_seconds", "Duration of that run.", |j| j.last?.duration_ms.map(Value::milliseconds)),
     ("wharfie_job_last_success_timestamp_seconds", "Instant of the last recent run that succeeded.", |j| j.last_success.map(Value::milliseconds)),
+];
+
+#[rustfmt::skip]
+const VOLUME_METRICS: [Column<DataSetInfo>; 4] = [
+    ("wharfie_volume_standby_copies_desired", "Standby copies that the volume should have.", |v| Some(v.standby.into())),
+    ("wharfie_volume_standby_copies", "Complete copies on nodes that answer.", |v| Some(v.copies.iter().filter(|c| c.reachable).count().into())),
+    ("wharfie_volume_backup_age_seconds", "Age of the last backup.", |v| v.backup_age_ms.map(Value::milliseconds)),
+    ("wharfie_volume_problems", "Problems with its copies and backups.", |v| Some(v.problems.len().into())),
 ];
 
 /// The report of a node, unless it is outdated.
@@ -179,6 +188,7 @@ impl MetricsManager {
         let rows = jobs.iter();
         let rows = rows.map(|j| ([("stack", &*j.stack), ("job_name", &*j.name)], j));
         write_table(text, &JOB_METRICS, rows);
+        self.write_volumes(text, view);
         write_counters(text, "wharfie_dns", self.stacks.networks.dns_counters());
         write_counters(text, "wharfie_zone", self.zone.counters());
         self.write_store(text);
@@ -244,6 +254,33 @@ impl MetricsManager {
         for worker in self.stacks.workers() {
             if let Some(shown) = worker.shown().filter(|_| view.sees_stack(&worker.name)) {
                 family.add(&[("stack", &worker.name)], shown.revision);
+            }
+        }
+    }
+
+    fn write_volumes(&self, text: &mut Text, view: &View) {
+        let mut sets = crate::data_status::all(&self.context, false);
+        sets.retain(|status| view.sees_stack(&status.set.stack));
+        let rows = sets.iter().map(|status| {
+            (
+                [
+                    ("stack", &*status.info.stack),
+                    ("volume", status.info.name()),
+                ],
+                &status.info,
+            )
+        });
+        write_table(text, &VOLUME_METRICS, rows.clone());
+        let mut family = text.gauge(
+            "wharfie_volume_standby_age_seconds",
+            "Age of the copy on a node.",
+        );
+        for ([stack, volume], set) in rows {
+            for copy in &set.copies {
+                family.add(
+                    &[stack, volume, ("node", &copy.node)],
+                    Value::milliseconds(copy.age_ms),
+                );
             }
         }
     }

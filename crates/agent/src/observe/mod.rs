@@ -30,6 +30,8 @@ pub(crate) struct Observer {
     pub(crate) zone: Arc<ZoneManager>,
     pub(crate) lan: Arc<LanManager>,
     pub(crate) stacks: Arc<StackManager>,
+    /// What this node has of the data sets with standby copies, by lineage.
+    pub(crate) data: watch::Receiver<BTreeMap<String, wharfie_core::report::DataReport>>,
     /// Ends of runs on this node that the ledgers do not have yet, by job.
     pub(crate) ended_runs: watch::Receiver<BTreeMap<String, Vec<Reported>>>,
 }

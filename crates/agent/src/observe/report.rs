@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::report::ROUTE_CHECK_LEVEL;
+use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
@@ -231,6 +231,7 @@ async fn observe_loop(
         new.found_at = observer.zone.reachable_addresses();
         new.macs = observer.lan.lan_macs();
         new.devices = observer.lan.lan_devices();
+        new.data = observer.data.borrow().values().cloned().collect();
         new.runs = observer.ended_runs.borrow().clone();
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
@@ -324,7 +325,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: ROUTE_CHECK_LEVEL,
+        level: DATA_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

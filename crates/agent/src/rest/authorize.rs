@@ -107,6 +107,21 @@ impl Rest {
                     .map_err(of_stack(stack))
             }
             Need::Change => may_change(stack),
+            Need::Data => {
+                may_change(stack)?;
+                let entry = self.context.cache.stack(stack).unwrap_or_default();
+                let findings = confine::findings(&entry.stack.project, |_, _| true);
+                let is_of_data = |path: &str| {
+                    (path.starts_with("volumes.") || path.contains(".volumes["))
+                        && !path.contains(".x-wharfie.")
+                };
+                match findings.iter().find(|finding| is_of_data(&finding.path)) {
+                    Some(finding) => Err(forbidden(format!(
+                        "only admins may do this, because {finding}"
+                    ))),
+                    None => Ok(()),
+                }
+            }
             Need::Deploy(payload) => self.authorize_deployment(call, payload).await,
             Need::Rollout => {
                 may_change(stack)?;

@@ -13,6 +13,7 @@ use wharfie_core::{Operation, Plan};
 use wharfie_host::{ContentSource, StoredContents, StoredFile};
 
 use super::SecretManager;
+use crate::error::AgentError;
 
 /// How long a new object may take to arrive from the node that wrote it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -151,6 +152,29 @@ impl SecretManager {
             }
         }
         (contents, is_complete)
+    }
+
+    pub(crate) fn exists(&self, name: &str) -> bool {
+        self.object(Kind::Secret, name).is_some()
+    }
+
+    /// The content of a secret that the agent itself needs. `None` if there is none.
+    pub(crate) async fn read(
+        self: &Arc<Self>,
+        name: &str,
+    ) -> Result<Option<zeroize::Zeroizing<Vec<u8>>>, AgentError> {
+        let Some(object) = self.object(Kind::Secret, name) else {
+            return Ok(None);
+        };
+        let scope = scope(Kind::Secret, name);
+        match self.open(&scope, &object.content) {
+            Some(plain) => Ok(Some(plain)),
+            None => self
+                .open_with_help(&scope, &object.content)
+                .await
+                .map(Some)
+                .map_err(AgentError::failed),
+        }
     }
 
     /// Decrypts a content after another node has given this one access to it.

@@ -17,6 +17,8 @@ mod recovery;
 mod share;
 mod versions;
 
+pub(crate) use recovery::Existing;
+
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};

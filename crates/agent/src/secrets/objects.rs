@@ -11,6 +11,7 @@ use wharfie_cluster::{Record, now_millis};
 use wharfie_compose::model::SealedContent;
 use wharfie_core::ingress::certificates::purpose;
 use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
+use wharfie_core::{data, protection};
 
 use super::SecretManager;
 use crate::context::with_replica;
@@ -210,6 +211,21 @@ impl SecretManager {
         let mut users: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (stack, entry) in self.context.cache.stacks().iter() {
             let project = &entry.stack.project;
+            let sets = protection::is_used_in(project).then(|| data::sets(&entry.stack));
+            for set in sets
+                .iter()
+                .flatten()
+                .filter(|set| set.protection.backup().is_some())
+            {
+                let password = scope(
+                    Kind::Secret,
+                    &secrets::own_name(stack, data::BACKUP_PASSWORD),
+                );
+                users
+                    .entry(password)
+                    .or_default()
+                    .insert(format!("the backups of {}", set.name()));
+            }
             for service in entry.stack.services() {
                 let Some(definition) = project.any_service(service) else {
                     continue;

@@ -12,7 +12,7 @@ use wharfie_cluster::Key;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
 use wharfie_compose::model::{Project, SealedContent, StoredContent};
 use wharfie_core::Stack;
-use wharfie_core::secrets::{Kind, own_name, scope};
+use wharfie_core::secrets::{Kind, own_name, scope, scope_of};
 
 use super::SecretManager;
 use super::keys::RECOVERY_KEY_NAME;
@@ -22,8 +22,8 @@ use super::share::unreadable;
 use crate::context::{Puts, with_replica};
 use crate::error::AgentError;
 use crate::kinds::{
-    Backup, KINDS, MoreKeys, RECOVERY_KEY, RecoveryPublic, SECRET_KEY, STACK, VOLUME, VolumePlace,
-    rules_of,
+    Backup, KINDS, LEDGER, MoreKeys, NETWORK, RECOVERY_KEY, RecoveryPublic, SECRET_KEY, STACK,
+    VOLUME, VolumePlace, rules_of,
 };
 
 /// First line of a backup. The next one has the public key that the rest is encrypted with.
@@ -44,6 +44,14 @@ struct BackupObject {
     kind: String,
     name: String,
     value: Value,
+}
+
+/// What a restore does with an object that the cluster has already.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Existing {
+    /// The restore fails, unless the request says to replace it.
+    Conflicts,
+    Stays,
 }
 
 /// Whether a restore names the objects of a kind, and asks before it replaces them.
@@ -106,16 +114,7 @@ impl SecretManager {
             .get(RECOVERY_KEY.name, RECOVERY_KEY_NAME)?;
         self.write_recovery_key(serde_json::to_value(stored).ok())
             .await?;
-        let name = recovery_name(&public);
-        let contents = self
-            .all_contents()?
-            .into_iter()
-            .map(|(scope, content)| ShareSecret {
-                scope,
-                content,
-                nodes: BTreeSet::from([name.clone()]),
-            });
-        let waiting = self.share(contents.collect()).await.waiting;
+        let waiting = self.share_with_recovery_key().await?;
         if let Some(first) = waiting.first() {
             self.write_recovery_key(former.and_then(|record| record.value))
                 .await?;
@@ -128,6 +127,27 @@ impl SecretManager {
         Ok(RecoveryKey {
             key: format!("{KEY_PREFIX}{}", PublicKey::from_bytes(key.as_bytes())),
         })
+    }
+
+    /// Encrypts the keys of all contents for the recovery key. Returns why that has to wait for some of them.
+    pub(crate) async fn share_with_recovery_key(
+        self: &Arc<Self>,
+    ) -> Result<Vec<String>, AgentError> {
+        let nodes = BTreeSet::from_iter(self.recovery_key().map(|key| recovery_name(&key)));
+        let contents = self
+            .all_contents()?
+            .into_iter()
+            .filter(|(_, content)| !nodes.is_subset(&self.holders(content)));
+        let contents = contents.map(|(scope, content)| ShareSecret {
+            scope,
+            content,
+            nodes: nodes.clone(),
+        });
+        Ok(self.share(contents.collect()).await.waiting)
+    }
+
+    pub(crate) fn has_recovery_key(&self) -> bool {
+        self.recovery_key().is_some()
     }
 
     /// Stores the public part of the recovery key, or that there is none.
@@ -287,6 +307,69 @@ impl SecretManager {
 
     /// Encrypts all desired state for the recovery key.
     pub(super) async fn back_up(&self) -> Result<String, AgentError> {
+        self.back_up_some(|_| true).await
+    }
+
+    /// The same for one stack, with its jobs, and the secrets, configs and networks that it uses.
+    pub(crate) async fn back_up_stack(&self, name: &str) -> Result<String, AgentError> {
+        let entry = self
+            .context
+            .cache
+            .stack(name)
+            .ok_or_else(|| AgentError::failed(format!("stack {name} was taken down")))?;
+        let (project, prefix) = (&entry.stack.project, own_name(name, ""));
+        let used = Kind::ALL.into_iter().flat_map(|kind| {
+            kind.objects(project)
+                .iter()
+                .filter_map(move |(key, object)| scope_of(kind, name, key, object))
+        });
+        let used: BTreeSet<String> = used.collect();
+        let is_needed = |of: &str| {
+            used.contains(of)
+                || Kind::ALL
+                    .iter()
+                    .any(|kind| of.starts_with(&scope(*kind, &prefix)))
+        };
+        self.back_up_some(
+            |object| match (object.kind.as_str(), Kind::named(&object.kind)) {
+                (_, Some(kind)) => is_needed(&scope(kind, &object.name)),
+                (kind, _) if kind == SECRET_KEY.name => {
+                    object.value["scope"].as_str().is_some_and(is_needed)
+                }
+                (kind, _) if kind == STACK.name => object.name == name,
+                (kind, _) if kind == LEDGER.name => object.name.starts_with(&prefix),
+                (kind, _) if kind == NETWORK.name => project
+                    .networks
+                    .values()
+                    .any(|network| network.name == object.name),
+                (kind, _) => kind == RECOVERY_KEY.name,
+            },
+        )
+        .await
+    }
+
+    /// A stack in a backup. This changes nothing.
+    pub(crate) fn stack_in_backup(
+        &self,
+        request: &Restore,
+        name: &str,
+    ) -> Result<Stack, AgentError> {
+        let mut objects = read_backup(&request.backup, &parse_recovery_key(&request.key)?)?
+            .objects
+            .into_iter();
+        let stack = objects.find(|object| object.kind == STACK.name && object.name == name);
+        let stack = stack.and_then(|object| serde_json::from_value(object.value).ok());
+        stack.ok_or_else(|| {
+            AgentError::failed(format!(
+                "the backup has no stack {name} that this version can read"
+            ))
+        })
+    }
+
+    async fn back_up_some(
+        &self,
+        is_included: impl Fn(&BackupObject) -> bool,
+    ) -> Result<String, AgentError> {
         let recovery = self.recovery_key().ok_or_else(|| {
             AgentError::failed("a backup is encrypted with the recovery key, and there is none")
                 .help("`wharfie secret recovery-key` creates it")
@@ -314,7 +397,7 @@ impl SecretManager {
             })
         });
         let backup = BackupContent {
-            objects: objects.collect(),
+            objects: objects.filter(is_included).collect(),
         };
         let failed = || AgentError::internal("the backup cannot be encrypted");
         let bytes = serde_json::to_vec(&backup).map_err(|_| failed())?;
@@ -326,9 +409,20 @@ impl SecretManager {
     }
 
     /// Writes the objects of a backup. Returns their names by kind.
-    pub(crate) async fn restore(&self, request: &Restore) -> Result<Restored, AgentError> {
+    pub(crate) async fn restore(
+        &self,
+        request: &Restore,
+        existing: Existing,
+    ) -> Result<Restored, AgentError> {
         let key = parse_recovery_key(&request.key)?;
-        let backup = read_backup(&request.backup, &key)?;
+        let mut backup = read_backup(&request.backup, &key)?;
+        if existing == Existing::Stays {
+            let current =
+                |object: &BackupObject| self.context.replica.get(&object.kind, &object.name);
+            backup.objects.retain(|object| {
+                current(object).is_ok_and(|record| record.is_none_or(|r| r.value.is_none()))
+            });
+        }
         let mut taken = Vec::new();
         for object in &backup.objects {
             let current = self.context.replica.get(&object.kind, &object.name)?;

@@ -13,6 +13,7 @@ use wharfie_api::secrets::{CompareSecret, ShareSecret, ShareSecrets};
 use wharfie_cluster::{Record, Stamp, now_millis};
 use wharfie_compose::model::{SealedContent, StoredContent};
 use wharfie_core::assignment::Assignments;
+use wharfie_core::data::{self, BACKUP_ENVIRONMENT, BACKUP_PASSWORD};
 use wharfie_core::ingress::CERTIFICATE;
 use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
 use wharfie_core::{ClusterSnapshot, Stack};
@@ -59,6 +60,15 @@ impl SecretManager {
         }
         for (name, entry) in snapshot.stored.stacks.iter() {
             let project = &entry.stack.project;
+            if [BACKUP_PASSWORD, BACKUP_ENVIRONMENT]
+                .iter()
+                .any(|key| of == scope(Kind::Secret, &own_name(name, key)))
+            {
+                let sets = data::sets(&entry.stack)
+                    .into_iter()
+                    .filter(|set| set.protection.backup().is_some());
+                readers.extend(sets.flat_map(|set| data::eligible_nodes(&snapshot, &set)));
+            }
             let slots = secrets::used_slots(project).into_iter().filter(|slot| {
                 let object = slot.0.objects(project).get(&slot.1);
                 object

@@ -233,6 +233,10 @@ impl StackManager {
             drains,
             cancel,
         } = execution;
+        if let Some((project, guard)) = project.zip(self.data_guard.get()) {
+            let checked = Arc::clone(guard).check_plan(project, plan).await;
+            checked.map_err(|failure| vec![Error::Local(failure.text())])?;
+        }
         let missing_builds = match project {
             Some(project) => {
                 self.provide_builds(project, plan, seen, cancel.clone())
@@ -245,7 +249,11 @@ impl StackManager {
             self.networks.wait_for_used_addresses().await;
         }
         let addresses = self.networks.address_assigner(project);
-        let start = self.networks.quarantined_starter(engine, project);
+        let start = self.guarded_starter(
+            stack,
+            engine,
+            self.networks.quarantined_starter(engine, project),
+        );
         let contents = self.secrets.contents(project, plan).await;
         let tokens = self.secrets.identity.token_issuer();
         let context = Arc::clone(&self.context);

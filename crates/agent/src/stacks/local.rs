@@ -47,7 +47,7 @@ impl StackManager {
                 if intent.brings_up()
                     || matches!(intent, Intent::Start { .. } | Intent::Restart { .. }) =>
             {
-                super::needs::hold_back(project, local, wharfie_core::needs::stated)
+                super::needs::hold_back(self, project, local, wharfie_core::needs::stated)
             }
             _ => Default::default(),
         };

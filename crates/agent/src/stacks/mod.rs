@@ -7,6 +7,7 @@ mod apply;
 mod before_rollout;
 mod builds;
 mod carry_out;
+mod data_guard;
 mod decide;
 mod fan_out;
 mod history;
@@ -50,11 +51,12 @@ use crate::network::NetworkManager;
 use crate::secrets::SecretManager;
 
 pub(crate) use apply::{Execution, Silent};
+pub(crate) use data_guard::{DataGuard, Start};
 pub(crate) use placement::phrase_wait;
 pub(crate) use remote::follow;
 pub(crate) use runs::RunSite;
 pub(crate) use status::Coordinator;
-pub(crate) use worker::{Locked, StackState, StackWorker};
+pub(crate) use worker::{Locked, Requested, StackState, StackWorker};
 
 /// Prefix of the keys under which this node stores requests that must be finished.
 const UNFINISHED: &str = "unfinished/";
@@ -75,6 +77,8 @@ pub(crate) struct StackManager {
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
+    /// Set before the agent connects to the Engine.
+    pub(crate) data_guard: std::sync::OnceLock<Arc<dyn DataGuard>>,
 }
 
 /// Key under which this node stores the task history of a stack.
@@ -100,6 +104,7 @@ impl StackManager {
             overwritten: Mutex::default(),
             crashes: Mutex::default(),
             logs_were_kept: tokio::sync::Notify::new(),
+            data_guard: std::sync::OnceLock::new(),
         });
         let replica = &manager.context.replica;
         let rebooted = manager.note_boot()?;

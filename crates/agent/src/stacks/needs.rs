@@ -10,6 +10,7 @@ use wharfie_core::heal::{Policy, Trouble};
 use wharfie_core::needs::{self, Need};
 use wharfie_core::{LocalTasks, desired};
 
+use super::StackManager;
 use super::apply::Prepared;
 use super::worker::{StackState, StackWorker};
 
@@ -41,12 +42,14 @@ fn is_met(need: &Need) -> bool {
             .any(|view| Path::new(&format!("{view}/root{path}")).exists()),
         Need::Address(address) => !std::net::UdpSocket::bind((*address, 0))
             .is_err_and(|e| e.kind() == ErrorKind::AddrNotAvailable),
+        Need::Data(_) => false,
     }
 }
 
 /// Adds the mounts of this host to a project's needs. Then sets aside the tasks that lack one of the needs that
 /// `which` selects, and returns the reasons by service.
 pub(super) fn hold_back(
+    stacks: &StackManager,
     project: &mut Project,
     local: &mut LocalTasks,
     which: fn(&Project, &Service) -> Vec<Need>,
@@ -65,6 +68,7 @@ pub(super) fn hold_back(
         which(project, service)
             .into_iter()
             .find(|need| !is_met(need))
+            .or_else(|| stacks.data_need(project, service))
     })
 }
 

@@ -220,7 +220,7 @@ impl StackManager {
     ) -> Result<(Prepared, Action), Unprepared> {
         let events = worker.engine_events();
         let (mut project, mut local) = (stack.project.clone(), local.clone());
-        state.waits = hold_back(&mut project, &mut local, needs::all);
+        state.waits = hold_back(self, &mut project, &mut local, needs::all);
         let local = &local;
         let target = Target {
             stack: &worker.name,

@@ -93,7 +93,7 @@ impl StackManager {
             here: [(service.clone(), [1].into())].into(),
             ..LocalTasks::default()
         };
-        while !super::needs::hold_back(&mut project.clone(), &mut local.clone(), needs::all)
+        while !super::needs::hold_back(self, &mut project.clone(), &mut local.clone(), needs::all)
             .is_empty()
         {
             tokio::time::sleep(super::reconcile::NEED_INTERVAL).await;

@@ -15,6 +15,7 @@ use super::worker::{StackState, StackWorker};
 use crate::context::now;
 use crate::error::AgentError;
 use crate::kinds::STACK;
+use crate::secrets::Existing;
 
 impl StackManager {
     /// Does what the secrets and configs of a stack need, as its coordinator: makes them readable for its nodes, encrypts
@@ -121,7 +122,21 @@ impl StackManager {
         self: &Arc<Self>,
         request: Restore,
     ) -> Result<Restored, AgentError> {
-        let restored = self.secrets.restore(&request).await?;
+        let restored = self.secrets.restore(&request, Existing::Conflicts).await?;
+        self.start_restored(restored).await
+    }
+
+    /// Restores the backup of one stack. What it shares with others stays as it is, if it exists.
+    pub(crate) async fn restore_missing(
+        self: &Arc<Self>,
+        request: Restore,
+    ) -> Result<(), AgentError> {
+        let restored = self.secrets.restore(&request, Existing::Stays).await?;
+        self.start_restored(restored).await?;
+        self.secrets.share_with_recovery_key().await.map(drop)
+    }
+
+    async fn start_restored(self: &Arc<Self>, restored: Restored) -> Result<Restored, AgentError> {
         self.context.announce_all_ledgers();
         for name in restored.objects.get(STACK.name).into_iter().flatten() {
             self.read_changed_stack(name).await?;

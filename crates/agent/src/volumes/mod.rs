@@ -6,9 +6,11 @@
 //! part of the node that sends the volume, and [`target`] the part of the node that receives it.
 
 mod locate;
+mod passes;
 mod plan;
 mod protocol;
 mod source;
+mod switchover;
 mod target;
 
 use std::collections::BTreeSet;
@@ -22,9 +24,11 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
+use wharfie_core::protection::{is_path, tie_name};
 use wharfie_core::volumes::GIVEN_UP;
 
 use crate::context::with_replica;
+use crate::data::{DataManager, tasks};
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::Serve;
@@ -34,6 +38,8 @@ use crate::kinds::VolumePlace;
 use crate::nodes::{ConnectionHandler, Nodes};
 use crate::stacks::StackManager;
 use crate::volume_ties::{tie, tied_to, untie};
+
+pub(crate) use switchover::follow_drains;
 
 /// Name of the service through which a node receives volumes.
 const VOLUME_SERVICE: &str = "volume";
@@ -59,13 +65,15 @@ struct Stopped {
 /// The moves of volumes from and to this node.
 pub(crate) struct VolumeManager {
     stacks: Arc<StackManager>,
+    data: Arc<DataManager>,
     locked: Mutex<BTreeSet<String>>,
 }
 
 impl VolumeManager {
-    pub(crate) fn new(stacks: Arc<StackManager>) -> Arc<Self> {
+    pub(crate) fn new(stacks: Arc<StackManager>, data: Arc<DataManager>) -> Arc<Self> {
         Arc::new(Self {
             stacks,
+            data,
             locked: Mutex::default(),
         })
     }
@@ -172,7 +180,9 @@ pub(crate) fn routes(manager: &Arc<VolumeManager>) -> Router {
 /// Lists the local volumes that are tied to a node.
 async fn list(State(manager): State<Arc<VolumeManager>>) -> Json<Vec<TiedVolume>> {
     let known = manager.stacks.context.cache.volumes();
-    let tied = known.iter().filter(|(_, place)| place.node != GIVEN_UP);
+    let tied = known
+        .iter()
+        .filter(|(name, place)| place.node != GIVEN_UP && !name.contains(':'));
     let each = tied.map(|(name, place)| TiedVolume {
         name: name.clone(),
         node: place.node.clone(),
@@ -229,14 +239,21 @@ async fn remove(
             ))
             .help("run `wharfie down` or remove the container first"));
         }
-        if !engine.remove_volume(&volume.name).await? {
+        let is_tied = tied_to(context, &volume.name) == Some(context.nodes.id());
+        let has_copies = context
+            .cache
+            .terms()
+            .with("", &volume.name)
+            .next()
+            .is_some();
+        if !(engine.remove_volume(&volume.name).await? || is_tied && has_copies) {
             return Err(AgentError::failed(format!(
                 "there is no volume {} on node {}",
                 volume.name,
                 context.nodes.me().name
             )));
         }
-        if tied_to(context, &volume.name) == Some(context.nodes.id()) {
+        if is_tied {
             untie(context, vec![volume.name], "volume rm").await?;
         }
         Ok(())
@@ -251,12 +268,29 @@ async fn forget(
 ) -> Response {
     let context = &manager.stacks.context;
     // External volumes have no tie.
-    let tied = context
-        .cache
-        .volumes()
-        .get(&volume.name)
-        .map(|place| place.stack.clone());
-    let user = || plan::stacks_using(context, std::slice::from_ref(&volume.name)).pop();
+    let ties = context.cache.volumes();
+    let tied = ties
+        .iter()
+        .find(|(name, place)| **name == tie_name(&place.stack, &volume.name));
+    if let Some((_, place)) = tied.filter(|_| is_path(&volume.name))
+        && context.cache.stack(&place.stack).is_some()
+        && let Some(node) = context
+            .nodes
+            .remaining()
+            .iter()
+            .find(|node| node.id == place.node && (node.me || node.may_answer()))
+    {
+        let failure = AgentError::failed(format!(
+            "stack {} has {} on node {}, which is up",
+            place.stack, volume.name, node.name
+        ));
+        return error_response(
+            StatusCode::CONFLICT,
+            failure.help("run `wharfie down` first"),
+        );
+    }
+    let tied = tied.map(|(_, place)| place.stack.clone());
+    let user = || tasks::stacks_using(context, std::slice::from_ref(&volume.name)).pop();
     let Some(stack) = tied.or_else(user) else {
         let failure =
             AgentError::failed(format!("no node is known to have volume {}", volume.name));
@@ -265,7 +299,10 @@ async fn forget(
     let node = GIVEN_UP.to_owned();
     let written = tie(
         context,
-        vec![(volume.name, Some(VolumePlace { node, stack }))],
+        vec![(
+            tie_name(&stack, &volume.name),
+            Some(VolumePlace { node, stack }),
+        )],
         "volume rm",
     )
     .await;

@@ -5,20 +5,20 @@ use std::sync::Arc;
 
 use wharfie_api::{MoveVolumes, Node};
 use wharfie_compose::model::{MountKind, Project};
-use wharfie_core::Stack;
 use wharfie_core::assignment::Assignment;
 use wharfie_core::heal::Policy;
 use wharfie_core::presence::Partition;
-use wharfie_core::reconcile::lifecycle;
+use wharfie_core::protection::tie_name;
 use wharfie_core::schedule::{self, Verdict};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
-use wharfie_host::{Engine, LocalVolume, Scope};
+use wharfie_host::{Engine, LocalVolume};
 
 use crate::context::cache::{self};
 use crate::context::{Context, with_replica};
+use crate::data::tasks::{mounts, services_mounting};
 use crate::error::AgentError;
 use crate::kinds::STACK;
-use crate::stacks::{Execution, Silent, StackManager, StackState, phrase_wait};
+use crate::stacks::{StackManager, StackState, phrase_wait};
 use crate::volume_ties::tied_to;
 
 /// A task: stack, service and task number.
@@ -78,51 +78,6 @@ pub(super) async fn movable_volume(
     // Fails if the content cannot be read.
     volume.is_empty()?;
     Ok(volume)
-}
-
-/// Whether a service mounts any of the volumes.
-fn mounts(project: &Project, service: &str, names: &[String]) -> bool {
-    let Some(service) = project.any_service(service) else {
-        return false;
-    };
-    let of = service.volumes.iter();
-    let mut of = of.filter(|m| m.kind == MountKind::Volume && !m.source.is_empty());
-    of.any(|m| {
-        let volume = project.volumes.get(&m.source);
-        names.contains(volume.map_or(&m.source, |v| &v.name))
-    })
-}
-
-/// The services of a stack that mount any of the volumes.
-fn services_mounting(stack: &Stack, names: &[String]) -> Vec<String> {
-    let those = stack
-        .services()
-        .filter(|s| mounts(&stack.project, s, names));
-    those.cloned().collect()
-}
-
-/// Whether a stack has a service.
-pub(super) fn has_service(state: &StackState, service: &str) -> bool {
-    let stack = state.controller.stack.as_ref();
-    stack.is_some_and(|s| s.active.contains(service))
-}
-
-/// The stacks that use any of the volumes. The stacks for which the volumes were created come last: the last
-/// placement that is written sets the stack in the tie.
-pub(super) fn stacks_using(context: &Context, names: &[String]) -> Vec<String> {
-    let known = context.cache.volumes();
-    let owners: BTreeSet<&str> = names
-        .iter()
-        .filter_map(|n| known.get(n))
-        .map(|place| place.stack.as_str())
-        .collect();
-    let stacks = context.cache.stacks();
-    let using = stacks
-        .iter()
-        .filter(|(_, entry)| !services_mounting(&entry.stack, names).is_empty());
-    let mut using: Vec<String> = using.map(|(name, _)| name.clone()).collect();
-    using.sort_by_key(|name| (owners.contains(name.as_str()), name.clone()));
-    using
 }
 
 /// Reads where the tasks of a stack are assigned. Fails if the stack was changed and this node has not
@@ -197,7 +152,7 @@ pub(super) fn placement(
     let is_used =
         |volume: &&String| !services_mounting(stack, std::slice::from_ref(*volume)).is_empty();
     let used = names.iter().filter(is_used);
-    let tied: BTreeMap<String, String> = used.map(|v| (v.clone(), to.id.clone())).collect();
+    let tied: BTreeMap<String, String> = used.map(|v| (tie_name(name, v), to.id.clone())).collect();
     let waiting: BTreeSet<(String, u32)> = manager
         .explain(name, stack, false)
         .into_iter()
@@ -261,29 +216,6 @@ pub(super) fn placement(
         assignments: each.collect(),
         volumes: tied,
     })
-}
-
-/// Stops the local tasks that mount any of the volumes, each with its grace period.
-pub(super) async fn stop_tasks(
-    manager: &Arc<StackManager>,
-    engine: &Engine,
-    stack: &Stack,
-    names: &[String],
-) -> Result<(), AgentError> {
-    let services = services_mounting(stack, names);
-    let observed = engine.observe(Scope::Name(&stack.project.name)).await?;
-    let plan = lifecycle::stop(&observed, &services, None);
-    let execution = Execution {
-        stack: &stack.project.name,
-        engine,
-        project: Some(&stack.project),
-        seen: &observed,
-        parallel: 0,
-        drains: true,
-        cancel: None,
-    };
-    let stopped = manager.execute(execution, &plan, &Silent).await;
-    stopped.map_err(AgentError::all)
 }
 
 /// The first task that does not run on a node, according to the nodes' reports.

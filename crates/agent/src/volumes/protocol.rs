@@ -1,15 +1,12 @@
 //! Messages between the two nodes of a move.
 
-use std::io;
-
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use wharfie_host::LocalVolume;
 
-/// Largest message, in bytes.
-const MAX_MESSAGE_BYTES: u32 = 1 << 20;
+/// The directory of a volume that has its content.
+pub(super) const CONTENT: &str = "_data";
 
-/// A message. The source sends the content after [`MoveMessage::Ready`].
+/// A message. After [`MoveMessage::Ready`] the source sends passes, or one archive to a node that knows no passes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub(super) enum MoveMessage {
@@ -17,12 +14,18 @@ pub(super) enum MoveMessage {
     Take {
         /// Description of the volume.
         volume: LocalVolume,
+        #[serde(default)]
+        in_passes: bool,
     },
-    /// Target: the volume exists and is empty.
+    /// Target: the volume exists and is empty, or has the last pass.
     Ready,
+    /// Source: changes follow.
+    Pass,
+    /// Source: that was the last pass.
+    Complete,
     /// Target: the content is complete.
     Whole {
-        /// Digest of the copy.
+        /// Digest of the copy. Empty after passes, which are verified one by one.
         digest: String,
     },
     /// Source: the volume belongs to the target now.
@@ -38,30 +41,4 @@ pub(super) enum MoveMessage {
         /// What the user can do.
         help: Option<String>,
     },
-}
-
-/// Sends a message.
-pub(super) async fn send_message(
-    stream: &mut (impl AsyncWrite + Unpin),
-    message: &MoveMessage,
-) -> io::Result<()> {
-    let bytes = serde_json::to_vec(message)?;
-    stream
-        .write_u32(u32::try_from(bytes.len()).map_err(io::Error::other)?)
-        .await?;
-    stream.write_all(&bytes).await?;
-    stream.flush().await
-}
-
-/// Receives a message.
-pub(super) async fn receive_message(
-    stream: &mut (impl AsyncRead + Unpin),
-) -> io::Result<MoveMessage> {
-    let length = stream.read_u32().await?;
-    if length > MAX_MESSAGE_BYTES {
-        return Err(io::Error::other("the message is too long"));
-    }
-    let mut bytes = vec![0_u8; length as usize];
-    stream.read_exact(&mut bytes).await?;
-    Ok(serde_json::from_slice(&bytes)?)
 }

@@ -1,7 +1,7 @@
 //! The source of a move: the node that sends the volumes.
 //!
-//! It locks the stacks that use the volumes, like any other change of a stack. So nothing starts their tasks
-//! during the move. If the agent dies, the next one finds the stacks desired as before.
+//! It copies while the tasks run. For the last changes it locks the stacks that use the volumes, like any other change of a
+//! stack, so nothing starts their tasks. If the agent dies, the next one finds the stacks desired as before.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,40 +12,51 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 use wharfie_api::bytes::decimal;
 use wharfie_api::{MoveVolumes, Moving, Node};
+use wharfie_core::data::DATA_LEVEL;
 use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
 
 use super::plan::{self, Task};
-use super::protocol::{MoveMessage, receive_message, send_message};
-use super::{OUTGOING_PREFIX, Stopped, VOLUME_SERVICE, VolumeManager};
+use super::protocol::MoveMessage;
+use super::{OUTGOING_PREFIX, Stopped, VOLUME_SERVICE, VolumeManager, passes};
+use crate::data::link::{receive_message, send_message};
+use crate::data::tasks::{self, LockedStack};
 use crate::error::AgentError;
 use crate::kinds::VolumePlace;
-use crate::stacks::{Locked, StackManager, StackWorker};
+use crate::stacks::StackManager;
 use crate::volume_ties::{tie, tied_to};
 
 /// Interval of progress messages, and of repeated checks.
-const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 /// Time in which the target must answer a short request.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time in which the tasks must run on the target before the old volume is removed.
 const TASK_START_TIMEOUT: Duration = Duration::from_secs(60);
 /// Time in which the old containers must be gone.
-const CONTAINER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
+pub(super) const CONTAINER_REMOVAL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A move in progress.
-struct VolumeMove<'a> {
-    stacks: &'a Arc<StackManager>,
-    engine: Engine,
-    request: &'a MoveVolumes,
-    /// The volumes.
+pub(super) struct VolumeMove<'a> {
+    pub(super) stacks: &'a Arc<StackManager>,
+    pub(super) engine: Engine,
+    pub(super) request: &'a MoveVolumes,
+    /// Those of the request, or all members of their data set if that has standby copies.
+    pub(super) names: Vec<String>,
+    /// The volumes, unless they have standby copies.
     volumes: Vec<LocalVolume>,
-    to: Node,
+    pub(super) to: Node,
     progress: &'a UnboundedSender<Moving>,
 }
 
-/// A stack that uses the volumes, locked.
-struct LockedStack<'s> {
-    worker: &'s Arc<StackWorker>,
-    state: Locked<'s>,
+/// Gives up some work when the client disconnects.
+pub(super) async fn unless_cancelled<T>(
+    cancel: &mut watch::Receiver<bool>,
+    work: impl Future<Output = Result<T, AgentError>>,
+) -> Result<T, AgentError> {
+    tokio::select! {
+        biased;
+        _ = cancel.wait_for(|c| *c) => Err(AgentError::failed("interrupted")),
+        done = work => done,
+    }
 }
 
 /// Moves volumes from this node to another one. If `cancel` becomes true before the content has arrived, the
@@ -54,112 +65,173 @@ pub(super) async fn move_volumes(
     manager: &Arc<VolumeManager>,
     request: &MoveVolumes,
     progress: &UnboundedSender<Moving>,
-    mut cancel: watch::Receiver<bool>,
+    cancel: watch::Receiver<bool>,
 ) -> Result<(), AgentError> {
     let stacks = &manager.stacks;
     let context = &stacks.context;
     let to = plan::find_target(context, request)?;
-    let locks = request.names.iter().map(|n| manager.lock_volume(n));
+    let terms = context.cache.terms();
+    let term = terms
+        .0
+        .values()
+        .find(|term| request.names.iter().any(|name| term.members.contains(name)));
+    if let Some(other) = term.and_then(|term| {
+        request
+            .names
+            .iter()
+            .find(|name| !term.members.contains(name))
+    }) {
+        return Err(AgentError::failed(format!(
+            "{other} is not copied together with the other volumes"
+        ))
+        .help("move it with a command of its own"));
+    }
+    let names = term.map_or(&request.names, |term| &term.members).clone();
+    let locks = names.iter().map(|n| manager.lock_volume(n));
     let _locks = locks.collect::<Result<Vec<_>, _>>()?;
     let engine = context.engine().map_err(AgentError::from)?;
     let mut volumes = Vec::new();
-    for name in &request.names {
+    for name in names.iter().filter(|_| term.is_none()) {
         volumes.push(plan::movable_volume(context, &engine, name).await?);
     }
     let volume_move = VolumeMove {
         stacks,
         engine,
         request,
+        names,
         volumes,
         to,
         progress,
     };
-    let users = plan::stacks_using(context, &request.names);
-    let workers: Vec<Arc<StackWorker>> = users.iter().map(|name| stacks.worker(name)).collect();
-    let requests: Vec<_> = workers.iter().map(StackWorker::request).collect();
-    let mut locked = Vec::new();
-    let mut without_runs = Vec::new();
-    for worker in &workers {
-        let state = worker.lock().await;
-        locked.push(LockedStack { worker, state });
-        without_runs.push(worker.run_starts.write().await);
+    match term {
+        Some(term) => volume_move.switch_over(manager, term, cancel).await,
+        None => volume_move.copy_and_commit(manager, cancel).await,
     }
-    volume_move.check(&mut locked).await?;
-    let (tasks, stopped) = volume_move.running_tasks(&locked).await?;
-    // Errors of the target are found before any task stops.
-    let mut streams = Vec::new();
-    for volume in &volume_move.volumes {
-        streams.push(volume_move.open_stream(volume).await?);
-    }
-    let key = format!("{OUTGOING_PREFIX}{}", request.names.join(","));
-    let progress_note = serde_json::to_vec(&stopped).unwrap_or_default();
-    manager
-        .save_progress(key.clone(), Some(progress_note))
-        .await?;
-    let copied = tokio::select! {
-        copied = volume_move.copy_volumes(&locked, &mut streams) => copied,
-        _ = cancel.wait_for(|c| *c) => Err(AgentError::failed("interrupted")),
-    };
-    let done = match copied {
-        Ok(()) => volume_move.commit(&mut locked).await,
-        Err(failure) => Err(failure),
-    };
-    if let Err(failure) = done {
-        for stream in &mut streams {
-            // The target may be gone.
-            let _ =
-                tokio::time::timeout(PROGRESS_INTERVAL, send_message(stream, &MoveMessage::Drop))
-                    .await;
-        }
-        restart_containers(stacks, &volume_move.engine, &stopped).await;
-        manager.save_progress(key, None).await?;
-        return Err(failure);
-    }
-    if let Err(e) = manager.save_progress(key, None).await {
-        warn!("{}", e.text());
-    }
-    drop(locked);
-    drop(without_runs);
-    drop(requests);
-    volume_move.finish(streams, &tasks).await;
-    Ok(())
 }
 
 /// Starts the containers that a move has stopped, unless the volumes belong to another node by now.
-pub(super) async fn restart_containers(stacks: &StackManager, engine: &Engine, stopped: &Stopped) {
+pub(super) async fn restart_containers(
+    stacks: &Arc<StackManager>,
+    engine: &Engine,
+    stopped: &Stopped,
+) {
     let context = &stacks.context;
     let me = context.nodes.id();
     let elsewhere = |name: &String| tied_to(context, name).is_some_and(|node| node != me);
     if stopped.volumes.iter().any(elsewhere) {
         return;
     }
-    for id in &stopped.containers {
-        if let Err(e) = engine.start(id).await {
-            // The reconcile loop repairs what it can.
-            warn!("cannot start a container after a failed move: {e}");
-        }
-    }
+    tasks::start(stacks, engine, &stopped.containers).await;
 }
 
 impl VolumeMove<'_> {
-    fn show_progress(&self, text: String) {
+    /// Moves volumes that have no standby copies.
+    async fn copy_and_commit(
+        &self,
+        manager: &VolumeManager,
+        mut cancel: watch::Receiver<bool>,
+    ) -> Result<(), AgentError> {
+        let workers = tasks::workers_using(self.stacks, &self.names);
+        let mut locked = tasks::lock_stacks(&workers).await;
+        self.check(&mut locked).await?;
+        tasks::running_tasks(&self.engine, &locked, &self.names).await?;
+        drop(locked);
+        let report = self.stacks.context.nodes.report_of(&self.to);
+        let work = match report.is_some_and(|report| report.level >= DATA_LEVEL) {
+            // On a full disk there is no room for an index, and the volume travels as an archive.
+            true => manager.data.work_directory().await.ok(),
+            false => None,
+        };
+        // Errors of the target are found before any task stops.
+        let mut streams = Vec::new();
+        for volume in &self.volumes {
+            streams.push(self.open_stream(volume, work.is_some()).await?);
+        }
+        let sent = Arc::default();
+        if let Some(work) = &work {
+            let passes = async {
+                for _ in passes::numbers() {
+                    for (volume, stream) in self.volumes.iter().zip(&mut streams) {
+                        self.send_pass(volume, stream, work, &sent).await?;
+                    }
+                }
+                Ok(())
+            };
+            unless_cancelled(&mut cancel, passes).await?;
+        }
+        let mut locked = tasks::lock_stacks(&workers).await;
+        self.check(&mut locked).await?;
+        let (running, stopped) = self.running_tasks(&locked).await?;
+        let key = format!("{OUTGOING_PREFIX}{}", self.names.join(","));
+        manager
+            .save_progress(key.clone(), serde_json::to_vec(&stopped).ok())
+            .await?;
+        let last_copy = async {
+            self.stop_tasks(&locked).await?;
+            for (volume, stream) in self.volumes.iter().zip(&mut streams) {
+                match &work {
+                    Some(work) => {
+                        self.send_pass(volume, stream, work, &sent).await?;
+                        self.complete(stream).await?;
+                    }
+                    None => self.send_volume(volume, stream).await?,
+                }
+            }
+            Ok(())
+        };
+        let done = match unless_cancelled(&mut cancel, last_copy).await {
+            Ok(()) => self.commit(&mut locked).await,
+            Err(failure) => Err(failure),
+        };
+        if let Err(failure) = done {
+            for stream in &mut streams {
+                // The target may be gone.
+                let _ = tokio::time::timeout(
+                    PROGRESS_INTERVAL,
+                    send_message(stream, &MoveMessage::Drop),
+                )
+                .await;
+            }
+            restart_containers(self.stacks, &self.engine, &stopped).await;
+            manager.save_progress(key, None).await?;
+            return Err(failure);
+        }
+        if let Err(e) = manager.save_progress(key, None).await {
+            warn!("{}", e.text());
+        }
+        drop(locked);
+        self.finish(streams, &running).await;
+        Ok(())
+    }
+
+    /// Tells the target that it has all passes.
+    async fn complete(&self, stream: &mut BoxedStream) -> Result<(), AgentError> {
+        let sent = send_message(stream, &MoveMessage::Complete).await;
+        sent.map_err(|e| self.unexpected_answer(Err(e)))?;
+        match receive_message(stream).await {
+            Ok(MoveMessage::Whole { .. }) => Ok(()),
+            other => Err(self.unexpected_answer(other)),
+        }
+    }
+
+    pub(super) fn show_progress(&self, text: String) {
         let _ = self.progress.send(Moving::At { text });
     }
 
-    fn add_note(&self, text: String) {
+    pub(super) fn add_note(&self, text: String) {
         warn!("{text}");
         let _ = self.progress.send(Moving::Note { text });
     }
 
     /// Fails if a stack has just been changed, or if its tasks could not run on the target.
-    async fn check(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
+    pub(super) async fn check(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
         self.stacks.context.reread()?;
         for LockedStack { state, .. } in locked {
             plan::refresh_assignments(self.stacks, state).await?;
-            for other in plan::shared_volumes(state, &self.request.names) {
+            for other in plan::shared_volumes(state, &self.names) {
                 let existing = self.engine.volume(&other).await?;
                 if existing.is_some_and(|v| v.inaccessible_reason().is_none()) {
-                    let names = self.request.names.join(" ");
+                    let names = self.names.join(" ");
                     let to = &self.to.name;
                     return Err(AgentError::failed(format!(
                         "volume {other} is used together with {names}, and must move with them"
@@ -167,52 +239,45 @@ impl VolumeMove<'_> {
                     .help(format!("`wharfie volume move {names} {other} {to}`")));
                 }
             }
-            plan::placement(self.stacks, state, &self.request.names, &self.to)?;
+            plan::placement(self.stacks, state, &self.names, &self.to)?;
         }
         Ok(())
     }
 
     /// The running tasks that use the volumes, and their containers. Fails if another container uses them.
-    async fn running_tasks(
+    pub(super) async fn running_tasks(
         &self,
         locked: &[LockedStack<'_>],
     ) -> Result<(BTreeSet<Task>, Stopped), AgentError> {
         let mut stopped = Stopped {
-            volumes: self.request.names.clone(),
+            volumes: self.names.clone(),
             ..Stopped::default()
         };
-        let mut tasks = BTreeSet::new();
-        for name in &self.request.names {
-            let users = self.engine.volume_users(name).await?.into_iter();
-            for user in users.filter(|u| u.running) {
-                let of = locked.iter().find(|h| h.worker.name == user.project);
-                let task =
-                    of.filter(|h| !user.oneoff && plan::has_service(&h.state, &user.service));
-                if task.is_none() {
-                    return Err(AgentError::failed(format!(
-                        "container {} uses volume {name} and belongs to no stack",
-                        user.name
-                    ))
-                    .help("stop it first"));
-                }
-                if task.is_some_and(|h| plan::is_never_healed(&h.state, &user.service)) {
-                    self.add_note(format!(
-                        "{} of stack {} has `heal: never`: `wharfie up` starts it on {}",
-                        user.service, user.project, self.to.name
-                    ));
-                } else {
-                    tasks.insert((user.project, user.service, user.number));
-                }
-                if !stopped.containers.contains(&user.id) {
-                    stopped.containers.push(user.id);
-                }
+        let mut running = BTreeSet::new();
+        for container in tasks::running_tasks(&self.engine, locked, &self.names).await? {
+            let (stack, service) = (tasks::stack_of(&container).to_owned(), container.service);
+            if locked
+                .iter()
+                .any(|of| of.worker.name == stack && plan::is_never_healed(&of.state, &service))
+            {
+                self.add_note(format!(
+                    "{service} of stack {stack} has `heal: never`: `wharfie up` starts it on {}",
+                    self.to.name
+                ));
+            } else {
+                running.insert((stack, service, container.number));
             }
+            stopped.containers.push(container.id);
         }
-        Ok((tasks, stopped))
+        Ok((running, stopped))
     }
 
     /// Asks the target to receive a volume.
-    async fn open_stream(&self, volume: &LocalVolume) -> Result<BoxedStream, AgentError> {
+    async fn open_stream(
+        &self,
+        volume: &LocalVolume,
+        in_passes: bool,
+    ) -> Result<BoxedStream, AgentError> {
         let mut stream = self
             .stacks
             .context
@@ -221,7 +286,7 @@ impl VolumeMove<'_> {
             .await?;
         let answer = async {
             let volume = volume.clone();
-            send_message(&mut stream, &MoveMessage::Take { volume }).await?;
+            send_message(&mut stream, &MoveMessage::Take { volume, in_passes }).await?;
             receive_message(&mut stream).await
         };
         match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
@@ -232,7 +297,7 @@ impl VolumeMove<'_> {
     }
 
     /// Converts an unexpected answer of the target into an error.
-    fn unexpected_answer(&self, answer: std::io::Result<MoveMessage>) -> AgentError {
+    pub(super) fn unexpected_answer(&self, answer: std::io::Result<MoveMessage>) -> AgentError {
         match answer {
             Ok(MoveMessage::Failed { why, help }) => AgentError {
                 help,
@@ -248,33 +313,12 @@ impl VolumeMove<'_> {
         }
     }
 
-    /// Stops the tasks and copies the content.
-    async fn copy_volumes(
-        &self,
-        locked: &[LockedStack<'_>],
-        streams: &mut [BoxedStream],
-    ) -> Result<(), AgentError> {
-        for LockedStack { worker, state } in locked {
-            let Some(stack) = &state.controller.stack else {
-                continue;
-            };
-            self.show_progress(format!("stopping tasks of {}", worker.name));
-            plan::stop_tasks(self.stacks, &self.engine, stack, &self.request.names).await?;
-        }
-        for (volume, stream) in self.volumes.iter().zip(streams) {
-            let users = self.engine.volume_users(&volume.name).await?;
-            if let Some(user) = users.iter().find(|u| u.running) {
-                return Err(AgentError::failed(format!(
-                    "container {} has started to use volume {} again",
-                    user.name, volume.name
-                )));
-            }
-            self.send_volume(volume, stream).await?;
-        }
-        Ok(())
+    pub(super) async fn stop_tasks(&self, locked: &[LockedStack<'_>]) -> Result<(), AgentError> {
+        self.show_progress("stopping the tasks".to_owned());
+        tasks::stop(self.stacks, &self.engine, locked, &self.names).await
     }
 
-    /// Sends the content of a volume, and compares the digest of the copy with that of the original.
+    /// Sends a volume as one archive, and compares the digest of the copy with that of the original.
     async fn send_volume(
         &self,
         volume: &LocalVolume,
@@ -325,15 +369,15 @@ impl VolumeMove<'_> {
     }
 
     /// Writes the new ties and assignments. The volumes belong to the target from here on.
-    async fn commit(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
-        let names = &self.request.names;
+    pub(super) async fn commit(&self, locked: &mut [LockedStack<'_>]) -> Result<(), AgentError> {
+        let names = &self.names;
         let mut placements = Vec::new();
         for LockedStack { state, .. } in locked.iter_mut() {
             plan::refresh_assignments(self.stacks, state).await?;
             placements.push(plan::placement(self.stacks, state, names, &self.to)?);
         }
         let mut records = Vec::new();
-        for (LockedStack { worker, state }, placement) in locked.iter_mut().zip(placements) {
+        for (LockedStack { worker, state, .. }, placement) in locked.iter_mut().zip(placements) {
             let written = self.stacks.write_placement(state, placement, "volume move");
             match written.await {
                 Ok(written) => records.extend(written),
@@ -381,21 +425,8 @@ impl VolumeMove<'_> {
                 )),
             }
         }
-        if self.request.keep {
+        if self.request.keep || !self.wait_for_tasks(tasks).await {
             return;
-        }
-        self.show_progress(format!("waiting for tasks on {}", self.to.name));
-        let runs = self.wait_for(TASK_START_TIMEOUT, || {
-            plan::find_missing_task(&self.stacks.context, tasks, &self.to.id).is_none()
-        });
-        if !runs.await {
-            let task = plan::find_missing_task(&self.stacks.context, tasks, &self.to.id)
-                .unwrap_or_default();
-            return self.add_note(format!(
-                "{task} does not run on {} yet: the old volumes on {} are kept",
-                self.to.name,
-                self.stacks.context.nodes.me().name
-            ));
         }
         for volume in &self.volumes {
             if !kept.contains(&volume.name) {
@@ -420,8 +451,22 @@ impl VolumeMove<'_> {
         }
     }
 
+    /// Waits until some tasks run on the target. Returns whether they do.
+    pub(super) async fn wait_for_tasks(&self, tasks: &BTreeSet<Task>) -> bool {
+        self.show_progress(format!("waiting for tasks on {}", self.to.name));
+        let missing = || plan::find_missing_task(&self.stacks.context, tasks, &self.to.id);
+        self.wait_for(TASK_START_TIMEOUT, || missing().is_none())
+            .await;
+        let Some(task) = missing() else { return true };
+        let (to, me) = (&self.to.name, self.stacks.context.nodes.me().name);
+        self.add_note(format!(
+            "{task} does not run on {to} yet: the old volumes on {me} are kept"
+        ));
+        false
+    }
+
     /// Waits until a condition holds. Returns whether it does.
-    async fn wait_for(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
+    pub(super) async fn wait_for(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
         let deadline = Instant::now() + timeout;
         while Instant::now() < deadline {
             if condition() {

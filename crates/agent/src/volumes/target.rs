@@ -4,20 +4,22 @@ use std::sync::Arc;
 
 use tracing::{debug, info, warn};
 use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
+use wharfie_mirror::Mirror;
 
-use super::protocol::{MoveMessage, receive_message, send_message};
+use super::protocol::{CONTENT, MoveMessage};
 use super::{COMPLETE, INCOMING_PREFIX, INCOMPLETE, VolumeManager};
 use crate::context::with_replica;
+use crate::data::link::{Priority, Transfer, receive_message, send_message};
 use crate::error::AgentError;
 use crate::volume_ties::tied_to;
 
 /// Receives a volume from another node.
 pub(super) async fn receive_volume(volumes: Arc<VolumeManager>, mut peer: BoxedStream) {
-    let offered = match receive_message(&mut peer).await {
-        Ok(MoveMessage::Take { volume }) => volume,
+    let (offered, in_passes) = match receive_message(&mut peer).await {
+        Ok(MoveMessage::Take { volume, in_passes }) => (volume, in_passes),
         other => return debug!("unexpected first message of a move: {other:?}"),
     };
-    if let Err(failure) = receive(&volumes, &offered, &mut peer).await {
+    if let Err(failure) = receive(&volumes, &offered, in_passes, &mut peer).await {
         warn!(
             volume = offered.name,
             "cannot receive the volume: {}",
@@ -32,6 +34,7 @@ pub(super) async fn receive_volume(volumes: Arc<VolumeManager>, mut peer: BoxedS
 async fn receive(
     volumes: &Arc<VolumeManager>,
     offered: &LocalVolume,
+    in_passes: bool,
     peer: &mut BoxedStream,
 ) -> Result<(), AgentError> {
     let name = offered.name.as_str();
@@ -43,7 +46,7 @@ async fn receive(
     volumes
         .save_progress(key.clone(), Some(INCOMPLETE.to_vec()))
         .await?;
-    let digest = match create_and_fill(&engine, offered, peer).await {
+    let digest = match create_and_fill(volumes, &engine, offered, in_passes, peer).await {
         Ok(digest) => digest,
         Err(failure) => {
             remove_copy(volumes, &engine, name).await?;
@@ -104,8 +107,10 @@ async fn free_name(volumes: &VolumeManager, engine: &Engine, name: &str) -> Resu
 
 /// Creates the volume and receives its content. Returns the digest of the copy.
 async fn create_and_fill(
+    volumes: &VolumeManager,
     engine: &Engine,
     offered: &LocalVolume,
+    in_passes: bool,
     peer: &mut BoxedStream,
 ) -> Result<String, AgentError> {
     let created = engine.create_volume_like(offered).await?;
@@ -116,9 +121,37 @@ async fn create_and_fill(
             offered.name
         )));
     }
-    send_message(peer, &MoveMessage::Ready).await?;
-    let received = volume::receive(&created.path(), peer).await;
-    received.map_err(|e| AgentError::failed(format!("its content was not received: {e}")))
+    let failed = |e| AgentError::failed(format!("its content was not received: {e}"));
+    if !in_passes {
+        send_message(peer, &MoveMessage::Ready).await?;
+        return volume::receive(&created.path(), peer).await.map_err(failed);
+    }
+    let (work, path) = (volumes.data.work_directory().await?, created.path());
+    let parent = path.parent().filter(|_| path.ends_with(CONTENT));
+    let parent = parent.ok_or_else(|| {
+        AgentError::failed(format!(
+            "{} is not the directory of a volume",
+            path.display()
+        ))
+    })?;
+    let mirror = Arc::new(Mirror::open_around(&work.path, parent)?);
+    loop {
+        send_message(peer, &MoveMessage::Ready).await?;
+        match receive_message(peer).await.map_err(failed)? {
+            MoveMessage::Pass => {}
+            MoveMessage::Complete => return Ok(String::new()),
+            _ => return Err(AgentError::failed("the source has given up")),
+        }
+        let (mirror, taken) = (
+            Arc::clone(&mirror),
+            std::mem::replace(peer, Box::new(tokio::io::empty())),
+        );
+        let (returned, received) = Transfer::new(Priority::Normal)
+            .run(taken, move |link| mirror.receive(link, None))
+            .await?;
+        *peer = returned;
+        received.map_err(failed)?;
+    }
 }
 
 /// Removes a received volume that is not used.

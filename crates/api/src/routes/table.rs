@@ -29,6 +29,7 @@ use super::{
     RouteSpec, Upgrade, Versioned,
 };
 use crate::access::*;
+use crate::data::*;
 use crate::director::{DirectorSettings, DirectorTable, SetDirector};
 use crate::dns::*;
 use crate::ingress::{
@@ -236,6 +237,33 @@ routes! {
         VOLUME_RM: Post "/v1/volumes/remove" [OnNode] (RemoveVolume) -> json(()) = "volume rm";
         /// Forgets on which node a volume is
         VOLUME_FORGET: Post "/v1/volumes/forget" (RemoveVolume) -> json(()) = "volume forget";
+        /// Standby copies and backups of volumes, and their problems
+        DATA_SET_LS: Get "/v1/data-sets" [WhichDataSets] -> list(DataSetInfo) = "volume status" .filtered(Filter::ByStack);
+        /// Snapshots of volumes on all nodes, the latest first
+        SNAPSHOT_LS: Get "/v1/snapshots" -> list(SnapshotInfo) = "volume snapshots" .filtered(Filter::ByStack);
+        /// Takes a snapshot of a volume, and of those that are used with it
+        SNAPSHOT_CREATE: Post "/v1/stacks/{name}/snapshots" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume snapshot" .needs(Need::Data);
+        /// Replaces volumes with a snapshot
+        SNAPSHOT_RESTORE: Post "/v1/stacks/{name}/snapshots/restore" [OnNode] (OfSnapshot) -> lines(DataProgress)
+            = "volume restore" .needs(Need::Data);
+        /// Removes a snapshot
+        SNAPSHOT_RM: Post "/v1/stacks/{name}/snapshots/remove" [OnNode] (OfSnapshot) -> lines(DataProgress)
+            = "volume snapshot rm" .needs(Need::Data);
+        /// Starts the services of a volume on a node with a standby copy
+        VOLUME_PROMOTE: Post "/v1/stacks/{name}/promote" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume promote" .needs(Need::Data);
+        /// Makes a backup of a volume now
+        VOLUME_BACKUP: Post "/v1/stacks/{name}/backups" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume backup" .needs(Need::Data);
+        /// The backups of a volume in its repository
+        VOLUME_BACKUP_LS: Post "/v1/stacks/{name}/backups/list" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume backups" .needs(Need::Data).read_only();
+        /// Replaces volumes with a backup
+        VOLUME_BACKUP_RESTORE: Post "/v1/stacks/{name}/backups/restore" [OnNode] (OfSnapshot) -> lines(DataProgress)
+            = "volume restore backup";
+        /// Brings stacks back from a repository, with their data
+        RESTORE_REPOSITORY: Post "/v1/restore/repository" (RestoreRepository) -> lines(DataProgress) = "restore repository";
     }
 
     "Networks and names" {
@@ -388,6 +416,10 @@ routes! {
         SECRET_COMPARE: Post "/v1/secrets/compare" -> private() = "node request" .needs(Need::Node);
         /// Votes on a run
         JOB_BALLOT: Post "/v1/job-ballots" -> private() = "node request" .needs(Need::Node);
+        /// Votes on which node may write to a volume
+        DATA_VOTE: Post "/v1/data-votes" -> private() = "node request" .needs(Need::Node);
+        /// Snapshots on this node
+        SNAPSHOT_LS_OWN: Post "/v1/snapshots/own" -> private() = "node request" .needs(Need::Node);
         /// Output of a task on this node
         JOB_OUTPUT: Post "/v1/job-output" -> private() = "node request" .needs(Need::Node);
         /// Failed and removed containers of this node

@@ -5,10 +5,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use clap::Args;
-use wharfie_api::routes;
+use wharfie_api::data::{RESTIC_VARIABLES, RestoreRepository, SnapshotInfo};
 use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
+use wharfie_api::{routes, time};
 use wharfie_client::failure::Failure;
+use wharfie_compose::protection::has_back_end;
 
+use super::volume_copies::follow;
 use crate::context::Context;
 use crate::{input, output};
 
@@ -18,7 +21,7 @@ const MAX_KEY_BYTES: u64 = 64 << 10;
 /// Writes the desired state of the cluster to a file: stacks, secrets, configs, and settings.
 ///
 /// The file is encrypted; only the recovery key decrypts it (`wharfie secret recovery-key`). Images and
-/// volumes are not part of it.
+/// volumes are not part of it: `x-wharfie.backup` backs those up.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie backup cluster.backup")]
 pub(crate) struct Backup {
@@ -28,12 +31,15 @@ pub(crate) struct Backup {
 }
 
 /// Restores a backup into this cluster or host, and brings its stacks up.
+///
+/// From a restic repository with backups of volumes, it brings stacks back with their data and images, on
+/// this node. It takes the password and the credentials from the same variables as restic.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie restore cluster.backup --key recovery.key\n  wharfie restore cluster.backup < recovery.key"
+    after_help = "Examples:\n  wharfie restore cluster.backup --key recovery.key\n  wharfie restore cluster.backup < recovery.key\n  RESTIC_PASSWORD_FILE=password wharfie restore s3:https://s3.example.org/shop --key recovery.key"
 )]
 pub(crate) struct Restore {
-    /// The backup
+    /// The backup, or a restic repository
     #[arg(value_name = "FILE")]
     file: String,
     /// File with the recovery key ("-" is standard input)
@@ -92,8 +98,66 @@ impl Backup {
     }
 }
 
+/// The password of a repository, from restic's variables.
+fn read_password() -> Result<String, Failure> {
+    if let Some(file) = std::env::var_os("RESTIC_PASSWORD_FILE") {
+        let text = input::read_text(Path::new(&file), MAX_KEY_BYTES as usize);
+        let text = text.map_err(|e| {
+            input::cannot_read(&file.to_string_lossy(), &e, "RESTIC_PASSWORD_FILE names it")
+        })?;
+        return Ok(text.trim_start_matches('\u{feff}').trim().to_owned());
+    }
+    let missing = |_| {
+        Failure::usage("the repository needs its password")
+            .help("set RESTIC_PASSWORD_FILE or RESTIC_PASSWORD")
+    };
+    std::env::var("RESTIC_PASSWORD").map_err(missing)
+}
+
 impl Restore {
+    async fn restore_repository(&self, context: &Context) -> Result<(), Failure> {
+        if self.replace {
+            return Err(Failure::usage("--replace is not for repositories")
+                .help("`wharfie volume restore --backup VOLUME` replaces the data of a stack"));
+        }
+        if context.dry_run() {
+            return output::line(&format!("restore {}", self.file));
+        }
+        let variables = RESTIC_VARIABLES
+            .iter()
+            .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
+        let request = RestoreRepository {
+            repository: match has_back_end(&self.file) {
+                true => self.file.clone(),
+                false => std::path::absolute(&self.file)?.display().to_string(),
+            },
+            password: read_password()?,
+            environment: variables.collect(),
+            key: read_key(&self.key)?,
+            stack: context.named_stack(),
+        };
+        let used = follow(
+            context,
+            routes::RESTORE_REPOSITORY,
+            &request,
+            (&self.file, "Restoring"),
+        )
+        .await?;
+        let describe = |backup: &SnapshotInfo| {
+            format!(
+                "stack {}: {} as of {}",
+                backup.stack,
+                backup.members.join(" and "),
+                time::show(backup.taken)
+            )
+        };
+        Ok(output::lines(used.iter().map(describe))?)
+    }
+
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        if has_back_end(&self.file) || Path::new(&self.file).join("snapshots").is_dir() {
+            return self.restore_repository(context).await;
+        }
         let help = "name a file that `wharfie backup` wrote without a warning";
         let backup = input::read_file(Path::new(&self.file), MAX_BACKUP_BYTES);
         let backup = backup.map_err(|e| input::cannot_read(&self.file, &e, help))?;

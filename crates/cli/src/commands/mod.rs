@@ -27,6 +27,7 @@ pub(crate) mod events;
 pub(crate) mod exec;
 pub(crate) mod export;
 pub(crate) mod forward;
+pub(crate) mod freeze;
 pub(crate) mod history;
 pub(crate) mod image;
 pub(crate) mod images;
@@ -77,6 +78,7 @@ pub(crate) mod uninstall;
 pub(crate) mod up;
 pub(crate) mod version;
 pub(crate) mod volume;
+mod volume_copies;
 mod volume_inventory;
 pub(crate) mod volumes;
 pub(crate) mod wait;
@@ -166,6 +168,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Doctor(c) => c.run(&context).await,
         Command::Install(c) => c.run(&context).await,
         Command::Uninstall(c) => c.run(&context).await,
+        Command::Freeze(c) => c.run(),
         Command::Tunnel(c) => c.run().await,
         Command::Proxy(c) => c.run().await,
         Command::Version(c) => c.run(),

@@ -9,8 +9,11 @@ use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{MoveVolumes, Moving, Node, RemoveVolume};
 use wharfie_client::failure::{Failure, Message};
+use wharfie_core::data::describe_age;
+use wharfie_core::protection::is_path;
 use wharfie_core::report::AnonymousVolumes;
 
+use super::volume_copies::{self, Backup, Promote, Restore, Snapshot, Snapshots};
 use super::volume_inventory::{VolumeInventory, rows};
 use crate::context::Context;
 use crate::output::progress::State;
@@ -18,12 +21,12 @@ use crate::output::table::Table;
 use crate::output::{self, Listing};
 use crate::signals::Interrupts;
 
-/// Lists the local volumes of all nodes, moves them to other nodes, and removes them.
+/// Lists, moves and removes the local volumes of all nodes, and manages their copies.
 ///
 /// Tasks run on the node that has their stack's volumes, and move together with these volumes.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie volume ls                     list the volumes and their nodes\n  wharfie volume move shop_data h2      move the volume and the tasks that use it\n  wharfie volume rm shop_old"
+    after_help = "Examples:\n  wharfie volume ls                     list the volumes and their nodes\n  wharfie volume move shop_data h2      move the volume and the tasks that use it\n  wharfie volume snapshot shop_data     copy it while its services run\n  wharfie volume promote shop_data      start from its standby copy\n  wharfie volume rm shop_old"
 )]
 pub(crate) struct Volume {
     #[command(subcommand)]
@@ -36,6 +39,11 @@ enum What {
     Inspect(Inspect),
     Move(Move),
     Rm(Rm),
+    Snapshot(Snapshot),
+    Snapshots(Snapshots),
+    Restore(Restore),
+    Promote(Promote),
+    Backup(Backup),
 }
 
 /// Lists the volumes of all nodes.
@@ -66,9 +74,9 @@ struct Inspect {
 
 /// Moves volumes to another node, with the tasks that use them.
 ///
-/// Wharfie stops the tasks, copies and verifies the data, starts the tasks on the new node, and
-/// then removes the old volumes. If a step fails before all data is copied, the volumes stay on the
-/// old node and the tasks are restarted there. Volumes that are used together are moved together.
+/// Wharfie copies and verifies the data while the tasks run, stops them for the last changes, starts
+/// them on the new node, and then removes the old volumes. If a step fails before all data is copied,
+/// the volumes stay on the old node with their tasks. Volumes that are used together are moved together.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie volume move shop_data h2\n  wharfie volume move shop_data shop_uploads h2\n  wharfie volume move --from h1 cache h3     if h2 has a volume with this name too"
@@ -114,6 +122,11 @@ impl Volume {
                 What::Inspect(inspect) => inspect.run(context).await,
                 What::Move(go) => go.run(context).await,
                 What::Rm(rm) => rm.run(context).await,
+                What::Snapshot(snapshot) => snapshot.run(context).await,
+                What::Snapshots(snapshots) => snapshots.run(context).await,
+                What::Restore(restore) => restore.run(context).await,
+                What::Promote(promote) => promote.run(context).await,
+                What::Backup(backup) => backup.run(context).await,
             }
         };
         tokio::select! {
@@ -135,7 +148,11 @@ impl Ls {
         }
         let rows = rows(&inventory, &sizes);
         if self.quiet {
-            let names: BTreeSet<&String> = rows.iter().map(|r| &r.name).collect();
+            let names: BTreeSet<&String> = rows
+                .iter()
+                .map(|r| &r.name)
+                .filter(|name| !is_path(name))
+                .collect();
             return Ok(output::lines(names)?);
         }
         if self.format == Listing::Json {
@@ -147,6 +164,8 @@ impl Ls {
                     "Stack": r.stack,
                     "Tied": r.tied,
                     "Size": r.size,
+                    "Copies": r.copies.iter().map(|c| json!({"Node": c.node, "AgeSeconds": c.age_ms / 1000})).collect::<Vec<_>>(),
+                    "BackupAgeSeconds": r.backup_age_ms.map(|age| age / 1000),
                 })
                 .to_string()
             }))?);
@@ -156,14 +175,33 @@ impl Ls {
         titles.extend(several.then(|| "NODE".to_owned()));
         titles.extend(["DRIVER", "STACK", "TIED"].map(str::to_owned));
         titles.extend(self.size.then(|| "SIZE".to_owned()));
+        let has_copies = !inventory.sets.is_empty();
+        titles.extend(
+            ["STANDBY", "BACKUP"]
+                .into_iter()
+                .filter(|_| has_copies)
+                .map(str::to_owned),
+        );
         let mut table = Table::with(0, titles);
         for row in rows {
+            let copies = row
+                .copies
+                .iter()
+                .map(|copy| format!("{} ({} old)", copy.node, describe_age(copy.age_ms)));
+            let backup = row
+                .backup_age_ms
+                .map(|age| format!("{} old", describe_age(age)));
+            let copies = [
+                copies.collect::<Vec<_>>().join(", "),
+                backup.unwrap_or_default(),
+            ];
             let mut cells = vec![row.name];
             cells.extend(several.then_some(row.node));
             let tied = if row.tied { "yes" } else { "" };
             cells.extend([row.driver, row.stack, tied.to_owned()]);
             let size = row.size.map_or_else(|| "-".to_owned(), bytes::decimal);
             cells.extend(self.size.then_some(size));
+            cells.extend(copies.into_iter().filter(|_| has_copies));
             table.add(cells);
         }
         Ok(output::print(&table.render())?)
@@ -220,7 +258,18 @@ impl Move {
         let inventory = VolumeInventory::load(context).await?;
         let to = nodes::find(&inventory.nodes, &self.to)?;
         let mut from: Option<&Node> = None;
-        let names: BTreeSet<&String> = self.names.iter().collect();
+        let mut resolved = Vec::new();
+        for name in &self.names {
+            let found = volume_copies::resolve(context, name, &inventory.sets, |set| {
+                (&set.stack, &set.members)
+            })?;
+            resolved.push(
+                found
+                    .filter(|_| !inventory.is_observed(name))
+                    .map_or_else(|| name.clone(), |(_, member)| member),
+            );
+        }
+        let names: BTreeSet<&String> = resolved.iter().collect();
         for name in &names {
             let node = inventory.holder(name, self.from.as_deref(), "--from")?;
             if let Some(other) = from.filter(|o| o.id != node.id) {
@@ -299,6 +348,52 @@ impl Move {
         }
         progress.finish();
         moved
+    }
+}
+
+/// Moves the volumes of stacks off a drained node, each to the first node that takes it. Those with standby copies leave by
+/// themselves.
+pub(super) async fn move_all_from(
+    context: &Context,
+    from: &Node,
+    nodes: &[Node],
+) -> Result<(), Failure> {
+    let mut targets: Vec<&Node> = nodes
+        .iter()
+        .filter(|node| node.id != from.id && node.may_answer() && !node.drained)
+        .collect();
+    targets.sort_by_key(|node| node.report.as_ref().map(|report| report.containers.len()));
+    let mut sets = volume_copies::all_sets(context).await?;
+    sets.retain(|set| {
+        set.node == from.id && set.standby == 0 && !set.members.iter().any(|member| is_path(member))
+    });
+    let mut failures = Vec::new();
+    for set in sets {
+        let mut moved = Err(Failure::failed(format!(
+            "no other node can take {}",
+            set.name()
+        )));
+        for to in &targets {
+            moved = Move {
+                names: set.members.clone(),
+                to: to.id.clone(),
+                from: Some(from.id.clone()),
+                keep: false,
+            }
+            .run(context)
+            .await;
+            if moved.is_ok() {
+                break;
+            }
+        }
+        let next = targets.len().min(1);
+        targets.rotate_left(next);
+        failures.extend(moved.err());
+    }
+    if failures.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::all(failures))
     }
 }
 

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_api::data::{DataSetInfo, StandbyCopy, WhichDataSets};
 use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{Node, TiedVolume};
 use wharfie_client::failure::Failure;
+use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::labels;
+use wharfie_core::protection::is_path;
 use wharfie_host::VolumeDetails;
 
 use crate::context::Context;
@@ -22,6 +25,8 @@ pub(super) struct VolumeInventory {
     /// Volumes that tie tasks to a node, by name. The cluster remembers them even if the node is
     /// down.
     pub(super) tied: BTreeMap<String, TiedVolume>,
+    /// The volumes and paths with standby copies or backups.
+    pub(super) sets: Vec<DataSetInfo>,
 }
 
 impl VolumeInventory {
@@ -39,7 +44,20 @@ impl VolumeInventory {
             Ok(_) | Err(Failure::NoAgent) => Default::default(),
             Err(failure) => return Err(failure),
         };
+        let mut own = nodes
+            .iter()
+            .filter(|node| node.me)
+            .flat_map(|node| &node.report);
+        let sets: Vec<DataSetInfo> = match own.any(|report| report.level >= DATA_LEVEL) {
+            true => {
+                agent
+                    .call(routes::DATA_SET_LS.query(&WhichDataSets::default()))
+                    .await?
+            }
+            false => Vec::new(),
+        };
         Ok(Self {
+            sets,
             control,
             agent,
             nodes,
@@ -77,8 +95,17 @@ impl VolumeInventory {
         if let Some(named) = named {
             return Ok(nodes::find(&self.nodes, named)?);
         }
-        if let Some(tied) = self.tied.get(name) {
-            let Some(node) = self.nodes.iter().find(|n| n.id == tied.node) else {
+        let of_path = self
+            .sets
+            .iter()
+            .find(|set| is_path(name) && set.members.iter().any(|member| member == name));
+        if let Some(id) = self
+            .tied
+            .get(name)
+            .map(|tied| &tied.node)
+            .or(of_path.map(|set| &set.node))
+        {
+            let Some(node) = self.nodes.iter().find(|n| n.id == *id) else {
                 let text = format!("volume {name} is on a node that is no longer a member");
                 return Err(Failure::failed(text).help(
                     "its data is lost; give the volume up with `wharfie volume rm --force`",
@@ -107,6 +134,7 @@ impl VolumeInventory {
 }
 
 /// A row of the listing.
+#[derive(Default)]
 pub(super) struct Row {
     pub(super) name: String,
     pub(super) node: String,
@@ -114,6 +142,8 @@ pub(super) struct Row {
     pub(super) stack: String,
     pub(super) tied: bool,
     pub(super) size: Option<u64>,
+    pub(super) copies: Vec<StandbyCopy>,
+    pub(super) backup_age_ms: Option<i64>,
 }
 
 /// The rows of the listing: the observed volumes, and the tied volumes of nodes that do not answer.
@@ -134,6 +164,7 @@ pub(super) fn rows(
                 stack: stack.cloned().unwrap_or_default(),
                 tied: tie.is_some(),
                 size: sizes.get(node).and_then(|of| of.get(&volume.name)).copied(),
+                ..Row::default()
             });
         }
     }
@@ -148,8 +179,34 @@ pub(super) fn rows(
                 driver: "local".to_owned(),
                 stack: tie.stack.clone(),
                 tied: true,
-                size: None,
+                ..Row::default()
             });
+        }
+    }
+    for set in &inventory.sets {
+        let node = if inventory.control.several() {
+            inventory.node_name(&set.node)
+        } else {
+            String::new()
+        };
+        rows.extend(
+            set.members
+                .iter()
+                .filter(|member| is_path(member))
+                .map(|path| Row {
+                    name: path.clone(),
+                    node: node.clone(),
+                    driver: "bind".to_owned(),
+                    stack: set.stack.clone(),
+                    tied: true,
+                    ..Row::default()
+                }),
+        );
+        for row in rows
+            .iter_mut()
+            .filter(|row| row.node == node && set.members.contains(&row.name))
+        {
+            (row.copies, row.backup_age_ms) = (set.copies.clone(), set.backup_age_ms);
         }
     }
     rows.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));

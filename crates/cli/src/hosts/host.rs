@@ -164,6 +164,12 @@ impl Host {
         self.run(script).await.map(drop)
     }
 
+    /// Installs the distribution's restic, unless the host has one.
+    pub(crate) async fn install_restic(&self) -> Result<(), Failure> {
+        let script = Script::new("install restic", include_str!("scripts/restic.sh"));
+        self.run(script).await.map(drop)
+    }
+
     /// Installs the program that was sent, or completes the installation that the host has, and starts the agent.
     pub(crate) async fn install(&self) -> Result<(), Failure> {
         let text = include_str!("scripts/install.sh");

@@ -8,10 +8,12 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_api::counted;
+use wharfie_api::data::{DataSetInfo, WhichDataSets};
 use wharfie_api::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding};
 use wharfie_api::routes;
 use wharfie_api::routes::Route;
 use wharfie_api::{Node, NodeState, StackInfo};
+use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::desired::service_of;
 use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
@@ -32,6 +34,8 @@ pub struct Status {
     pub stacks: Vec<StackInfo>,
     /// All HTTP routes.
     pub routes: Vec<IngressLine>,
+    /// The volumes and paths with standby copies or backups.
+    pub data_sets: Vec<DataSetInfo>,
     overwritten: Vec<String>,
     job_alarms: Vec<String>,
     agent_notes: Vec<String>,
@@ -93,7 +97,9 @@ impl Status {
             .iter()
             .filter(|node| node.me)
             .flat_map(|node| &node.report);
-        let is_current = own.map(|report| report.level).max() >= Some(ROUTE_CHECK_LEVEL);
+        let level = own.map(|report| report.level).max();
+        let is_current = level >= Some(ROUTE_CHECK_LEVEL);
+        let data_sets = routes::DATA_SET_LS.query(&WhichDataSets::default());
         let ingress: IngressStatus = get_if_known(agent, routes::INGRESS_LS, is_current).await?;
         let mut route_findings = ingress.findings;
         if !ingress.routes.is_empty() {
@@ -108,6 +114,7 @@ impl Status {
                 false => agent.call(routes::NODE_LS).await?,
             },
             stacks: agent.call(routes::STACK_LS).await?,
+            data_sets: get_if_known(agent, data_sets, level >= Some(DATA_LEVEL)).await?,
             overwritten: agent.call(routes::LOST_LS).await?,
             job_alarms: get_if_known(agent, routes::JOB_ALARMS, is_current).await?,
             agent_notes: agent.info().await?.map(|i| i.notes).unwrap_or_default(),
@@ -207,6 +214,12 @@ impl Status {
             );
             add(Subject::Job(stack.into(), name.into()), text.clone(), fix);
         }
+        for set in &self.data_sets {
+            for problem in &set.problems {
+                let text = format!("stack {}: {}", set.stack, problem.text);
+                add(Subject::Stack(set.stack.clone()), text, problem.fix.clone());
+            }
+        }
         // Admins also see the failed orders of certificates among the problems of the node that orders.
         let faults = Vec::from_iter(self.current_reports().flat_map(|(_, r)| &r.network_faults));
         let is_new =
@@ -253,6 +266,16 @@ impl Status {
         notes.extend(routes.map(|finding| match finding.stack.as_str() {
             "" => finding.text.clone(),
             stack => format!("stack {stack}: {}", finding.text),
+        }));
+        notes.extend(self.data_sets.iter().filter_map(|set| {
+            let copies = Some(set.describe_copies())
+                .filter(|copies| !copies.is_empty() && set.problems.is_empty())?;
+            Some(format!(
+                "stack {}: {} has {}",
+                set.stack,
+                set.name(),
+                copies.join(", ")
+            ))
         }));
         notes.extend(self.paused_rollouts());
         notes.extend(self.boot().notes);

@@ -17,7 +17,7 @@ const FIXES: [(&str, &str); 7] = [
     ),
     (
         "its volume",
-        "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good, `wharfie volume rm --force NAME` starts the service with an empty one",
+        "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good and it has no standby, `wharfie volume rm --force NAME` gives it up: the service starts empty, or waits for `wharfie volume restore --backup NAME`",
     ),
     (
         "no node satisfies",

@@ -128,8 +128,8 @@ impl Checker<'_> {
         let is_near = key.len() <= KEY.len() + 2 && edit_distance(&key.to_lowercase(), KEY) <= 2;
         let message = if key == KEY {
             format!(
-                "`{KEY}` has no effect in `{}`: it belongs directly in a service, a secret or a config, or at the top \
-                 of the file",
+                "`{KEY}` has no effect in `{}`: it belongs directly in a service, a volume, a secret or a config, or at \
+                 the top of the file",
                 self.path()
             )
         } else if is_near && !key.starts_with(KEY) {

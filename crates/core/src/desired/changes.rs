@@ -83,6 +83,14 @@ pub fn setting_changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<Str
     let added = added.filter_map(|name| new.project.any_service(name));
     let added = added.flat_map(|service| compare(&service.name, &none, &service.extensions));
     let mut changes: Vec<String> = added.collect();
+    for (key, volume) in &new.project.volumes {
+        let old = before.and_then(|old| old.project.volumes.get(key));
+        changes.extend(compare(
+            &format!("volume {key}"),
+            old.map_or(&none, |v| &v.extensions),
+            &volume.extensions,
+        ));
+    }
     let Some(old) = before else {
         return changes;
     };

@@ -17,6 +17,10 @@ use crate::{ClusterSnapshot, Health, State, extension};
 
 /// The event of a job that should have started a run.
 pub const OVERDUE: &str = "job-overdue";
+/// The event of a data set with too few recent copies.
+pub const STANDBY_STALE: &str = "standby-stale";
+/// The event of a backup or a check that has failed or is overdue.
+pub const BACKUP_FAILED: &str = "backup-failed";
 /// The event of a service that cannot be healed.
 const SERVICE_FAILED: &str = "service-failed";
 /// A shorter crash loop is often a service that waits for its database.
@@ -69,6 +73,8 @@ impl Notice {
         let (event, kind) = match self.event {
             "node-down" => ("node-recovered", "node"),
             SERVICE_FAILED => ("service-recovered", "service"),
+            STANDBY_STALE => ("standby-recovered", "the standby of"),
+            BACKUP_FAILED => ("backup-recovered", "the backup of"),
             _ => ("job-recovered", "job"),
         };
         Self {
@@ -241,6 +247,9 @@ pub fn resolution(snapshot: &ClusterSnapshot, problem: &Notice) -> Option<Notice
         text,
     };
     let mut nodes = snapshot.nodes.iter().zip(&snapshot.places);
+    if matches!(problem.event, STANDBY_STALE | BACKUP_FAILED) {
+        return Some(problem.recovery());
+    }
     if problem.event != SERVICE_FAILED {
         return match nodes.find(|(node, _)| node.name == *subject) {
             Some((_, place)) if matches!(place.readiness, Readiness::Gone(_)) => None,

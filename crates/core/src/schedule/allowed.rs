@@ -7,9 +7,10 @@ use super::pinned::RequiredNode;
 use super::placer::Placer;
 use crate::assignment::Tasks;
 use crate::desired::Stack;
+use crate::protection::has_standby;
 
 /// Ids of the nodes that constraints, platforms and local data allow, for each service that has tasks. Whether a node is
-/// up or has room does not matter.
+/// up or has room does not matter. Data with a standby may come to any node.
 #[must_use]
 pub fn allowed_nodes(
     stack: &Stack,
@@ -20,11 +21,14 @@ pub fn allowed_nodes(
     let placer = Placer::new(stack, current, &running, cluster);
     let mut allowed = BTreeMap::new();
     for (index, group) in placer.groups.iter().enumerate() {
+        let members = || group.members.iter().map(|i| &placer.specs[*i]);
+        let services = members().flat_map(|spec| spec.services());
+        let mut services = services.filter_map(|name| stack.project.any_service(name));
         let required = match placer.required_node(index) {
+            RequiredNode::Node(..) if services.any(|s| has_standby(&stack.project, s)) => None,
             RequiredNode::Node(node, _) => Some(node),
             RequiredNode::Unavailable(_) | RequiredNode::Any => None,
         };
-        let members = || group.members.iter().map(|i| &placer.specs[*i]);
         let fits = |node: u32| {
             let node = cluster.node(node);
             let mut rules = members().flat_map(|spec| &spec.constraints);

@@ -2,10 +2,14 @@
 //! with local data.
 
 use std::cmp::Reverse;
+use std::path::Path;
+
+use wharfie_compose::model::MountKind;
 
 use super::holders::ANONYMOUS_DATA;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE, Reasons};
 use super::{Readiness, reasons};
+use crate::protection::tie_name;
 
 /// The node that a group must run on.
 pub(super) enum RequiredNode {
@@ -32,6 +36,23 @@ impl Placer<'_> {
         tasks.find(|(i, slot)| self.previous[*i][*slot] != NO_NODE)
     }
 
+    /// The node that has the host paths of a group: the stack's home, unless one of them has had standby copies.
+    fn node_with_path(&self, group: usize) -> Option<&str> {
+        let (name, home) = (&self.stack.project.name, self.stack.home.as_str());
+        let first = self.groups[group].host_path.as_ref()?;
+        let members = self.groups[group].members.iter();
+        let services = members.filter_map(|i| self.stack.project.any_service(self.specs[*i].name));
+        let binds = services
+            .flat_map(|service| &service.volumes)
+            .filter(|m| m.kind == MountKind::Bind);
+        let paths = binds.map(|mount| &mount.source).chain([first]);
+        let mut paths = paths
+            .flat_map(|path| Path::new(path).ancestors())
+            .filter_map(Path::to_str);
+        let tied = paths.find_map(|path| self.cluster.tie(&tie_name(name, path)));
+        tied.or_else(|| self.cluster.index(home).map(|_| home))
+    }
+
     /// The node that a group must run on, because of its local data or of the service that it
     /// follows.
     pub(super) fn required_node(&self, group: usize) -> RequiredNode {
@@ -55,10 +76,8 @@ impl Placer<'_> {
             ties.push((&self.cluster.node(node).id, ANONYMOUS_DATA.to_owned()));
         }
         let files = g.host_path.as_ref().map(|path| format!("its path {path}"));
-        if let Some(files) = &files
-            && self.cluster.index(&self.stack.home).is_some()
-        {
-            ties.push((&self.stack.home, files.clone()));
+        if let Some((files, node)) = files.clone().zip(self.node_with_path(group)) {
+            ties.push((node, files));
         }
         if let Some(other) = g.follows.filter(|_| !g.has_local_data()) {
             let there = |n: &&u32| {

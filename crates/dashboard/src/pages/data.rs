@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use maud::html;
 use wharfie_api::bytes;
+use wharfie_api::data::DataSetInfo;
 use wharfie_client::status::Status;
 use wharfie_core::builds::is_keep_name;
 
@@ -20,6 +21,7 @@ use crate::view::View;
 struct Volume<'a> {
     stacks: Vec<&'a str>,
     nodes: BTreeSet<&'a str>,
+    protection: Option<&'a DataSetInfo>,
 }
 
 pub(super) async fn volumes(view: &View, status: &Status) -> Rendered {
@@ -36,6 +38,18 @@ pub(super) async fn volumes(view: &View, status: &Status) -> Rendered {
         let names = node.report.iter().flat_map(|report| &report.volumes);
         for name in names.flat_map(|names| names.iter()) {
             all.entry(name).or_default().nodes.insert(&node.name);
+        }
+    }
+    for set in &status.data_sets {
+        for member in &set.members {
+            let volume = all.entry(member).or_default();
+            volume.protection = Some(set);
+            // Paths are in no other list.
+            if volume.stacks.is_empty() {
+                volume.stacks.push(&set.stack);
+                let holder = status.nodes.iter().find(|node| node.id == set.node);
+                volume.nodes.extend(holder.map(|node| node.name.as_str()));
+            }
         }
     }
     let if_empty = if all.is_empty() {
@@ -57,11 +71,17 @@ pub(super) async fn volumes(view: &View, status: &Status) -> Rendered {
                 @if volume.stacks.is_empty() { (badge(Tone::Neutral, "none")) }
             },
             text(&some_of(&volume.nodes)),
+            html! {
+                @if let Some(set) = volume.protection {
+                    @for copy in set.describe_copies() { div { (copy) } }
+                    @for problem in &set.problems { div { (badge(Tone::Bad, "problem")) " " (problem.text) } }
+                } @else { (badge(Tone::Neutral, "none")) }
+            },
         ]
     });
     let body = html! {
         (search(&view.params, "Name of a volume or stack"))
-        (table(["Volume", "Stack", "Nodes"], rows, if_empty))
+        (table(["Volume", "Stack", "Nodes", "Copies"], rows, if_empty))
         (pages)
         p.muted { (code("wharfie volume move")) " moves a volume and its tasks to another node." }
     };

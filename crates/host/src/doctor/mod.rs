@@ -10,6 +10,7 @@ mod kernel;
 mod netlink;
 mod paths;
 mod ports;
+mod restic;
 mod space;
 
 use std::path::{Path, PathBuf};
@@ -126,5 +127,6 @@ pub async fn examine(settings: &Settings) -> Vec<Finding> {
     findings.extend(clock::judge(&clock::probe()));
     let data_root = engine.as_ref().ok().map(|e| e.data_root.as_path());
     findings.extend(space::judge(&space::probe(&state_dir, data_root)));
+    findings.push(restic::judge(restic::probe().as_deref()));
     findings
 }

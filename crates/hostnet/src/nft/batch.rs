@@ -34,6 +34,7 @@ pub(super) const NFT_MSG_GETGEN: u16 = 16;
 /// `enum nft_set_flags`
 const INTERVAL: u32 = 0x4;
 const MAP: u32 = 0x8;
+const TIMEOUT: u32 = 0x10;
 /// `NFT_TABLE_F_OWNER`
 const OWNER: u32 = 0x2;
 /// `NFT_DATA_VERDICT`
@@ -266,7 +267,8 @@ pub(super) fn set_header(set: &Set) -> (u32, u32, u32) {
     let map = if set.data == Data::None { 0 } else { MAP };
     let interval = if set.interval { INTERVAL } else { 0 };
     let (kind, length) = concatenated(&set.key);
-    (map | interval, kind, length)
+    let timeout = if set.timeout.is_some() { TIMEOUT } else { 0 };
+    (map | interval | timeout, kind, length)
 }
 
 fn write_set(message: &mut Attributes<'_>, table: &str, name: &str, set: &Set, id: u32) {
@@ -289,6 +291,9 @@ fn write_set(message: &mut Attributes<'_>, table: &str, name: &str, set: &Set, i
         });
     }
     message.u32_be(10, id);
+    if let Some(timeout) = set.timeout {
+        message.u64_be(11, u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
+    }
 }
 
 fn write_element(list: &mut Attributes<'_>, key: &Key, value: &Value) {

@@ -6,6 +6,7 @@ mod batch;
 mod change;
 mod dump;
 mod expr;
+mod fence;
 mod field;
 mod foreign;
 mod listing;
@@ -16,6 +17,7 @@ mod table;
 
 pub(crate) use dump::RuleCounter;
 pub(crate) use expr::{Direction, Expr, Reject, Verdict};
+pub use fence::{Fence, Timer};
 pub(crate) use field::{Field, Type, concat};
 pub(crate) use foreign::{ForeignRule, prepend_rules};
 pub(crate) use listing::{ListedTable, list_filter_tables};

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use ipnet::IpNet;
 
@@ -151,6 +152,8 @@ pub(crate) struct Set {
     /// for. Without a hint the hash table grows during the inserts, and when many elements arrive
     /// at once, the kernel keeps falling behind and starting over.
     pub(super) size: usize,
+    /// Time after which the kernel removes an element.
+    pub(super) timeout: Option<Duration>,
     pub(crate) elements: BTreeMap<Key, Value>,
 }
 
@@ -204,6 +207,7 @@ impl Set {
             data: Data::None,
             interval: false,
             size: 0,
+            timeout: None,
             elements: BTreeMap::new(),
         }
     }
@@ -218,6 +222,11 @@ impl Set {
     pub(crate) fn with_keys(mut self, keys: impl IntoIterator<Item = Vec<u8>>) -> Self {
         let elements = keys.into_iter().map(|key| (Key::from(key), Value::None));
         self.elements.extend(elements);
+        self
+    }
+
+    pub(super) fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.timeout = Some(timeout);
         self
     }
 

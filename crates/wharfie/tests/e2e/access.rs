@@ -24,7 +24,7 @@ secrets: {key: {file: key.txt}}
 /// All that a user who owns no stack may call on the stack of another user, by operation.
 const OPEN_TO_ALL: &str = "agent-info api-describe director-status discover events identity-configuration identity-keys \
     ingress-ca ingress-check ingress-ls job-alarms job-ls lost-ls metrics network-ls node-connect node-ls owner-ls secret-ls \
-    stack-ls template-ls token-ls usage usage-history volume-ls whoami";
+    stack-ls template-ls token-ls usage usage-history volume-ls volume-snapshots volume-status whoami";
 
 #[test]
 fn users_do_what_their_roles_allow_and_no_more() {

@@ -159,6 +159,29 @@ impl Node {
         self.spawn_program(&self.stack.program, environment);
     }
 
+    /// Starts the agent so that it sees another id of the boot, as after a real power cut.
+    #[track_caller]
+    pub(crate) fn start_agent_after_boot(&self) {
+        self.write("boot_id", "0f0f0f0f-0f0f-0f0f-0f0f-0f0f0f0f0f0f\n");
+        let (id, program) = (
+            self.path("boot_id").display().to_string(),
+            &self.stack.program,
+        );
+        let inside =
+            format!("mount --bind {id} /proc/sys/kernel/random/boot_id && exec {program} \"$@\"");
+        self.write(
+            "booted.txt",
+            &format!(
+                "#!/bin/sh\nexec unshare --mount --propagation slave sh -c '{inside}' sh \"$@\"\n"
+            ),
+        );
+        // A file that this process had open for writing might not start: other threads fork meanwhile.
+        self.program("install", ["booted.txt", "booted"])
+            .has_code(0);
+        self.spawn_program(&self.path("booted").display().to_string(), &[]);
+        self.wait_for_agent();
+    }
+
     /// Replaces the agent with a copy of its program, which counts as another build.
     #[track_caller]
     pub(crate) fn upgrade_agent(&self) {

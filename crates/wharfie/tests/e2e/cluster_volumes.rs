@@ -257,7 +257,7 @@ fn an_interrupted_move_changes_nothing() {
             wait_until(arriving) < 20_000_000,
             "the move is already over"
         );
-        assert!(running_tasks(&cluster, "halves").is_empty());
+        check_both_run_on(&cluster, "halves", h1).unwrap();
         begin();
         let ended = moving.wait_for_exit();
         assert_ne!(ended.status.code(), Some(0), "fault {n}: {}", ended.stderr);

@@ -93,6 +93,7 @@ mod traefik;
 mod unit;
 mod upgrade;
 mod user;
+mod volume_copies;
 mod walk_through;
 mod watchdog;
 mod websocket;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use tokio::sync::watch;
 use wharfie_api::Fault;
-use wharfie_api::counted;
+use wharfie_api::{counted, routes};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 
@@ -49,6 +49,9 @@ pub(super) struct Add {
     /// Open the ports that Wharfie needs in each host's firewall, without asking
     #[arg(long)]
     open_firewall: bool,
+    /// Install restic, for backups of volumes [default: if a stack of the cluster has such backups]
+    #[arg(long)]
+    restic: bool,
 }
 
 /// A host that has passed the checks.
@@ -58,6 +61,7 @@ struct Candidate<'a> {
     program: Option<&'a Program>,
     /// The command that installs an Engine, unless the host has one.
     engine: Option<&'static str>,
+    needs_restic: bool,
 }
 
 impl Add {
@@ -67,6 +71,15 @@ impl Add {
             Some(_) => None,
             None => current_cluster(context).await?,
         };
+        // An older agent makes no backups.
+        let sets = match &agent {
+            Some(agent) => agent
+                .call(routes::DATA_SET_LS.query(&Default::default()))
+                .await
+                .unwrap_or_default(),
+            None => Vec::new(),
+        };
+        let needs_restic = self.restic || sets.iter().any(|set| set.repository.is_some());
         let shells = self.hosts.iter().chain(&self.via).cloned().map(Shell::from);
         let mut examined = Host::examine(&shells.collect::<Vec<_>>()).await;
         let via = examined.split_off(self.hosts.len()).pop().transpose()?;
@@ -77,7 +90,7 @@ impl Add {
             (None, Some(Ok(first))) => first.facts.agent.clone().unwrap_or_default().members,
             (None, _) => Vec::new(),
         };
-        let candidates = check(&examined, &programs, &members)?;
+        let candidates = check(&examined, &programs, &members, needs_restic)?;
         if context.dry_run() {
             let steps = candidates
                 .iter()
@@ -229,6 +242,7 @@ fn check<'a>(
     examined: &'a [Result<Host, Failure>],
     programs: &'a Programs,
     members: &[Member],
+    needs_restic: bool,
 ) -> Result<Vec<Candidate<'a>>, Failure> {
     let mut earlier: Vec<&Facts> = Vec::new();
     let candidates = examined.iter().map(|host| {
@@ -244,6 +258,7 @@ fn check<'a>(
             host,
             program: program.map_err(|failure| host.blame(failure))?,
             engine: engine.filter(|_| facts.lacks_engine()),
+            needs_restic,
         })
     });
     all_or_failures(candidates).inspect_err(|_| output::say("No host was changed"))
@@ -259,6 +274,8 @@ impl<'a> Candidate<'a> {
     fn steps(&self, members: &[Member], open_firewall: bool) -> Vec<String> {
         let steps = [
             self.engine.map(|command| format!("run {command}")),
+            self.needs_restic
+                .then(|| "install restic, unless it has it".to_owned()),
             self.program.map(|_| "copy the program".to_owned()),
             open_firewall.then(|| "open the ports that its firewall blocks, if any".to_owned()),
             (!self.has_agent()).then(|| "install and start the agent".to_owned()),
@@ -287,6 +304,10 @@ impl<'a> Candidate<'a> {
         }
         if host.facts.settings.engine.is_none() {
             host.start_engine(self.engine).await?;
+        }
+        if self.needs_restic {
+            host.show(progress, "Installing restic");
+            host.install_restic().await?;
         }
         host.show(progress, "Checking the host");
         let findings = match self.is_installed() {

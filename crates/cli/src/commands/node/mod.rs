@@ -80,13 +80,17 @@ struct Label {
 
 /// Moves all tasks from nodes to other nodes.
 ///
-/// Tasks with local data stay, and are listed: move their volumes with `wharfie volume move`, or take them down.
+/// Volumes with standby copies move with their tasks. Other tasks with local data stay, and are listed:
+/// `--volumes` moves those too, and stops each of them for a moment.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node drain h3")]
 struct Drain {
     /// Names, ids, or id prefixes
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
+    /// Also move volumes without standby copies, with their tasks
+    #[arg(long)]
+    volumes: bool,
 }
 
 /// Allows tasks on drained nodes again.
@@ -116,8 +120,8 @@ impl Node {
                 Ok(())
             }
             What::Label(label) => label.run(&agent).await,
-            What::Drain(d) => drain(&agent, &d.nodes, true).await,
-            What::Undrain(u) => drain(&agent, &u.nodes, false).await,
+            What::Drain(drain) => drain.run(context).await,
+            What::Undrain(undrain) => set_drained(&agent, &undrain.nodes, false).await.map(drop),
             What::Rm(rm) => rm.run(context).await,
         }
     }
@@ -140,11 +144,43 @@ fn all_or_failures<T>(
     }
 }
 
-async fn drain(agent: &Client, names: &[String], drained: bool) -> Result<(), Failure> {
+impl Drain {
+    async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let agent = context.agent();
+        for node in set_drained(&agent, &self.nodes, true).await? {
+            if self.volumes {
+                super::volume::move_all_from(context, &node, &nodes(&agent).await?).await?;
+            }
+            // An older agent knows no standby copies.
+            let mut leaving = super::volume_copies::all_sets(context)
+                .await
+                .unwrap_or_default();
+            leaving.retain(|set| set.node == node.id && !set.copies.is_empty());
+            for set in &leaving {
+                output::say(&format!(
+                    "{} moves to its standby",
+                    set.members.join(" and ")
+                ));
+            }
+            remove::staying_tasks(&agent, &node, &leaving)
+                .await?
+                .iter()
+                .for_each(|line| output::warn(line));
+        }
+        Ok(())
+    }
+}
+
+async fn set_drained(
+    agent: &Client,
+    names: &[String],
+    drained: bool,
+) -> Result<Vec<Member>, Failure> {
     let nodes = nodes(agent).await?;
     // Change nothing unless all of them exist.
     let found = names.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
-    for node in found.collect::<Result<Vec<_>, _>>()? {
+    let found = found.collect::<Result<Vec<_>, _>>()?;
+    for node in &found {
         let route = routes::NODE_DRAIN.at([&node.id]);
         agent.send(route, &wharfie_api::Drain { drained }).await?;
         output::say(&match drained {
@@ -154,14 +190,8 @@ async fn drain(agent: &Client, names: &[String], drained: bool) -> Result<(), Fa
             ),
             false => format!("{} accepts tasks again", node.name),
         });
-        if drained {
-            remove::staying_tasks(agent, node)
-                .await?
-                .iter()
-                .for_each(|line| output::warn(line));
-        }
     }
-    Ok(())
+    Ok(found.into_iter().cloned().collect())
 }
 
 /// Gets the nodes from the agent.

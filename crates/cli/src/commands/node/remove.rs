@@ -3,10 +3,12 @@
 use std::collections::BTreeSet;
 
 use clap::Args;
+use wharfie_api::data::DataSetInfo;
 use wharfie_api::routes;
 use wharfie_api::{DrainedTask, Node, TiedVolume};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_core::desired::service_of;
 use wharfie_core::report::AnonymousVolumes;
 
 use crate::context::Context;
@@ -28,10 +30,21 @@ pub(super) struct Rm {
     yes: bool,
 }
 
-/// The tasks that cannot leave a node, each with the reason.
-pub(super) async fn staying_tasks(agent: &Client, node: &Node) -> Result<Vec<String>, Failure> {
+/// The tasks that cannot leave a node, each with the reason. Those of the `leaving` data sets can.
+pub(super) async fn staying_tasks(
+    agent: &Client,
+    node: &Node,
+    leaving: &[DataSetInfo],
+) -> Result<Vec<String>, Failure> {
     let tasks: Vec<DrainedTask> = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
-    let staying = tasks.into_iter().filter(|task| !task.placement.moves);
+    let leaves = |task: &DrainedTask| {
+        let service = service_of(&task.placement.task);
+        task.placement.moves
+            || leaving
+                .iter()
+                .any(|set| set.stack == task.stack && set.services.iter().any(|s| s == service))
+    };
+    let staying = tasks.into_iter().filter(|task| !leaves(task));
     let lines = staying.map(|DrainedTask { stack, placement }| {
         // The reason is the one for a drained node, also before a removal.
         let why = placement
@@ -88,7 +101,7 @@ impl Rm {
         let mut has_data = false;
         // The agent refuses to remove itself.
         for node in found.iter().filter(|node| !node.me) {
-            staying_tasks(&agent, node)
+            staying_tasks(&agent, node, &[])
                 .await?
                 .iter()
                 .for_each(|line| output::warn(line));
@@ -104,7 +117,7 @@ impl Rm {
         }
         if has_data && !self.yes && !terminal::ask_on_terminal()? {
             return Err(Failure::failed("nothing was removed, because the cluster would lose data").help(
-                "move volumes with `wharfie volume move`, give up those of a lost node with `wharfie volume rm --force`, or confirm with --yes",
+                "move volumes with `wharfie volume move`, start from standby copies with `wharfie volume promote`, give up those of a lost node with `wharfie volume rm --force`, or confirm with --yes",
             ));
         }
         for node in found {

@@ -1,0 +1,283 @@
+//! Brings data back from a repository: one set of a stack that runs, or whole stacks.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use wharfie_api::data::{RestoreRepository, SnapshotInfo};
+use wharfie_api::secrets::Restore;
+use wharfie_core::Stack;
+use wharfie_core::data::retention::Cause;
+use wharfie_core::data::{self, DataSet};
+use wharfie_core::protection::{Protection, is_path, tie_name};
+use wharfie_host::LocalVolume;
+
+use super::restic::{Credentials, Restic};
+use super::{IMAGES, STACK, VOLUMES};
+use crate::data::install::{Install, new_snapshot};
+use crate::data::store::copy_path;
+use crate::data::{DataManager, Progress, tasks};
+use crate::error::AgentError;
+use crate::volume_ties::tied_to;
+
+/// A backup in a work directory.
+struct Fetched {
+    directory: PathBuf,
+    volumes: Vec<LocalVolume>,
+}
+
+async fn fetch(
+    restic: &Restic<'_>,
+    backup: &SnapshotInfo,
+    progress: &Progress,
+) -> Result<Fetched, AgentError> {
+    progress.at(format!("downloading {}", backup.members.join(" and ")));
+    let directory = restic.work.path.join(format!("backup-{}", backup.id));
+    restic.restore(&backup.id, &directory).await?;
+    let damaged = |what: &str| AgentError::failed(format!("backup {} lacks {what}", backup.id));
+    // A link in the place of a volume would give its containers a directory of the host.
+    let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.is_dir());
+    let has = |member: &String| {
+        let copy = copy_path(&directory, member);
+        let is_file = is_path(member) && copy.symlink_metadata().is_ok_and(|found| found.is_file());
+        copy.parent().is_some_and(is_directory) && (is_directory(&copy) || is_file)
+    };
+    if let Some(member) = backup.members.iter().find(|member| !has(member)) {
+        return Err(damaged(member));
+    }
+    let volumes = tokio::fs::read(directory.join(VOLUMES)).await.ok();
+    let volumes = volumes
+        .and_then(|bytes| serde_json::from_slice(&bytes).ok())
+        .ok_or_else(|| damaged(VOLUMES))?;
+    Ok(Fetched { directory, volumes })
+}
+
+impl DataManager {
+    async fn load_images(&self, directory: &Path, progress: &Progress) -> Result<(), AgentError> {
+        progress.at("loading images");
+        let (engine, mut files) = (
+            self.context.engine()?,
+            tokio::fs::read_dir(directory.join(IMAGES)).await?,
+        );
+        while let Some(file) = files.next_entry().await? {
+            engine.load_images(&file.path()).await?;
+        }
+        Ok(())
+    }
+
+    /// Replaces a set with one of its backups. Returns the snapshot of what it has replaced.
+    pub(in crate::data) async fn restore_backup(
+        &self,
+        set: &DataSet,
+        member: &String,
+        id: &str,
+        progress: &Progress,
+    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+        let backup = self
+            .backups(set, member)
+            .await?
+            .into_iter()
+            .find(|backup| backup.id == id);
+        let backup = backup.ok_or_else(|| {
+            AgentError::failed(format!("{member} has no backup {id}")).help(format!(
+                "`wharfie volume snapshots --backups {member}` lists them"
+            ))
+        })?;
+        let work = self.work_directory().await?;
+        let fetched = fetch(&self.restic_of(set, &work).await?, &backup, progress).await?;
+        let stack = self
+            .context
+            .cache
+            .stack(&set.stack)
+            .unwrap_or_default()
+            .stack;
+        let services: Vec<&str> = set.services.iter().map(String::as_str).collect();
+        if self
+            .stacks
+            .fetch_images_of(&stack.project, &services)
+            .await
+            .is_err()
+        {
+            self.load_images(&fetched.directory, progress).await?;
+        }
+        self.replace(
+            set,
+            &backup.members,
+            fetched.directory,
+            fetched.volumes,
+            progress,
+        )
+        .await
+    }
+
+    /// Brings stacks back that the cluster does not have, with their data on this node. Returns the backups that were used.
+    pub(in crate::data) async fn restore_repository(
+        &self,
+        request: RestoreRepository,
+        progress: &Progress,
+    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+        let work = self.work_directory().await?;
+        let credentials = Credentials {
+            password: request.password.into(),
+            variables: request.environment,
+        };
+        let restic = self.restic(&request.repository, credentials, &work).await?;
+        progress.at("opening the repository");
+        let mut by_stack: BTreeMap<String, Vec<SnapshotInfo>> = BTreeMap::new();
+        for backup in restic.list().await? {
+            by_stack
+                .entry(backup.stack.clone())
+                .or_default()
+                .push(backup);
+        }
+        by_stack.retain(|name, _| request.stack.as_ref().is_none_or(|wanted| wanted == name));
+        if by_stack.is_empty() {
+            let of = request
+                .stack
+                .map_or("any stack".to_owned(), |name| format!("stack {name}"));
+            return Err(AgentError::failed(format!(
+                "{} has no backup of {of}",
+                request.repository
+            )));
+        }
+        // All is checked before anything is changed.
+        let mut planned = Vec::new();
+        for (name, backups) in by_stack {
+            if self.context.cache.stack(&name).is_some() {
+                return Err(AgentError::failed(format!("nothing was restored, because stack {name} exists"))
+                    .help("`wharfie volume restore --backup VOLUME` replaces its data, and `-p STACK` selects another stack"));
+            }
+            let backup = restic
+                .run(&["dump", "--", &backups[0].id, &format!("/{STACK}")])
+                .await?;
+            let restore = Restore {
+                backup,
+                key: request.key.clone(),
+                replace: false,
+            };
+            let stack = self.stacks.secrets.stack_in_backup(&restore, &name)?;
+            planned.push((
+                self.select(&stack, backups, progress).await?,
+                restore,
+                stack,
+            ));
+        }
+        let mut used = Vec::new();
+        for (backups, restore, stack) in planned {
+            self.restore_stack(&restic, &stack, &backups, restore, progress)
+                .await?;
+            used.extend(backups);
+        }
+        Ok(used)
+    }
+
+    /// The latest backup of each set of a stack. Fails if its data is in use in this cluster.
+    async fn select(
+        &self,
+        stack: &Stack,
+        backups: Vec<SnapshotInfo>,
+        progress: &Progress,
+    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+        let (engine, mut selected) = (self.context.engine()?, Vec::new());
+        for set in data::sets(stack) {
+            let mut matching = backups
+                .iter()
+                .filter(|backup| backup.members.iter().any(|m| set.members.contains(m)));
+            let Some(mut backup) = matching.next().cloned() else {
+                progress.note(format!(
+                    "the repository has no backup of {}",
+                    set.members.join(" and ")
+                ));
+                continue;
+            };
+            // Tags are not encrypted for the recovery key, so only the stack says where data may go.
+            backup.members.retain(|member| set.members.contains(member));
+            let tied = set
+                .members
+                .iter()
+                .find_map(|member| tied_to(&self.context, &tie_name(&set.stack, member)));
+            if let Some(node) = tied.filter(|node| *node != self.context.nodes.id()) {
+                let (name, node) = (set.name(), self.context.name_of(&node));
+                return Err(AgentError::failed(format!("nothing was restored, because {name} is on node {node}"))
+                    .help(format!("run the command there, or remove the volume: `wharfie volume rm --force {name}`")));
+            }
+            if let Some(user) = tasks::running_users(&engine, &set.members).await?.first() {
+                return Err(AgentError::failed(format!(
+                    "nothing was restored, because container {} uses {}",
+                    user.name,
+                    set.name()
+                ))
+                .help("stop it first"));
+            }
+            selected.push(backup);
+        }
+        Ok(selected)
+    }
+
+    /// The stack comes last, so the same command can be run again after a failure.
+    async fn restore_stack(
+        &self,
+        restic: &Restic<'_>,
+        stack: &Stack,
+        backups: &[SnapshotInfo],
+        restore: Restore,
+        progress: &Progress,
+    ) -> Result<(), AgentError> {
+        let name = &stack.project.name;
+        let images = restic.work.path.join(format!("images-of-{name}"));
+        tokio::fs::create_dir_all(images.join(IMAGES)).await?;
+        let nodes = self.context.nodes.remaining();
+        let has_other_home = nodes.iter().any(|node| !node.me && node.id == stack.home);
+        let mut ties = Vec::new();
+        for backup in backups {
+            let Fetched { directory, volumes } = fetch(restic, backup, progress).await?;
+            let mut files = tokio::fs::read_dir(directory.join(IMAGES)).await?;
+            while let Some(file) = files.next_entry().await? {
+                tokio::fs::rename(file.path(), images.join(IMAGES).join(file.file_name())).await?;
+            }
+            let replaced = new_snapshot(
+                name,
+                &backup.members,
+                &Protection::default(),
+                Cause::Replaced,
+            );
+            if let Some(kept) = self
+                .install_from_work(Install {
+                    from: directory,
+                    replaced,
+                    volumes,
+                    stopped: Vec::new(),
+                })
+                .await?
+            {
+                progress.note(format!(
+                    "what {} had before is snapshot {}",
+                    kept.members.join(" and "),
+                    kept.id
+                ));
+            }
+            ties.extend(
+                backup
+                    .members
+                    .iter()
+                    .filter(|member| {
+                        !self.context.is_alone() && (!is_path(member) || has_other_home)
+                    })
+                    .map(|member| tie_name(name, member)),
+            );
+        }
+        self.load_images(&images, progress).await?;
+        let place = crate::kinds::VolumePlace {
+            node: self.context.nodes.id(),
+            stack: name.clone(),
+        };
+        let ties = ties
+            .into_iter()
+            .map(|volume| (volume, Some(place.clone())))
+            .collect();
+        self.context
+            .nodes
+            .send_records(crate::volume_ties::tie(&self.context, ties, "restore").await?);
+        progress.at(format!("starting stack {name}"));
+        self.stacks.restore_missing(restore).await
+    }
+}

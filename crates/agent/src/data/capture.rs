@@ -1,0 +1,340 @@
+//! Makes a mirror show a data set as a power cut would have left it.
+//!
+//! Most is copied while the services run. Then their containers are frozen, and what has changed meanwhile is copied.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::{Duration, Instant, SystemTime};
+
+use tracing::debug;
+use wharfie_compose::units::format_duration;
+use wharfie_core::State;
+use wharfie_core::data::DataSet;
+use wharfie_core::heal::Millis;
+use wharfie_core::protection::{hook, is_path};
+use wharfie_host::freezer::Freezer;
+use wharfie_host::{Engine, ExecOptions, LocalVolume};
+use wharfie_mirror::{Mirror, Scan, Source, Stamps};
+
+use super::freeze::while_frozen;
+use super::link::{Priority, on_thread};
+use super::store::copy_name;
+use super::{DataManager, Progress, tasks};
+use crate::context::now;
+use crate::error::AgentError;
+
+/// Most passes before the freeze. Each has less to copy than the one before.
+const MAX_WARM_PASSES: usize = 3;
+/// Most freezes in a row, if containers start or stop during them.
+const MAX_FREEZES: usize = 3;
+/// Time for a command before or after a snapshot.
+const HOOK_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Where the members of a set are on this host.
+#[derive(Default)]
+pub(super) struct Located {
+    /// In the order of the members.
+    pub(super) paths: Vec<PathBuf>,
+    pub(super) volumes: Vec<LocalVolume>,
+}
+
+/// The result of a capture.
+pub(super) struct Captured {
+    /// The instant that the mirror shows.
+    pub(super) taken: Millis,
+    pub(super) frozen: Duration,
+    pub(super) volumes: Vec<LocalVolume>,
+}
+
+/// The running containers that use a set.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Writers {
+    /// Their processes, and whether the user has paused them.
+    processes: BTreeSet<(u32, bool)>,
+    /// Of those that are not paused.
+    freezers: Vec<Freezer>,
+    paused: Vec<Freezer>,
+}
+
+impl Writers {
+    pub(crate) async fn find(engine: &Engine, members: &[String]) -> Result<Self, AgentError> {
+        let mut writers = Self {
+            processes: BTreeSet::new(),
+            freezers: Vec::new(),
+            paused: Vec::new(),
+        };
+        for container in tasks::running_users(engine, members).await? {
+            let pid = match engine.first_process(&container.id).await {
+                Err(e) if e.is_not_found() => None,
+                pid => pid?,
+            };
+            let Some(pid) = pid else { continue };
+            let is_paused = container.state == State::Paused;
+            writers.processes.insert((pid, is_paused));
+            match wharfie_metrics::freezer_of(&container.id, pid) {
+                Some(directory) if is_paused => writers.paused.push(Freezer(directory)),
+                Some(directory) => writers.freezers.push(Freezer(directory)),
+                None if engine.first_process(&container.id).await.ok().flatten() != Some(pid) => {}
+                None => {
+                    return Err(AgentError::failed(format!(
+                        "cannot find the cgroup of container {}",
+                        container.name
+                    ))
+                    .help("the agent has to see the host's processes, and /sys/fs/cgroup"));
+                }
+            }
+        }
+        Ok(writers)
+    }
+
+    /// A scan that begins now.
+    pub(crate) fn scan(&self, sources: &[Source]) -> io::Result<Scan> {
+        let mut stamps = Stamps {
+            since: SystemTime::now(),
+            mapped: BTreeSet::new(),
+        };
+        for freezer in self.freezers.iter().chain(&self.paused) {
+            freezer.add_mapped_files(&mut stamps.mapped)?;
+        }
+        Ok(Scan {
+            sources: sources.to_vec(),
+            stamps: Some(stamps),
+        })
+    }
+}
+
+/// Finds volumes and paths on this host. Fails if one does not exist.
+pub(super) async fn locate(engine: &Engine, members: &[String]) -> Result<Located, AgentError> {
+    let mut located = Located::default();
+    for member in members {
+        let path = match is_path(member) {
+            true => tokio::fs::canonicalize(member).await.ok(),
+            false => engine.volume(member).await?.map(|volume| {
+                let path = volume.path();
+                located.volumes.push(volume);
+                path
+            }),
+        };
+        located.paths.push(
+            path.ok_or_else(|| {
+                AgentError::failed(format!("{member} does not exist on this node"))
+            })?,
+        );
+    }
+    match located
+        .volumes
+        .iter()
+        .find_map(|volume| Some((&volume.name, volume.inaccessible_reason()?)))
+    {
+        Some((name, why)) => Err(AgentError::failed(format!(
+            "volume {name} cannot be copied: {why}"
+        ))),
+        None => Ok(located),
+    }
+}
+
+/// Copies while the services run. Returns whether anything may have changed.
+fn warm_up(
+    mirror: &Mirror,
+    writers: &Writers,
+    sources: &[Source],
+    is_consistent: bool,
+    budget: Duration,
+) -> io::Result<bool> {
+    if is_consistent && mirror.is_up_to_date(&writers.scan(sources)?)? {
+        return Ok(false);
+    }
+    let mut previous = Duration::MAX;
+    for pass in 0..MAX_WARM_PASSES {
+        let began = Instant::now();
+        if !mirror.update(&writers.scan(sources)?)? {
+            return Ok(pass > 0 || !is_consistent);
+        }
+        let took = began.elapsed();
+        if took < budget / 20 || took > previous / 2 {
+            break;
+        }
+        previous = took;
+    }
+    Ok(true)
+}
+
+impl DataManager {
+    /// Makes a mirror show a set at one instant. If it shows an earlier instant and nothing has changed since, no container
+    /// is frozen.
+    pub(super) async fn capture(
+        &self,
+        set: &DataSet,
+        mirror: &Arc<Mirror>,
+        is_consistent: bool,
+        priority: Priority,
+    ) -> Result<Captured, AgentError> {
+        let (engine, store) = (self.context.engine()?, self.store().await?);
+        self.check_is_whole(set)?;
+        let Located { paths, volumes } = locate(&engine, &set.members).await?;
+        if let Some(path) = paths.iter().find(|path| store.0.starts_with(path)) {
+            return Err(AgentError::failed(format!(
+                "{} cannot be copied, since it contains the copies",
+                path.display()
+            )));
+        }
+        let source = |(member, path): (&String, PathBuf)| Source {
+            name: copy_name(member).into(),
+            path,
+        };
+        let sources: Vec<Source> = set.members.iter().zip(paths).map(source).collect();
+        let budget = Duration::from_millis(set.protection.freeze().unsigned_abs());
+        let failed = |e: io::Error| AgentError::failed(format!("cannot copy {}: {e}", set.name()));
+        let (began, writers) = (now(), Writers::find(&engine, &set.members).await?);
+        let (warm_mirror, warm_sources) = (Arc::clone(mirror), sources.clone());
+        let warm = move || warm_up(&warm_mirror, &writers, &warm_sources, is_consistent, budget);
+        if !on_thread(priority, warm).await.map_err(failed)? {
+            return Ok(Captured {
+                taken: began,
+                frozen: Duration::ZERO,
+                volumes,
+            });
+        }
+        for _ in 0..MAX_FREEZES {
+            let _alone = self.freezing.lock().await;
+            let writers = Writers::find(&engine, &set.members).await?;
+            let (mirror, sources, before) = (Arc::clone(mirror), sources.clone(), writers.clone());
+            let (taken, state_dir) = (now(), self.context.state_dir());
+            let frozen = on_thread(Priority::Normal, move || {
+                let scan = before.scan(&sources)?;
+                while_frozen(&before.freezers, budget, &state_dir, || {
+                    mirror.update(&scan).map(drop)
+                })
+            });
+            let frozen = frozen.await;
+            self.check_is_whole(set)?;
+            if Writers::find(&engine, &set.members).await? != writers {
+                // The error of a copy leaves the mirror to be opened again. That of a cgroup that is gone does no harm.
+                match frozen {
+                    Err(e) if e.kind() != io::ErrorKind::Other => return Err(failed(e)),
+                    _ => continue,
+                }
+            }
+            let frozen = frozen
+                .map_err(failed)?
+                .ok_or_else(|| over_budget(set, &store.0))?;
+            debug!(
+                data = set.name(),
+                frozen_ms = frozen.as_millis(),
+                "captured"
+            );
+            return Ok(Captured {
+                taken,
+                frozen,
+                volumes,
+            });
+        }
+        Err(AgentError::failed(format!(
+            "cannot copy {}: its containers keep starting and stopping",
+            set.name()
+        ))
+        .help("`wharfie status` shows why"))
+    }
+
+    /// Data that is half replaced must not become a copy.
+    fn check_is_whole(&self, set: &DataSet) -> Result<(), AgentError> {
+        let state = self.state();
+        let mut replaced = state
+            .installs
+            .values()
+            .flat_map(|install| &install.replaced.members);
+        match replaced.find(|member| DataSet::overlaps(&set.members, member)) {
+            Some(member) => Err(AgentError::failed(format!(
+                "{member} is not copied while it is being restored"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// Captures a set in a new mirror, between the commands that its services have for that.
+    pub(super) async fn capture_with_hooks(
+        &self,
+        set: &DataSet,
+        directory: PathBuf,
+        priority: Priority,
+        progress: &Progress,
+    ) -> Result<(Arc<Mirror>, Captured), AgentError> {
+        let captured = async {
+            self.run_hooks(set, "before-snapshot", progress).await?;
+            progress.at("copying");
+            let mirror = Arc::new(on_thread(priority, move || Mirror::open(&directory)).await?);
+            let captured = self.capture(set, &mirror, false, priority).await?;
+            Ok::<_, AgentError>((mirror, captured))
+        };
+        let captured = captured.await;
+        // It may undo what the first one has begun, so it runs in any case.
+        let after = self.run_hooks(set, "after-snapshot", progress).await;
+        captured.and_then(|captured| after.map(|()| captured))
+    }
+
+    /// Runs a command in one container of each service that has it.
+    async fn run_hooks(
+        &self,
+        set: &DataSet,
+        name: &str,
+        progress: &Progress,
+    ) -> Result<(), AgentError> {
+        let stack = self
+            .context
+            .cache
+            .stack(&set.stack)
+            .unwrap_or_default()
+            .stack;
+        for service in set
+            .services
+            .iter()
+            .filter_map(|service| stack.project.any_service(service))
+        {
+            let Some(command) = hook(service, name) else {
+                continue;
+            };
+            let engine = self.context.engine()?;
+            let mut containers = engine.containers(&set.stack, false).await?.into_iter();
+            let Some(container) = containers
+                .find(|c| c.service == service.name && c.is_task() && c.state == State::Running)
+            else {
+                progress.note(format!(
+                    "{name} of {} was skipped, since the service does not run",
+                    service.name
+                ));
+                continue;
+            };
+            progress.at(format!("running {name} of {}", service.name));
+            let options = ExecOptions {
+                command,
+                ..ExecOptions::default()
+            };
+            let failed =
+                |why: String| AgentError::failed(format!("{name} of {} {why}", service.name));
+            let ended = tokio::time::timeout(
+                HOOK_TIMEOUT,
+                engine.exec_until_exit(&container.id, &options),
+            )
+            .await;
+            let (code, output) =
+                ended.map_err(|_| failed("has not ended within an hour".to_owned()))??;
+            if code != 0 {
+                let last = output.trim().lines().last().unwrap_or_default();
+                return Err(failed(format!(
+                    "exited with code {code}: {}",
+                    wharfie_compose::printable(last)
+                )));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn over_budget(set: &DataSet, store: &std::path::Path) -> AgentError {
+    let budget = format_duration(set.protection.freeze() * 1_000_000);
+    let root = store.parent().unwrap_or(store).display();
+    AgentError::failed(format!("no copy of {} was made: its containers would be frozen for more than {budget}", set.name()))
+        .help(format!("raise `x-wharfie.freeze`, or put {root} on XFS or btrfs, where changed files need not be read meanwhile"))
+}

@@ -1,0 +1,226 @@
+//! Keeps services from starting with data that is not this node's to use, or with none although there is some.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+use wharfie_compose::model::{Project, Service};
+use wharfie_core::data::{self, DataSet, Term};
+use wharfie_core::labels::PROJECT;
+use wharfie_core::needs::Need;
+use wharfie_core::protection::{self, is_path};
+use wharfie_core::{Operation, Plan};
+
+use super::DataManager;
+use crate::error::AgentError;
+use crate::stacks::{DataGuard, Start};
+
+/// How long a refusal to create a volume holds its services back, before the repository is asked again.
+const REFUSAL_LIFETIME: Duration = Duration::from_secs(15);
+
+impl DataManager {
+    /// The terms of the data that a service has to be next to.
+    fn terms_of(&self, stack: &str, service: &str) -> Vec<Term> {
+        let terms = self.context.cache.terms();
+        let entry = self
+            .context
+            .cache
+            .stack(stack)
+            .filter(|_| !terms.0.is_empty());
+        let Some(entry) = entry else {
+            return Vec::new();
+        };
+        let project = &entry.stack.project;
+        let mut members = project
+            .any_service(service)
+            .map(|s| data::members_of(project, s))
+            .unwrap_or_default();
+        let sets = self.sets();
+        let own = sets
+            .iter()
+            .filter(|set| set.stack == stack && set.services.contains(service));
+        members.extend(own.flat_map(|set| set.members.clone()));
+        let is_used = |term: &&Term| {
+            members
+                .iter()
+                .any(|member| terms.with(stack, member).any(|t| t == *term))
+        };
+        terms.0.values().filter(is_used).cloned().collect()
+    }
+
+    /// Why a member that does not exist must not be created.
+    async fn check_new(
+        &self,
+        stack: &str,
+        member: &str,
+        sets: &[DataSet],
+    ) -> Result<(), AgentError> {
+        let node = self.context.nodes.me().name;
+        if self
+            .context
+            .cache
+            .terms()
+            .with(stack, member)
+            .next()
+            .is_some()
+        {
+            let give_up = if is_path(member) {
+                format!("`mkdir {member}`")
+            } else {
+                format!("`wharfie volume rm {member}`")
+            };
+            return Err(AgentError::failed(format!(
+                "{member} is missing on {node}, and has standby copies"
+            ))
+            .help(format!(
+                "`wharfie volume promote {member}` starts from a copy. To start empty: {give_up}"
+            )));
+        }
+        let set = sets
+            .iter()
+            .find(|set| set.members.iter().any(|m| m == member));
+        let Some((set, backup)) = set.and_then(|set| Some((set, set.protection.backup()?))) else {
+            return Ok(());
+        };
+        let create = match is_path(member) {
+            true => format!("mkdir -p {member}"),
+            false => format!("docker volume create --label {PROJECT}={stack} {member}"),
+        };
+        let to_start_empty = format!("To start empty, run `{create}` on {node}");
+        match self.has_backup(set, &backup, member).await {
+            Ok(false) => Ok(()),
+            Ok(true) => Err(AgentError::failed(format!(
+                "{member} does not exist, and {} has a backup of it",
+                backup.repository
+            ))
+            .help(format!(
+                "`wharfie volume restore --backup {member}` brings it back. {to_start_empty}"
+            ))),
+            Err(failure) => Err(AgentError::failed(format!(
+                "{member} does not exist, and may have a backup: {}",
+                failure.what
+            ))
+            .help(format!(
+                "{}. {to_start_empty}",
+                failure.help.as_deref().unwrap_or("fix the cause")
+            ))),
+        }
+    }
+
+    /// The volumes that a plan creates, and the missing paths that the Engine would create for it.
+    async fn new_members(&self, project: &Project, plan: &Plan, sets: &[DataSet]) -> Vec<String> {
+        let mut members = Vec::new();
+        for step in &plan.steps {
+            match &step.operation {
+                Operation::CreateVolume { name, .. } => members.push(name.clone()),
+                Operation::CreateContainer { service, .. }
+                | Operation::RecreateContainer { service, .. }
+                | Operation::RestartContainer { service, .. }
+                | Operation::StartContainer { service, .. } => {
+                    let own = sets
+                        .iter()
+                        .filter(|set| set.stack == project.name && set.services.contains(service));
+                    for path in own
+                        .flat_map(|set| &set.members)
+                        .filter(|member| is_path(member))
+                    {
+                        if !members.contains(path)
+                            && !tokio::fs::try_exists(path).await.unwrap_or(false)
+                        {
+                            members.push(path.clone());
+                        }
+                    }
+                }
+                _ => {}
+            }
+        }
+        members
+    }
+}
+
+impl DataGuard for DataManager {
+    fn need(&self, project: &Project, service: &Service) -> Option<Need> {
+        let mut terms = self.terms_of(&project.name, &service.name).into_iter();
+        if let Some(text) = terms.find_map(|term| self.obstacle(&term)) {
+            return Some(Need::Data(text));
+        }
+        let state = self.state();
+        if state.installs.is_empty() && state.refusals.is_empty() {
+            return None;
+        }
+        let mut members = data::members_of(project, service).into_iter();
+        members.find_map(|member| {
+            if state
+                .installs
+                .values()
+                .any(|install| DataSet::overlaps(&install.replaced.members, &member))
+            {
+                return Some(Need::Data(format!("{member}, which is being restored")));
+            }
+            let (at, why) = state.refusals.get(&member)?;
+            (at.elapsed() < REFUSAL_LIFETIME && !self.has_appeared(&member))
+                .then(|| Need::Data(format!("its data: {why}")))
+        })
+    }
+
+    fn check_plan<'a>(
+        self: Arc<Self>,
+        project: &'a Project,
+        plan: &'a Plan,
+    ) -> BoxFuture<'a, Result<(), AgentError>> {
+        Box::pin(async move {
+            if !protection::is_used_in(project) && self.context.cache.terms().0.is_empty() {
+                return Ok(());
+            }
+            let sets = self
+                .context
+                .cache
+                .stack(&project.name)
+                .map(|entry| data::sets(&entry.stack));
+            let sets = sets.unwrap_or_default();
+            for member in self.new_members(project, plan, &sets).await {
+                if let Err(failure) = self.check_new(&project.name, &member, &sets).await {
+                    self.state()
+                        .refusals
+                        .insert(member, (Instant::now(), failure.text()));
+                    return Err(failure);
+                }
+                self.state().refusals.remove(&member);
+            }
+            Ok(())
+        })
+    }
+
+    fn guards(&self, stack: &str, service: &str) -> bool {
+        !self.terms_of(stack, service).is_empty()
+    }
+
+    fn start(self: Arc<Self>, stack: String, service: String, start: Start) -> Start {
+        Box::pin(async move {
+            let mut permits = Vec::new();
+            for term in self.terms_of(&stack, &service) {
+                let permit = self.permit_start(&term).await;
+                permits.push(permit.map_err(|why| {
+                    wharfie_host::Error::Local(format!("{service} waits for {why}"))
+                })?);
+            }
+            start.await
+        })
+    }
+}
+
+impl DataManager {
+    /// Whether the user has created a volume or a path that was missing.
+    fn has_appeared(&self, member: &str) -> bool {
+        if is_path(member) {
+            return std::path::Path::new(member).exists();
+        }
+        let report = self.context.nodes.report();
+        let report = report.borrow();
+        report
+            .volumes
+            .as_ref()
+            .is_some_and(|volumes| volumes.contains(member))
+    }
+}

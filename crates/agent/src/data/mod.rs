@@ -1,0 +1,215 @@
+//! Data that survives its node: snapshots, standby copies, failover and backups. [`wharfie_core::data`] decides.
+//!
+//! All copies begin with [`capture`], which makes a mirror show a data set at one instant. All ways back end with
+//! [`install`], which puts a copy in the place of the data.
+
+mod backup;
+mod capture;
+mod freeze;
+mod guard;
+mod install;
+pub(crate) mod link;
+mod routes;
+mod snapshots;
+mod standby;
+mod store;
+pub(crate) mod tasks;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{OnceCell, watch};
+use tokio::time::Instant;
+use tracing::warn;
+use wharfie_api::data::DataProgress;
+use wharfie_core::data::DataSet;
+use wharfie_core::report::DataReport;
+
+use crate::context::{Context, with_replica};
+use crate::data_status::protected_sets;
+use crate::error::AgentError;
+use crate::kinds::TERM;
+use crate::stacks::StackManager;
+use standby::Replica;
+
+pub(crate) use capture::Writers;
+pub(crate) use routes::routes;
+pub(crate) use standby::Delivery;
+pub(crate) use store::WorkDirectory;
+
+/// Interval of the check for new data sets and for backups that are due.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of the check for snapshots to remove, and for a restore that has not been finished.
+const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
+
+/// Snapshots, standby copies and backups on this node.
+pub(crate) struct DataManager {
+    context: Arc<Context>,
+    stacks: Arc<StackManager>,
+    store: OnceCell<store::Store>,
+    state: Mutex<State>,
+    /// Held while containers are frozen. Another snapshot would thaw them too early.
+    freezing: tokio::sync::Mutex<()>,
+    /// Held while copies are put in place, and while snapshots are removed.
+    installing: tokio::sync::Mutex<()>,
+    /// One backup runs at a time.
+    backing_up: tokio::sync::Mutex<()>,
+    /// This node's part of the report.
+    pub(crate) reports: watch::Sender<BTreeMap<String, DataReport>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The data sets that have settings, as of the last check.
+    sets: Arc<Vec<DataSet>>,
+    /// By lineage.
+    replicas: BTreeMap<String, Arc<Replica>>,
+    /// Copies that are being put in place, by id.
+    installs: BTreeMap<String, install::Install>,
+    /// Why volumes and paths were not created empty, and when that was found.
+    refusals: BTreeMap<String, (Instant, String)>,
+    /// Names of the sets whose scheduled backup is running or waiting.
+    backups: BTreeSet<String>,
+}
+
+/// Tells a client what is being done.
+#[derive(Clone, Default)]
+pub(crate) struct Progress(Option<UnboundedSender<DataProgress>>);
+
+impl Progress {
+    fn send(&self, line: DataProgress) {
+        // The client may be gone.
+        self.0
+            .iter()
+            .for_each(|sender| drop(sender.send(line.clone())));
+    }
+
+    fn at(&self, text: impl Into<String>) {
+        self.send(DataProgress::At { text: text.into() });
+    }
+
+    fn note(&self, text: impl Into<String>) {
+        self.send(DataProgress::Note { text: text.into() });
+    }
+}
+
+impl DataManager {
+    /// Reads what the previous agent has left. Must be called before a stack is repaired.
+    pub(crate) fn open(stacks: &Arc<StackManager>) -> Result<Arc<Self>, AgentError> {
+        let context = Arc::clone(&stacks.context);
+        freeze::thaw_left_over(&context.state_dir());
+        let state = State {
+            installs: stored(&context, install::PREFIX)?,
+            ..State::default()
+        };
+        let manager = Arc::new(Self {
+            store: OnceCell::new_with(store::Store::known(&context)?),
+            context,
+            stacks: Arc::clone(stacks),
+            state: Mutex::new(state),
+            freezing: Default::default(),
+            installing: Default::default(),
+            backing_up: Default::default(),
+            reports: watch::Sender::default(),
+        });
+        manager.refresh_sets();
+        manager.open_replicas()?;
+        standby::offer(&manager);
+        stacks.data_guard.get_or_init(|| Arc::clone(&manager) as _);
+        Ok(manager)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn sets(&self) -> Arc<Vec<DataSet>> {
+        Arc::clone(&self.state().sets)
+    }
+
+    fn refresh_sets(&self) -> Arc<Vec<DataSet>> {
+        let sets = Arc::new(protected_sets(&self.context));
+        let mut state = self.state();
+        if state.sets != sets {
+            state.sets = Arc::clone(&sets);
+            state.replicas.values().for_each(|replica| replica.wake());
+        }
+        sets
+    }
+
+    /// Stores a value on this node alone, or deletes it.
+    async fn save(&self, key: String, value: Option<&impl Serialize>) -> Result<(), AgentError> {
+        let bytes = value
+            .map(serde_json::to_vec)
+            .transpose()
+            .map_err(std::io::Error::from)?;
+        with_replica(&self.context.replica, move |r| {
+            r.store().set_local(&key, bytes.as_deref())
+        })
+        .await
+    }
+
+    /// Runs the work of all data sets, as long as the agent does.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut work: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
+        work.push(Box::pin(Arc::clone(&self).clean_up()));
+        let mut terms = self.context.cache.objects.changes(&TERM);
+        let mut checks = tokio::time::interval(CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        work.push(Box::pin(Arc::clone(&self).begin_lineages()));
+        loop {
+            tokio::select! {
+                _ = checks.tick() => {}
+                Ok(()) = terms.changed() => self.state().replicas.values().for_each(|replica| replica.wake()),
+                Some(()) = work.next() => continue,
+            }
+            for set in self.refresh_sets().iter() {
+                work.extend(self.due_backup(set));
+            }
+            work.extend(self.start_replicas());
+        }
+    }
+
+    async fn clean_up(self: Arc<Self>) {
+        loop {
+            if self.store.initialized()
+                && let Err(e) = self.finish_installs().await.and(self.prune().await)
+            {
+                warn!("{}", e.text());
+            }
+            tokio::time::sleep(CLEAN_INTERVAL).await;
+        }
+    }
+}
+
+/// The values that [`DataManager::save`] has stored, by the rest of their keys. One that cannot be read stops the agent,
+/// since it may be what keeps a second writer away.
+fn stored<T: DeserializeOwned>(
+    context: &Context,
+    prefix: &str,
+) -> Result<BTreeMap<String, T>, AgentError> {
+    let parse = |(key, bytes): (String, Vec<u8>)| match serde_json::from_slice(&bytes) {
+        Ok(value) => Ok((key, value)),
+        Err(e) => Err(AgentError::internal(format!(
+            "{prefix}{key} in the store cannot be read: {e}"
+        ))),
+    };
+    context
+        .replica
+        .store()
+        .locals(prefix)?
+        .into_iter()
+        .map(parse)
+        .collect()
+}
+
+fn random_id() -> String {
+    format!("{:08x}", rand::random::<u32>())
+}

@@ -1,0 +1,384 @@
+//! Begins and ends lineages, and changes this node's role when a term says so.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use tracing::{info, warn};
+use wharfie_core::data::retention::Cause;
+use wharfie_core::data::{DataSet, Term};
+use wharfie_core::hash;
+use wharfie_core::protection::{Protection, is_path, tie_name};
+use wharfie_mirror::Mirror;
+
+use super::lease::boot;
+use super::{CHECK_INTERVAL, Duty, Label, ROLE_PREFIX, Replica, Role, VOTE_PREFIX};
+use crate::context::{Puts, now};
+use crate::data::capture::locate;
+use crate::data::install::{Install, finish_snapshot, keep, new_snapshot};
+use crate::data::link::{Priority, on_thread};
+use crate::data::store::Store;
+use crate::data::{DataManager, random_id, tasks};
+use crate::data_status::holder;
+use crate::error::AgentError;
+use crate::kinds::{TERM, VOLUME, VolumePlace};
+use crate::volume_ties::end_lineage;
+
+/// The ties that go with a term. They are what remains of it when its lineage ends.
+fn ties(term: &Term) -> Puts {
+    let place = VolumePlace {
+        node: term.node.clone(),
+        stack: term.stack.clone(),
+    };
+    term.members
+        .iter()
+        .map(|member| VOLUME.put(tie_name(&term.stack, member), &place))
+        .collect()
+}
+
+impl DataManager {
+    pub(super) async fn write_term(
+        &self,
+        term: &Term,
+        note: &'static str,
+    ) -> Result<(), AgentError> {
+        let mut puts = ties(term);
+        puts.push(TERM.put(term.key(), term));
+        let records = self.context.put_cached(puts, note).await?;
+        self.context.notify.place_stacks();
+        self.context.nodes.replicate_to_all(records).await;
+        Ok(())
+    }
+
+    /// Begins a lineage for each set on this node that asks for standby copies, as long as the agent runs.
+    pub(in crate::data) async fn begin_lineages(self: Arc<Self>) {
+        loop {
+            for set in self
+                .sets()
+                .iter()
+                .filter(|set| set.protection.standby() > 0)
+            {
+                if let Err(e) = self.begin_lineage(set).await {
+                    warn!(data = set.name(), "{}", e.text());
+                }
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn begin_lineage(&self, set: &DataSet) -> Result<(), AgentError> {
+        let (me, terms) = (self.context.nodes.id(), self.context.cache.terms());
+        let has_term = set
+            .members
+            .iter()
+            .any(|member| terms.with(&set.stack, member).next().is_some());
+        if has_term || self.context.is_alone() || holder(&self.context, set) != Some(me.clone()) {
+            return Ok(());
+        }
+        // A node that has been away may not know yet that the data has moved.
+        let Ok(engine) = self.context.engine() else {
+            return Ok(());
+        };
+        if self.context.confidence() != wharfie_core::director::Confidence::Majority
+            || locate(&engine, &set.members).await.is_err()
+        {
+            return Ok(());
+        }
+        let term = Term {
+            lineage: random_id() + &random_id(),
+            epoch: 1,
+            node: me,
+            stack: set.stack.clone(),
+            members: set.members.clone(),
+            since: now(),
+        };
+        let replica = self.replica(&term);
+        let _lease = replica.lease.lock().await;
+        // There is no copy that could take over.
+        self.change_role(&replica, |role| {
+            (role.has_data, role.held_in_boot) = (true, boot())
+        })
+        .await?;
+        info!(data = set.name(), "standby copies begin");
+        self.write_term(&term, "standby").await
+    }
+
+    /// Gives this node the role that a term says.
+    pub(super) async fn follow_term(
+        &self,
+        replica: &Arc<Replica>,
+        term: &Term,
+    ) -> Result<(), AgentError> {
+        match (
+            term.node == self.context.nodes.id(),
+            replica.role().has_data,
+        ) {
+            (true, false) => self.become_primary(replica).await,
+            (true, true) if self.is_obsolete(term) => self.end(replica, term).await,
+            (false, true) => self.step_down(replica).await,
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether a stack no longer asks for copies of exactly these members. One that is down keeps its copies.
+    fn is_obsolete(&self, term: &Term) -> bool {
+        let is_wanted = |set: &DataSet| term.is_of(set) && set.protection.standby() > 0;
+        let entry = self
+            .context
+            .cache
+            .stack(&term.stack)
+            .filter(|_| self.set_of(term).is_none());
+        entry.is_some_and(|entry| !wharfie_core::data::sets(&entry.stack).iter().any(is_wanted))
+    }
+
+    async fn end(&self, replica: &Replica, term: &Term) -> Result<(), AgentError> {
+        let mut lease = replica.lease.lock().await;
+        self.hold(replica, &mut lease, term).await?;
+        let mut puts = ties(term);
+        puts.extend(end_lineage(&self.context, &term.lineage));
+        info!(data = ?term.members, "standby copies end");
+        self.context
+            .nodes
+            .send_records(self.context.put_cached(puts, "standby").await?);
+        Ok(())
+    }
+
+    async fn become_primary(&self, replica: &Replica) -> Result<(), AgentError> {
+        let mut copies = replica.lock_urgently().await;
+        let from = self.store().await?.mirror(&replica.lineage);
+        self.finish_installs().await?;
+        let term = self
+            .term(replica)
+            .filter(|term| term.node == self.context.nodes.id());
+        let Some(term) = term.filter(|_| !replica.role().has_data) else {
+            return Ok(());
+        };
+        self.open_mirror(replica, Priority::Normal).await?;
+        let name = term.members.first().map_or("", String::as_str);
+        let Some(Label { volumes, .. }) = replica.shown().label.clone() else {
+            return Err(
+                AgentError::failed("it is the primary, but has no complete copy").help(format!(
+                    "`wharfie volume promote {name}` starts from the copy of another node"
+                )),
+            );
+        };
+        let protection = self
+            .set_of(&term)
+            .map(|set| set.protection)
+            .unwrap_or_default();
+        let replaced = new_snapshot(&term.stack, &term.members, &protection, Cause::Replaced);
+        *copies = Default::default();
+        self.install_mirror(Install {
+            from,
+            replaced,
+            volumes,
+            stopped: Vec::new(),
+        })
+        .await?;
+        self.show_mirror(replica);
+        self.show_problem(replica, Duty::Copy, None);
+        replica.wake_lease.notify_one();
+        Ok(())
+    }
+
+    /// Notes that volumes have new directories. Those of a mirror make this node the one with the data.
+    pub(in crate::data) async fn note_installed(
+        &self,
+        install: &Install,
+    ) -> Result<(), AgentError> {
+        let (store, terms) = (self.store().await?, self.context.cache.terms());
+        let of = &install.replaced;
+        for term in terms.0.values().filter(|term| {
+            of.members
+                .iter()
+                .any(|m| terms.with(&of.stack, m).any(|t| t == *term))
+        }) {
+            let replica = self.replica(term);
+            let _lease = replica.lease.lock().await;
+            let is_whole = install.from == store.mirror(&term.lineage)
+                || term.node == self.context.nodes.id() && of.members == term.members;
+            let changed = self.change_role(&replica, |role| {
+                role.has_data |= is_whole;
+                role.created.clear();
+            });
+            changed.await?;
+        }
+        Ok(())
+    }
+
+    /// Fails if a volume was removed and created again, so that no service starts with it and it replaces no copy.
+    pub(super) async fn check_identity(
+        &self,
+        replica: &Replica,
+        set: &DataSet,
+    ) -> Result<(), AgentError> {
+        let name = set.name();
+        let lost = |what: String| {
+            AgentError::failed(what).help(format!(
+                "`wharfie volume promote {name}` starts from a copy"
+            ))
+        };
+        let located = locate(&self.context.engine()?, &set.members).await;
+        let located = located.map_err(|e| if e.is_unavailable() { e } else { lost(e.what) })?;
+        let mut created = BTreeMap::new();
+        for volume in located.volumes {
+            let time = tokio::fs::metadata(volume.path())
+                .await
+                .ok()
+                .and_then(|found| found.created().ok());
+            let time = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+            created.extend(time.map(|time| (volume.name, time.as_nanos() as u64)));
+        }
+        let known = replica.role().created;
+        if let Some(volume) = known
+            .keys()
+            .find(|volume| created.get(*volume) != known.get(*volume))
+        {
+            let me = self.context.nodes.me().name;
+            return Err(AgentError::failed(format!("volume {volume} was removed and created again")).help(format!(
+                "`wharfie volume promote {name}` starts from a copy. If the volume has the right data: `wharfie volume promote --to {me} {name}`"
+            )));
+        }
+        if known != created {
+            let _lease = replica.lease.lock().await;
+            self.change_role(replica, |role| role.created = created)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// The id of the snapshot that a former primary keeps. It is the same if the agent has to try again.
+    pub(crate) fn former_data_id(replica: &Replica) -> String {
+        let epoch = replica.role().holder.ballot.epoch;
+        format!(
+            "{:08x}",
+            hash::pair(hash::text(&replica.lineage), epoch) as u32
+        )
+    }
+
+    /// Ends the containers of a former primary, and keeps its data as a snapshot. The mirror stays, so that only changes
+    /// have to come back.
+    async fn step_down(&self, replica: &Replica) -> Result<(), AgentError> {
+        let Some(term) = self
+            .term(replica)
+            .filter(|term| term.node != self.context.nodes.id())
+        else {
+            return Ok(());
+        };
+        let (engine, store) = (self.context.engine()?, self.store().await?);
+        let is_moved = replica
+            .role()
+            .handed_over
+            .is_some_and(|epoch| epoch == replica.role().holder.ballot.epoch);
+        for container in tasks::users(&engine, &term.members).await? {
+            let is_task = container.is_task()
+                && self
+                    .context
+                    .cache
+                    .stack(tasks::stack_of(&container))
+                    .is_some();
+            let ended = match (is_task, container.is_running()) {
+                (true, _) => engine.remove(&container.id, false, true).await,
+                (false, true) => engine.kill(&container.id, None).await,
+                (false, false) => Ok(()),
+            };
+            ended.or_else(|e| {
+                if e.is_not_found() || !container.is_running() {
+                    Ok(())
+                } else {
+                    Err(e)
+                }
+            })?;
+        }
+        let mut copies = replica.lock_urgently().await;
+        let protection = self
+            .set_of(&term)
+            .map(|set| set.protection)
+            .unwrap_or_default();
+        let cause = if is_moved {
+            Cause::Moved
+        } else {
+            Cause::Unreplicated
+        };
+        let mut snapshot = new_snapshot(&term.stack, &term.members, &protection, cause);
+        snapshot.id = Self::former_data_id(replica);
+        let mut paths = Vec::new();
+        for member in &term.members {
+            let path = if is_path(member) {
+                tokio::fs::canonicalize(member).await.ok()
+            } else {
+                engine.volume(member).await?.map(|v| v.path())
+            };
+            paths.extend(path.map(|path| (member.clone(), path)));
+        }
+        let (alone, id) = (self.installing.lock().await, snapshot.id.clone());
+        let kept = on_thread(Priority::Normal, move || {
+            let directory = store.snapshot(&snapshot.id);
+            Store::describe(&directory, &snapshot)?;
+            for (member, path) in paths {
+                // A path may be a part of the user's project, so it stays.
+                keep(&path, &directory, &member, !is_path(&member))?;
+                if !path.exists() {
+                    std::fs::create_dir(&path)?;
+                }
+            }
+            finish_snapshot(&store, &snapshot)
+        });
+        let is_kept = kept
+            .await
+            .map_err(|e| AgentError::failed(format!("cannot keep its former data: {e}")))?;
+        drop(alone);
+        for volume in term.members.iter().filter(|member| !is_path(member)) {
+            if let Err(e) = engine.remove_volume(volume).await {
+                warn!("the former volume is not removed: {e}");
+            }
+        }
+        let mut lease = replica.lease.lock().await;
+        (*copies, *lease) = Default::default();
+        self.change_role(replica, |role| *role = Role::default())
+            .await?;
+        replica.shown().leased_until = None;
+        self.show_problem(replica, Duty::Copy, None);
+        let primary = self.context.name_of(&term.node);
+        info!(data = ?term.members, snapshot = is_kept.then_some(id), "node {primary} is the primary now");
+        Ok(())
+    }
+
+    /// Whether a former primary has put its data aside.
+    pub(crate) fn has_stepped_down(replica: &Replica) -> bool {
+        !replica.role().has_data
+    }
+
+    /// Removes what this node has of a lineage that has ended. A complete copy becomes a snapshot. Returns false if the
+    /// lineage is only about to begin.
+    pub(super) async fn forget(&self, replica: &Replica) -> Result<bool, AgentError> {
+        let _copies = replica.lock_urgently().await;
+        let _lease = replica.lease.lock().await;
+        if self.term(replica).is_some() {
+            return Ok(false);
+        }
+        if let Some(store) = self.store.get().cloned() {
+            let directory = store.mirror(&replica.lineage);
+            let retired = on_thread(Priority::Background, move || {
+                let label = Label::read(&directory).filter(|_| Mirror::open(&directory).is_ok());
+                let Some(label) = label else {
+                    return store.discard(&directory).map(drop);
+                };
+                let mut snapshot = new_snapshot(
+                    &label.stack,
+                    &label.members,
+                    &Protection::default(),
+                    Cause::Standby,
+                );
+                snapshot.taken = label.taken;
+                store.add_snapshot(&directory, &snapshot)
+            });
+            retired.await?;
+        }
+        for prefix in [ROLE_PREFIX, VOTE_PREFIX] {
+            self.save(format!("{prefix}{}", replica.lineage), None::<&Role>)
+                .await?;
+        }
+        Ok(true)
+    }
+}

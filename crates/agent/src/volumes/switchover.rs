@@ -1,0 +1,166 @@
+//! Moves a data set with standby copies: the target becomes a standby, gets the last changes, and takes over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tracing::warn;
+use wharfie_api::MoveVolumes;
+use wharfie_core::data::{self, Term};
+use wharfie_core::schedule::Readiness;
+
+use super::source::{CONTAINER_REMOVAL_TIMEOUT, VolumeMove, move_volumes, unless_cancelled};
+use super::{OUTGOING_PREFIX, VolumeManager, passes};
+use crate::context::now;
+use crate::data::{DataManager, Delivery, tasks};
+use crate::error::AgentError;
+
+/// Interval of the check whether this node is drained, and the pause after a move that has failed.
+const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
+const DRAIN_RETRY: Duration = Duration::from_secs(30);
+
+impl VolumeMove<'_> {
+    pub(super) async fn switch_over(
+        &self,
+        manager: &VolumeManager,
+        term: &Term,
+        mut cancel: watch::Receiver<bool>,
+    ) -> Result<(), AgentError> {
+        let (data, name) = (&manager.data, self.names.first().map_or("", String::as_str));
+        let replica = data
+            .set_of(term)
+            .and_then(|set| data.replica_of(&set))
+            .ok_or_else(|| {
+                AgentError::failed(format!(
+                    "{name} has standby copies, and moves only while its stack is up"
+                ))
+                .help("run `wharfie up` first")
+            })?;
+        let workers = tasks::workers_using(self.stacks, &self.names);
+        self.check(&mut tasks::lock_stacks(&workers).await).await?;
+        let mut copies = replica.lock_urgently().await;
+        let delivery = Delivery {
+            is_move: true,
+            ..Delivery::default()
+        };
+        let stop_on_cancel = replica.interrupt_when(cancel.clone());
+        let passes = async {
+            for number in passes::numbers() {
+                let delivery = Delivery {
+                    prepares: number == 0,
+                    ..delivery.clone()
+                };
+                self.counting(
+                    name,
+                    &delivery.sent,
+                    data.copy_to(&replica, &mut copies, &self.to, &delivery),
+                )
+                .await?;
+            }
+            Ok::<_, AgentError>(())
+        };
+        // The mirror stays locked until its threads have ended.
+        tokio::select! {
+            passed = passes => passed?,
+            never = stop_on_cancel => match never {},
+        }
+        let mut locked = unless_cancelled(&mut cancel, async {
+            Ok(tasks::lock_stacks(&workers).await)
+        })
+        .await?;
+        self.check(&mut locked).await?;
+        let (running, stopped) = self.running_tasks(&locked).await?;
+        let key = format!("{OUTGOING_PREFIX}{}", self.names.join(","));
+        manager
+            .save_progress(key.clone(), serde_json::to_vec(&stopped).ok())
+            .await?;
+        let handed_over = async {
+            self.stop_tasks(&locked).await?;
+            self.counting(
+                name,
+                &delivery.sent,
+                data.copy_to(&replica, &mut copies, &self.to, &delivery),
+            )
+            .await?;
+            data.hand_over(&replica, &self.to.id).await
+        };
+        if let Err(failure) = handed_over.await {
+            tasks::start(self.stacks, &self.engine, &stopped.containers).await;
+            manager.save_progress(key, None).await?;
+            return Err(failure);
+        }
+        let snapshot = DataManager::former_data_id(&replica);
+        // The term has moved the set. Without these assignments, the coordinators write them.
+        if let Err(e) = self
+            .commit(&mut locked)
+            .await
+            .and(manager.save_progress(key, None).await)
+        {
+            warn!("{}", e.text());
+        }
+        drop((locked, copies));
+        let is_kept = self.request.keep || !self.wait_for_tasks(&running).await;
+        let has_stepped_down = self
+            .wait_for(CONTAINER_REMOVAL_TIMEOUT, || {
+                DataManager::has_stepped_down(&replica)
+            })
+            .await;
+        if is_kept || !has_stepped_down {
+            self.add_note(format!("the old data stays as snapshot {snapshot}"));
+        } else if let Err(e) = data.discard_snapshot(&snapshot).await {
+            self.add_note(format!(
+                "the old data stays as snapshot {snapshot}: {}",
+                e.text()
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Moves the sets with standby copies off this node while it is drained.
+pub(crate) async fn follow_drains(manager: Arc<VolumeManager>) {
+    let context = &manager.stacks.context;
+    loop {
+        let (me, terms) = (context.nodes.id(), context.cache.terms());
+        let mut pause = DRAIN_INTERVAL;
+        for term in terms
+            .0
+            .values()
+            .filter(|term| term.node == me && context.cache.is_drained(&me))
+        {
+            let (snapshot, Some(set)) = (context.snapshot(), manager.data.set_of(term)) else {
+                continue;
+            };
+            let is_ready = |id: &String| {
+                snapshot
+                    .places
+                    .iter()
+                    .any(|place| place.id == *id && place.readiness == Readiness::Ready)
+            };
+            let Some(to) = data::standbys(&snapshot, &set, term, now())
+                .into_iter()
+                .find(is_ready)
+            else {
+                continue;
+            };
+            let request = MoveVolumes {
+                names: term.members.clone(),
+                to,
+                keep: false,
+            };
+            let ((progress, _ignored), (_never, cancel)) = (
+                tokio::sync::mpsc::unbounded_channel(),
+                watch::channel(false),
+            );
+            if let Err(e) = move_volumes(&manager, &request, &progress, cancel).await {
+                warn!(
+                    data = set.name(),
+                    "cannot leave the drained node: {}",
+                    e.text()
+                );
+                pause = DRAIN_RETRY;
+            }
+        }
+        tokio::time::sleep(pause).await;
+    }
+}

@@ -1,0 +1,500 @@
+//! `wharfie volume snapshot`, `snapshots`, `restore`, `promote` and `backup`.
+
+use std::io::IsTerminal;
+
+use clap::Args;
+use serde::Serialize;
+use serde_json::json;
+use wharfie_api::data::{
+    DataProgress, DataSetInfo, OfDataSet, OfSnapshot, SnapshotInfo, WhichDataSets,
+};
+use wharfie_api::routes::{self, Lines, OnNode, Route};
+use wharfie_api::{Node, bytes, nodes, time};
+use wharfie_client::failure::Failure;
+use wharfie_core::data::describe_age;
+
+use crate::context::Context;
+use crate::output::progress::State;
+use crate::output::table::Table;
+use crate::output::{self, Listing};
+use crate::terminal;
+
+/// Takes a snapshot of a volume while its services run, and prints its id.
+///
+/// It shows the volume, and all that are used with it, as a power cut would have left them. The
+/// containers are frozen for a moment. The snapshot stays on the volume's node.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie volume snapshot shop_data\n  wharfie volume snapshot ./data      a bind mount of a service with `x-wharfie.snapshots`"
+)]
+pub(super) struct Snapshot {
+    /// Name of the volume, or path of the bind mount
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+/// Lists the snapshots of volumes on all nodes, or removes one.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie volume snapshots\n  wharfie volume snapshots --backups shop_data\n  wharfie volume snapshots --rm 5f3a91c2"
+)]
+pub(super) struct Snapshots {
+    /// Name of a volume, or path of a bind mount [default: all]
+    #[arg(value_name = "VOLUME")]
+    volume: Option<String>,
+    /// List the backups in the volume's repository instead
+    #[arg(long, requires = "volume")]
+    backups: bool,
+    /// Remove this snapshot
+    #[arg(long, value_name = "ID", conflicts_with = "backups")]
+    rm: Option<String>,
+    /// Output format
+    #[arg(long, value_enum, default_value = "table")]
+    format: Listing,
+}
+
+/// Replaces a volume with a snapshot or a backup.
+///
+/// Its tasks are stopped for the exchange. What it replaces is kept as a snapshot.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie volume restore shop_data 5f3a91c2\n  wharfie volume restore shop_data              the latest snapshot that you took\n  wharfie volume restore --backup shop_data     the latest backup"
+)]
+pub(super) struct Restore {
+    /// Name of the volume, or path of the bind mount
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// Id of the snapshot or backup [default: the latest backup, or the latest snapshot that a user has taken]
+    #[arg(value_name = "ID")]
+    id: Option<String>,
+    /// Restore a backup from the volume's repository
+    #[arg(long)]
+    backup: bool,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Starts the services of a volume on a standby, after the volume's node has failed.
+///
+/// What was written after the copy was made is missing there. If the old node returns, it keeps that
+/// as a snapshot. While the node is up, `wharfie volume move` loses nothing.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie volume promote shop_data\n  wharfie volume promote --to h3 shop_data"
+)]
+pub(super) struct Promote {
+    /// Name of the volume, or path of the bind mount
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+    /// The standby [default: the one with the latest copy]
+    #[arg(long, value_name = "NODE")]
+    to: Option<String>,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
+}
+
+/// Makes a backup of a volume now, as `x-wharfie.backup` describes it, and prints its id.
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  wharfie volume backup shop_data")]
+pub(super) struct Backup {
+    /// Name of the volume, or path of the bind mount
+    #[arg(value_name = "VOLUME")]
+    volume: String,
+}
+
+/// Finds what a user means among the volumes and paths of stacks: a name, a key in a compose file, or a path.
+pub(super) fn resolve<'a, T>(
+    context: &Context,
+    given: &str,
+    all: &'a [T],
+    of: impl Fn(&'a T) -> (&'a String, &'a [String]),
+) -> Result<Option<(&'a T, String)>, Failure> {
+    let path =
+        std::path::absolute(given).map(|path| path.components().collect::<std::path::PathBuf>());
+    let path = path
+        .ok()
+        .filter(|_| given.starts_with(['.', '/']))
+        .map(|path| path.display().to_string());
+    let find = |matches: &dyn Fn(&String, &String) -> bool| {
+        let found = all.iter().filter_map(|item| {
+            let (stack, members) = of(item);
+            Some((
+                item,
+                members
+                    .iter()
+                    .find(|member| matches(stack, member))?
+                    .clone(),
+            ))
+        });
+        found.collect::<Vec<_>>()
+    };
+    if let Some(exact) = find(&|_, member| member == path.as_deref().unwrap_or(given))
+        .into_iter()
+        .next()
+    {
+        return Ok(Some(exact));
+    }
+    let current = context.stack(None).ok();
+    let by_key = find(&|stack, member| {
+        *member == format!("{stack}_{given}")
+            && current.as_ref().is_none_or(|current| current == stack)
+    });
+    match by_key.iter().find(|(_, name)| *name != by_key[0].1) {
+        Some((_, other)) => Err(Failure::usage(format!(
+            "{given} may be {} or {other}",
+            by_key[0].1
+        ))
+        .help("use the whole name")),
+        None => Ok(by_key.into_iter().next()),
+    }
+}
+
+pub(super) async fn all_sets(context: &Context) -> Result<Vec<DataSetInfo>, Failure> {
+    context
+        .agent()
+        .call(routes::DATA_SET_LS.query(&WhichDataSets { all: true }))
+        .await
+}
+
+/// A data set, and the member that the user has named.
+async fn find_set(context: &Context, given: &str) -> Result<(DataSetInfo, String), Failure> {
+    let sets = all_sets(context).await?;
+    let found = resolve(context, given, &sets, |set| (&set.stack, &set.members))?;
+    found.map(|(set, volume)| (set.clone(), volume)).ok_or_else(|| {
+        Failure::failed(format!("no stack that is up uses {given}")).help(
+            "run `wharfie up` first, or look for the name in `wharfie volume ls`. A bind mount counts if its service has `snapshots`, `standby` or `backup` under `x-wharfie`",
+        )
+    })
+}
+
+/// Sends a request, and shows its progress.
+pub(super) async fn follow<B: Serialize, Q>(
+    context: &Context,
+    route: Route<Lines<DataProgress>, B, Q>,
+    body: &B,
+    (subject, verb): (&str, &'static str),
+) -> Result<Vec<SnapshotInfo>, Failure> {
+    let (agent, progress) = (context.agent(), context.progress_unless(verb.is_empty()));
+    progress.title(verb);
+    progress.update(subject, verb, State::Working);
+    let answer = agent.lines(route, body, |line| match line {
+        DataProgress::At { text } => {
+            progress.detail(subject, &text);
+            None
+        }
+        DataProgress::Note { text } => {
+            progress.important_line(&text);
+            None
+        }
+        DataProgress::Done { snapshots } => Some(Ok(snapshots)),
+        DataProgress::Failed { fault } => Some(Err(Failure::from(fault))),
+    });
+    let done = progress.during(answer).await.flatten();
+    match &done {
+        Ok(_) => progress.update(subject, "Done", State::Done),
+        Err(_) => progress.update(subject, "Error", State::Failed),
+    }
+    progress.finish();
+    done
+}
+
+/// A route for a stack on a node. Without a node, the agent itself answers.
+fn on<B>(
+    route: Route<Lines<DataProgress>, B, OnNode, 1>,
+    stack: &str,
+    node: &str,
+) -> Route<Lines<DataProgress>, B> {
+    route.at([stack]).query(&OnNode {
+        on: Some(node.to_owned()).filter(|node| !node.is_empty()),
+    })
+}
+
+/// Says what is about to happen, and asks. Returns false for a dry run.
+fn confirm(context: &Context, lines: &[String], is_confirmed: bool) -> Result<bool, Failure> {
+    if context.dry_run() {
+        return output::lines(lines).map(|()| false).map_err(Failure::from);
+    }
+    lines.iter().for_each(|line| output::say(line));
+    if is_confirmed || terminal::ask_on_terminal()? {
+        return Ok(true);
+    }
+    let failure = Failure::failed("nothing was changed, because you did not confirm");
+    Err(if std::io::stdin().is_terminal() {
+        failure
+    } else {
+        failure.help("without a terminal, confirm with --yes")
+    })
+}
+
+fn age(snapshot: &SnapshotInfo) -> String {
+    describe_age(wharfie_time::now() - snapshot.taken)
+}
+
+async fn backups(
+    context: &Context,
+    set: &DataSetInfo,
+    volume: &str,
+) -> Result<Vec<SnapshotInfo>, Failure> {
+    let nodes: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
+    let node = nodes
+        .iter()
+        .find(|node| node.id == set.node && node.may_answer())
+        .map_or("", |node| &node.id);
+    let of = OfDataSet {
+        volume: volume.to_owned(),
+    };
+    follow(
+        context,
+        on(routes::VOLUME_BACKUP_LS, &set.stack, node),
+        &of,
+        (volume, ""),
+    )
+    .await
+}
+
+impl Snapshot {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (set, volume) = find_set(context, &self.volume).await?;
+        let subject = set.members.join(" and ");
+        if context.dry_run() {
+            return output::line(&format!("take a snapshot of {subject}"));
+        }
+        let route = on(routes::SNAPSHOT_CREATE, &set.stack, &set.node);
+        let taken = follow(context, route, &OfDataSet { volume }, (&subject, "Copying")).await?;
+        Ok(output::lines(taken.iter().map(|snapshot| &snapshot.id))?)
+    }
+}
+
+impl Backup {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (set, volume) = find_set(context, &self.volume).await?;
+        let subject = set.members.join(" and ");
+        if context.dry_run() {
+            return output::line(&format!("back up {subject}"));
+        }
+        let route = on(routes::VOLUME_BACKUP, &set.stack, &set.node);
+        let made = follow(
+            context,
+            route,
+            &OfDataSet { volume },
+            (&subject, "Backing up"),
+        )
+        .await?;
+        Ok(output::lines(made.iter().map(|backup| &backup.id))?)
+    }
+}
+
+impl Snapshots {
+    async fn list(&self, context: &Context) -> Result<Vec<SnapshotInfo>, Failure> {
+        if let Some(given) = self.volume.as_ref().filter(|_| self.backups) {
+            let (set, volume) = find_set(context, given).await?;
+            return backups(context, &set, &volume).await;
+        }
+        let agent = context.agent();
+        let mut all: Vec<SnapshotInfo> = agent.call(routes::SNAPSHOT_LS).await?;
+        for node in agent
+            .call(routes::NODE_LS)
+            .await?
+            .iter()
+            .filter(|node| !node.me && !node.may_answer())
+        {
+            output::warn(&format!(
+                "{}; its snapshots are not listed",
+                node.unreachable_reason()
+            ));
+        }
+        if let Some(given) = &self.volume {
+            let found = resolve(context, given, &all, |snapshot| {
+                (&snapshot.stack, &snapshot.members)
+            })?;
+            let volume = match found {
+                Some((_, volume)) => volume,
+                None => find_set(context, given).await?.1,
+            };
+            all.retain(|snapshot| snapshot.members.contains(&volume));
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let all = self.list(context).await?;
+        if let Some(id) = &self.rm {
+            let missing = || {
+                Failure::failed(format!("there is no snapshot {id}"))
+                    .help("`wharfie volume snapshots` lists them")
+            };
+            let snapshot = all
+                .iter()
+                .find(|snapshot| snapshot.id == *id)
+                .ok_or_else(missing)?;
+            if context.dry_run() {
+                return output::line(&format!("remove snapshot {id} on {}", snapshot.node));
+            }
+            let of = OfSnapshot {
+                volume: snapshot.members.first().cloned().unwrap_or_default(),
+                id: id.clone(),
+            };
+            follow(
+                context,
+                on(routes::SNAPSHOT_RM, &snapshot.stack, &snapshot.node),
+                &of,
+                (id, ""),
+            )
+            .await?;
+            return output::line(&format!("removed snapshot {id} on {}", snapshot.node));
+        }
+        if self.format == Listing::Json {
+            let row = |s: &SnapshotInfo| json!({"ID": s.id, "Stack": s.stack, "Volumes": s.members, "Node": s.node, "Taken": s.taken, "Cause": s.cause, "Size": s.bytes, "Path": s.path});
+            return Ok(output::lines(
+                all.iter().map(|snapshot| row(snapshot).to_string()),
+            )?);
+        }
+        let mut table = Table::new(0, ["ID", "VOLUMES", "NODE", "TAKEN", "CAUSE", "SIZE"]);
+        for s in all {
+            let size = s.bytes.map_or_else(|| "-".to_owned(), bytes::decimal);
+            table.row([
+                s.id,
+                s.members.join(", "),
+                s.node,
+                time::show(s.taken),
+                s.cause,
+                size,
+            ]);
+        }
+        Ok(output::print(&table.render())?)
+    }
+}
+
+impl Restore {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (set, volume) = find_set(context, &self.volume).await?;
+        let nodes: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
+        if let Some(node) = nodes
+            .iter()
+            .find(|node| node.id == set.node && !node.me && !node.may_answer())
+        {
+            return Err(Failure::unreachable(node.unreachable_reason()).help(format!(
+                "it has {volume}. If it is lost for good, promote a standby, or run `wharfie volume rm --force {volume}` and then restore a backup"
+            )));
+        }
+        let (word, flag, route) = match self.backup {
+            true => ("backup", "--backups ", routes::VOLUME_BACKUP_RESTORE),
+            false => ("snapshot", "", routes::SNAPSHOT_RESTORE),
+        };
+        let all = match self.backup {
+            true => backups(context, &set, &volume).await?,
+            false => context.agent().call(routes::SNAPSHOT_LS).await?,
+        };
+        // The latest of all would be what the last restore has replaced.
+        let is_meant = |found: &&SnapshotInfo| {
+            self.id
+                .as_ref()
+                .map_or(self.backup || found.cause == "manual", |id| found.id == *id)
+        };
+        let found = all
+            .iter()
+            .filter(|found| found.stack == set.stack && found.members.contains(&volume))
+            .find(is_meant);
+        let found = found.ok_or_else(|| {
+            Failure::failed(format!(
+                "{volume} has no {word} {}",
+                self.id.as_deref().unwrap_or("to restore")
+            ))
+            .help(format!(
+                "`wharfie volume snapshots {flag}{volume}` lists them"
+            ))
+        })?;
+        if let Some(node) = nodes
+            .iter()
+            .find(|node| node.id == set.node && !self.backup && node.name != found.node)
+        {
+            return Err(Failure::failed(format!(
+                "snapshot {} is on node {}, and {volume} on node {}",
+                found.id, found.node, node.name
+            ))
+            .help(format!(
+                "move the volume first: `wharfie volume move {volume} {}`",
+                found.node
+            )));
+        }
+        let subject = found.members.join(" and ");
+        let what = format!(
+            "Replace {subject} with {word} {}, which is {} old. Any present data is kept as a snapshot.",
+            found.id,
+            age(found)
+        );
+        if !confirm(context, &[what], self.yes)? {
+            return Ok(());
+        }
+        let of = OfSnapshot {
+            volume,
+            id: found.id.clone(),
+        };
+        let replaced = follow(
+            context,
+            on(route, &set.stack, &set.node),
+            &of,
+            (&subject, "Restoring"),
+        )
+        .await?;
+        Ok(output::lines(replaced.iter().map(|snapshot| {
+            format!("the replaced data is snapshot {}", snapshot.id)
+        }))?)
+    }
+}
+
+impl Promote {
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (set, volume) = find_set(context, &self.volume).await?;
+        if set.standby == 0 {
+            return Err(Failure::failed(format!("{volume} has no standby copies"))
+                .help("`x-wharfie: {standby: 1}` asks for one"));
+        }
+        let all: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
+        let latest = set
+            .copies
+            .iter()
+            .find(|copy| copy.reachable)
+            .map(|copy| &copy.node);
+        let none = || {
+            Failure::failed(format!("no node that is up has a copy of {volume}"))
+                .help("`wharfie volume ls` shows the copies")
+        };
+        let to = nodes::find(&all, self.to.as_ref().or(latest).ok_or_else(none)?)?;
+        let (subject, primary) = (
+            set.members.join(" and "),
+            all.iter().find(|node| node.id == set.node),
+        );
+        let mut lines = Vec::new();
+        if to.id == set.node {
+            lines.push(format!("Start {subject} on {} with the data there. Make sure that no standby has taken over.", to.name));
+        } else {
+            let copy = set.copies.iter().find(|copy| copy.node == to.name);
+            let copy = copy.ok_or_else(|| {
+                Failure::failed(format!("node {} has no copy of {volume}", to.name))
+                    .help("`wharfie volume ls` shows the copies")
+            })?;
+            lines.push(format!("Start {subject} on {}, from a copy that is {} old. Later writes are missing there.", to.name, describe_age(copy.age_ms)));
+            let is_fenced = set.automatic_failover
+                && all.len() > 2
+                && 2 * all.iter().filter(|node| node.may_answer()).count() > all.len();
+            if let Some(primary) = primary.filter(|node| !node.may_answer() && !is_fenced) {
+                lines.push(format!("Make sure that {} is switched off: if it is only cut off, its containers still write.", primary.name));
+            }
+        }
+        if !confirm(context, &lines, self.yes)? {
+            return Ok(());
+        }
+        let route = on(routes::VOLUME_PROMOTE, &set.stack, &to.id);
+        follow(
+            context,
+            route,
+            &OfDataSet { volume },
+            (&format!("{subject} on {}", to.name), "Promoting"),
+        )
+        .await
+        .map(drop)
+    }
+}

@@ -1,0 +1,154 @@
+//! Finds the data sets of a stack.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use wharfie_compose::model::{MountKind, Project, Service};
+
+use crate::desired::Stack;
+use crate::protection::{Protection, is_path};
+use crate::schedule::{LocalData, is_data_path};
+use crate::{pod, shared};
+
+/// Volumes and paths that are copied together.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DataSet {
+    /// Name of the stack.
+    pub stack: String,
+    /// Names of volumes, then paths of the host. There is at least one.
+    pub members: Vec<String>,
+    /// The services and jobs that run where the members are.
+    pub services: BTreeSet<String>,
+    /// The settings of all members and services.
+    pub protection: Protection,
+    /// A setting for which they have different values.
+    pub(super) conflict: Option<String>,
+}
+
+impl DataSet {
+    /// The member by which messages name the set.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        self.members.first().map_or("", String::as_str)
+    }
+
+    /// Whether a volume or a path of the host overlaps with a member.
+    #[must_use]
+    pub fn overlaps(members: &[String], source: &str) -> bool {
+        let nests = |member: &String| Path::new(source).starts_with(member);
+        members
+            .iter()
+            .any(|member| member == source || is_path(member) && nests(member))
+    }
+}
+
+/// The paths that the settings of a service cover: those that it may write to.
+fn covered_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String> {
+    if LocalData::of(project, service).host_path.is_none()
+        || Protection::of_service(project, service).is_empty()
+    {
+        return Vec::new();
+    }
+    let is_data = |path: &Path| {
+        path.starts_with(&project.working_dir) && project.working_dir.is_absolute()
+            || is_data_path(path)
+    };
+    let binds = service
+        .volumes
+        .iter()
+        .filter(|m| m.kind == MountKind::Bind && !m.read_only);
+    binds
+        .map(|m| &m.source)
+        .filter(|path| is_data(Path::new(path)))
+        .collect()
+}
+
+/// The local volumes and the paths that a service mounts.
+#[must_use]
+pub fn members_of(project: &Project, service: &Service) -> Vec<String> {
+    let data = LocalData::of(project, service);
+    let binds = service
+        .volumes
+        .iter()
+        .filter(|m| m.kind == MountKind::Bind && data.host_path.is_some());
+    let volumes = data.volumes.iter().map(|(name, _)| name.clone());
+    volumes.chain(binds.map(|m| m.source.clone())).collect()
+}
+
+/// The data sets of a stack, also those without settings.
+#[must_use]
+pub fn sets(stack: &Stack) -> Vec<DataSet> {
+    let project = &stack.project;
+    let services = stack
+        .services()
+        .filter_map(|name| Some((name.as_str(), project.any_service(name)?)));
+    let services: BTreeMap<&str, &Service> = services.collect();
+    let paths: BTreeSet<&Path> = services
+        .values()
+        .flat_map(|s| covered_paths(project, s))
+        .map(Path::new)
+        .collect();
+    // The Engine mounts a volume with a device only while containers use it.
+    let mounted = project
+        .volumes
+        .values()
+        .filter(|volume| !volume.driver_opts.is_empty());
+    let mounted: BTreeSet<&String> = mounted.map(|volume| &volume.name).collect();
+    let as_member = |source: String| match is_path(&source) {
+        true => Path::new(&source)
+            .ancestors()
+            .filter(|p| paths.contains(p))
+            .last()
+            .map(|p| p.display().to_string()),
+        false => Some(source).filter(|name| !mounted.contains(name)),
+    };
+    let mut members: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    let mut links: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    let mut first_users: BTreeMap<String, &str> = BTreeMap::new();
+    for (name, service) in &services {
+        let own: Vec<String> = members_of(project, service)
+            .into_iter()
+            .filter_map(as_member)
+            .collect();
+        let sharers = own
+            .iter()
+            .map(|member| *first_users.entry(member.clone()).or_insert(name));
+        let joined = shared::joined_services(service).chain([pod::owner(project, name)]);
+        for other in sharers
+            .chain(joined)
+            .filter(|other| services.contains_key(other))
+        {
+            links.entry(name).or_default().insert(other);
+            links.entry(other).or_default().insert(name);
+        }
+        members.insert(name, own);
+    }
+    let volumes: BTreeMap<&String, _> = project.volumes.values().map(|v| (&v.name, v)).collect();
+    let mut sets = Vec::new();
+    while let Some((first, _)) = links.first_key_value() {
+        let (mut set, mut open) = (DataSet::default(), vec![*first]);
+        while let Some(name) = open.pop() {
+            let Some(linked) = links.remove(name) else {
+                continue;
+            };
+            open.extend(linked);
+            let own = members.remove(name).unwrap_or_default();
+            let of_volumes = own
+                .iter()
+                .filter_map(|member| Some(Protection::of_volume(volumes.get(member)?)));
+            let of_service =
+                (!own.is_empty()).then(|| Protection::of_service(project, services[name]));
+            for settings in of_volumes.chain(of_service) {
+                set.conflict = set.protection.merge(settings).or(set.conflict);
+            }
+            set.services.insert(name.to_owned());
+            set.members.extend(own);
+        }
+        set.members
+            .sort_by(|a, b| (is_path(a), a).cmp(&(is_path(b), b)));
+        set.members.dedup();
+        set.stack.clone_from(&project.name);
+        sets.extend(Some(set).filter(|set| !set.members.is_empty()));
+    }
+    sets
+}

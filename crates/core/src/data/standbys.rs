@@ -1,0 +1,318 @@
+//! Which nodes get copies, and which copy takes over.
+
+use std::collections::BTreeSet;
+
+use wharfie_time::Millis;
+
+use super::lease::{LEASE_MS, MIN_VOTERS};
+use super::{DATA_LEVEL, DataSet, Term};
+use crate::hash;
+use crate::report::DataReport;
+use crate::schedule::{self, Readiness};
+use crate::snapshot::{ClusterSnapshot, NodeSnapshot, tasks};
+
+/// A complete copy on a standby.
+#[derive(Debug, Clone, Copy)]
+pub struct CopyAge<'a> {
+    /// The standby.
+    pub node: &'a NodeSnapshot,
+    /// Time since the instant that the copy shows.
+    pub age: Millis,
+}
+
+pub(super) fn reported<'a>(node: &'a NodeSnapshot, term: &Term) -> Option<&'a DataReport> {
+    node.report
+        .as_ref()?
+        .data
+        .iter()
+        .find(|data| data.lineage == term.lineage)
+}
+
+fn age(node: &NodeSnapshot, term: &Term, now: Millis) -> Option<Millis> {
+    let taken = reported(node, term)?.taken?;
+    // A copy from the future means that a clock was set back, so its age is not known.
+    Some(
+        now.saturating_sub(taken.saturating_sub(node.skew))
+            .saturating_abs(),
+    )
+}
+
+/// The copies that the nodes have reported, the latest first.
+#[must_use]
+pub fn copies<'a>(snapshot: &'a ClusterSnapshot, term: &Term, now: Millis) -> Vec<CopyAge<'a>> {
+    let standbys = snapshot.nodes.iter().filter(|node| node.id != term.node);
+    let mut copies: Vec<_> = standbys
+        .filter_map(|node| {
+            Some(CopyAge {
+                node,
+                age: age(node, term, now)?,
+            })
+        })
+        .collect();
+    // All nodes have to get the same order, so it does not depend on their estimates of each other's clocks.
+    copies.sort_by_key(|copy| {
+        (
+            std::cmp::Reverse(reported(copy.node, term).map(|data| data.serial)),
+            &copy.node.id,
+        )
+    });
+    copies
+}
+
+/// Ids of the nodes that the constraints of all services of a set allow.
+#[must_use]
+pub fn eligible_nodes(snapshot: &ClusterSnapshot, set: &DataSet) -> BTreeSet<String> {
+    let mut nodes: BTreeSet<String> = snapshot.nodes.iter().map(|node| node.id.clone()).collect();
+    if let Some(entry) = snapshot
+        .stored
+        .stacks
+        .get(&set.stack)
+        .filter(|_| !snapshot.is_alone())
+    {
+        let stack = &entry.stack;
+        let jobs = set
+            .services
+            .intersection(&stack.jobs)
+            .filter_map(|job| stack.project.any_service(job));
+        let whole = crate::jobs::stack_with(stack, jobs);
+        let cluster = schedule::Cluster::new(&snapshot.places, &snapshot.stored.volumes);
+        let allowed = schedule::allowed_nodes(&whole, &tasks(&entry.assignments), &cluster);
+        for allowed in set
+            .services
+            .iter()
+            .filter_map(|service| allowed.get(service))
+        {
+            nodes.retain(|node| allowed.contains(node));
+        }
+    }
+    nodes
+}
+
+/// Ids of the nodes that should have copies. A standby that is down is replaced once its copy is stale: a reboot should
+/// not cause a whole new copy.
+#[must_use]
+pub fn standbys(
+    snapshot: &ClusterSnapshot,
+    set: &DataSet,
+    term: &Term,
+    now: Millis,
+) -> Vec<String> {
+    let eligible = eligible_nodes(snapshot, set);
+    let rank = |(node, place): (&NodeSnapshot, &schedule::Node)| {
+        let is_capable = node.report.as_ref()?.level >= DATA_LEVEL;
+        let is_fresh = age(node, term, now).is_some_and(|age| age < set.protection.stale_after());
+        let has_begun = reported(node, term).map(|data| data.problem.is_empty());
+        let class = match &place.readiness {
+            _ if node.id == term.node || !is_capable || !eligible.contains(&node.id) => {
+                return None;
+            }
+            Readiness::Closed(_) => return None,
+            Readiness::Drained => 4,
+            _ if is_fresh => 0,
+            Readiness::Ready => has_begun.map_or(2, |works| if works { 1 } else { 3 }),
+            Readiness::Unsure(_) | Readiness::Gone(_) => return None,
+        };
+        Some((
+            class,
+            hash::pair(hash::text(&term.lineage), hash::text(&node.id)),
+            node.id.clone(),
+        ))
+    };
+    let mut ranked: Vec<_> = snapshot
+        .nodes
+        .iter()
+        .zip(&snapshot.places)
+        .filter_map(rank)
+        .collect();
+    ranked.sort_unstable();
+    ranked
+        .into_iter()
+        .take(set.protection.standby())
+        .map(|(.., id)| id)
+        .collect()
+}
+
+/// Whether this node should take a set over, if the voters agree. `expired_for` is how long a majority has said that the
+/// primary's lease has expired.
+#[must_use]
+pub fn may_take_over(
+    snapshot: &ClusterSnapshot,
+    set: &DataSet,
+    term: &Term,
+    now: Millis,
+    expired_for: Millis,
+) -> bool {
+    let readiness = |id: &str| {
+        snapshot
+            .places
+            .iter()
+            .find(|place| place.id == id)
+            .map(|place| &place.readiness)
+    };
+    let is_lost = match readiness(&term.node) {
+        None | Some(Readiness::Gone(_)) => true,
+        // It may be booting, after a power cut of all hosts.
+        Some(Readiness::Unsure(_)) => false,
+        // After a partition it needs a moment to renew its lease, and then nothing is lost.
+        Some(_) => expired_for >= LEASE_MS,
+    };
+    if !is_lost || !set.protection.is_automatic() || snapshot.nodes.len() < MIN_VOTERS {
+        return false;
+    }
+    let eligible = eligible_nodes(snapshot, set);
+    let can_run = |copy: &&CopyAge<'_>| {
+        readiness(&copy.node.id) == Some(&Readiness::Ready) && eligible.contains(&copy.node.id)
+    };
+    let copies = copies(snapshot, term, now);
+    copies
+        .iter()
+        .find(can_run)
+        .is_some_and(|best| best.node.me && best.age <= set.protection.max_loss())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+    use wharfie_compose::model::Volume;
+
+    use super::*;
+    use crate::presence::Partition;
+    use crate::protection::Protection;
+    use crate::report::Report;
+
+    const NOW: Millis = 1_000_000_000;
+
+    /// The primary `h0`, and nodes with copies of some age in seconds, as `h1` sees them.
+    fn cluster(primary: Readiness, others: &[(Readiness, Option<Millis>)]) -> ClusterSnapshot {
+        let all = [(primary, None)]
+            .into_iter()
+            .chain(others.iter().cloned())
+            .enumerate();
+        let node = |(number, (readiness, age)): (usize, (Readiness, Option<Millis>))| {
+            let (id, taken) = (format!("h{number}"), age.map(|age| NOW - 1000 * age));
+            let data = taken.map(|at| DataReport {
+                taken,
+                serial: (1, at),
+                ..DataReport::default()
+            });
+            let node = NodeSnapshot {
+                id: id.clone(),
+                name: id.clone(),
+                me: number == 1,
+                reachable: matches!(readiness, Readiness::Ready | Readiness::Drained),
+                is_back: false,
+                is_suspected: false,
+                skew: 0,
+                report: Some(Arc::new(Report {
+                    level: DATA_LEVEL,
+                    data: Vec::from_iter(data),
+                    ..Report::default()
+                })),
+            };
+            (
+                node,
+                schedule::Node {
+                    id,
+                    readiness,
+                    ..schedule::Node::default()
+                },
+            )
+        };
+        let (nodes, places) = all.map(node).unzip();
+        ClusterSnapshot {
+            nodes,
+            places,
+            stored: Default::default(),
+            partition: Partition::Majority,
+            coordinators: Vec::new(),
+            expelled: false,
+            wake: None,
+            unsettled: false,
+        }
+    }
+
+    fn set_and_term(failover: &str) -> (DataSet, Term) {
+        let extensions = [(
+            "x-wharfie".to_owned(),
+            json!({"standby": 1, "failover": failover, "max-loss": "5m"}),
+        )]
+        .into();
+        let protection = Protection::of_volume(&Volume {
+            extensions,
+            ..Volume::default()
+        });
+        (
+            DataSet {
+                protection,
+                ..DataSet::default()
+            },
+            Term {
+                node: "h0".to_owned(),
+                ..Term::default()
+            },
+        )
+    }
+
+    fn gone() -> Readiness {
+        Readiness::Gone(String::new())
+    }
+
+    #[test]
+    fn only_the_latest_copy_takes_over_and_only_within_max_loss() {
+        use Readiness::{Drained, Ready, Unsure};
+        let takes_over = |failover, primary, others: &[_], expired_for| {
+            let (set, term) = set_and_term(failover);
+            may_take_over(&cluster(primary, others), &set, &term, NOW, expired_for)
+        };
+        let recent = [(Ready, Some(299)), (Ready, None)];
+        assert!(takes_over("auto", gone(), &recent, 0));
+        assert!(!takes_over("manual", gone(), &recent, 0));
+        assert!(!takes_over("auto", gone(), &recent[..1], 0));
+        assert!(!takes_over(
+            "auto",
+            gone(),
+            &[(Ready, Some(301)), (Ready, None)],
+            0
+        ));
+        assert!(!takes_over(
+            "auto",
+            gone(),
+            &[(Ready, Some(-301)), (Ready, None)],
+            0
+        ));
+        assert!(!takes_over(
+            "auto",
+            gone(),
+            &[(Ready, Some(20)), (Ready, Some(10))],
+            0
+        ));
+        assert!(takes_over(
+            "auto",
+            gone(),
+            &[(Ready, Some(20)), (Drained, Some(10))],
+            0
+        ));
+        assert!(!takes_over(
+            "auto",
+            Unsure(String::new()),
+            &recent,
+            10 * LEASE_MS
+        ));
+        assert!(!takes_over("auto", Ready, &recent, LEASE_MS - 1));
+        assert!(takes_over("auto", Ready, &recent, LEASE_MS));
+    }
+
+    #[test]
+    fn a_standby_that_is_down_is_replaced_once_its_copy_is_stale() {
+        use Readiness::{Drained, Ready};
+        let (set, term) = set_and_term("manual");
+        let chosen = |others: &[_]| standbys(&cluster(Ready, others), &set, &term, NOW);
+        assert_eq!(chosen(&[(Ready, None), (gone(), Some(179))]), ["h2"]);
+        assert_eq!(chosen(&[(Ready, None), (gone(), Some(181))]), ["h1"]);
+        assert_eq!(chosen(&[(Drained, Some(1)), (Ready, None)]), ["h2"]);
+        assert_eq!(chosen(&[(Ready, Some(999)), (Ready, None)]), ["h1"]);
+        assert!(chosen(&[(gone(), None)]).is_empty());
+    }
+}

@@ -1,0 +1,91 @@
+//! Which node is the primary of a data set.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
+
+use super::DataSet;
+
+/// A period with one primary. Each term is an object of its own that never changes, and the one with the highest epoch
+/// counts. If it were one object, a late write by a former primary would win.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Term {
+    /// Identifies the data through all of its terms. A volume that is created again has another one.
+    pub lineage: String,
+    /// Grows with each term of a lineage.
+    pub epoch: u64,
+    /// Id of the primary.
+    pub node: String,
+    /// Name of the stack.
+    pub stack: String,
+    /// As in [`DataSet::members`].
+    pub members: Vec<String>,
+    /// When the term began.
+    pub since: Millis,
+}
+
+impl Term {
+    /// Name of its object.
+    #[must_use]
+    pub fn key(&self) -> String {
+        format!("{}/{}", self.lineage, self.epoch)
+    }
+
+    /// Whether it is about a data set. A set whose members change begins a new lineage.
+    #[must_use]
+    pub fn is_of(&self, set: &DataSet) -> bool {
+        self.stack == set.stack && self.members == set.members
+    }
+
+    /// The term that follows.
+    #[must_use]
+    pub fn next(&self, epoch: u64, node: &str, since: Millis) -> Self {
+        Self {
+            epoch,
+            node: node.to_owned(),
+            since,
+            ..self.clone()
+        }
+    }
+}
+
+/// The current terms, by lineage.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Terms(pub BTreeMap<String, Term>);
+
+impl Terms {
+    /// Picks the current ones from all stored terms. A lineage names a directory, so it has only letters and digits.
+    pub fn new<'a>(all: impl IntoIterator<Item = &'a Term>) -> Self {
+        let mut current: BTreeMap<String, Term> = BTreeMap::new();
+        for term in all {
+            let is_plain =
+                !term.lineage.is_empty() && term.lineage.bytes().all(|b| b.is_ascii_alphanumeric());
+            if is_plain
+                && current
+                    .get(&term.lineage)
+                    .is_none_or(|known| known.epoch < term.epoch)
+            {
+                current.insert(term.lineage.clone(), term.clone());
+            }
+        }
+        Self(current)
+    }
+
+    /// The term of a data set.
+    #[must_use]
+    pub fn of(&self, set: &DataSet) -> Option<&Term> {
+        self.0.values().find(|term| term.is_of(set))
+    }
+
+    /// The terms that have a volume, or a path of a stack.
+    pub fn with<'a>(&'a self, stack: &'a str, source: &'a str) -> impl Iterator<Item = &'a Term> {
+        let is_in_scope =
+            move |term: &&Term| term.stack == stack || !crate::protection::is_path(source);
+        self.0
+            .values()
+            .filter(is_in_scope)
+            .filter(|term| DataSet::overlaps(&term.members, source))
+    }
+}

@@ -1,0 +1,247 @@
+//! The settings that protect data: standby copies, snapshots and backups, under `x-wharfie` of a volume or a service.
+
+use serde_json::{Map, Value};
+use wharfie_compose::job::Schedule;
+use wharfie_compose::model::{MountKind, Project, Service, Volume};
+use wharfie_compose::units::{parse_bytes, parse_duration};
+use wharfie_time::Millis;
+
+use crate::extension;
+
+const KEYS: [&str; 8] = [
+    "backup",
+    "every",
+    "failover",
+    "freeze",
+    "max-loss",
+    "rate",
+    "snapshots",
+    "standby",
+];
+const MINUTE_MS: Millis = 60_000;
+const DAY_MS: Millis = 24 * 60 * MINUTE_MS;
+/// About half of a gigabit link.
+const DEFAULT_RATE_BYTES: u64 = 50 << 20;
+/// The periods of `backup.keep`, as restic names them.
+const PERIODS: [&str; 6] = ["last", "hourly", "daily", "weekly", "monthly", "yearly"];
+
+/// The settings that a file has. The methods add the defaults.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Protection(Map<String, Value>);
+
+/// Where backups go, and when.
+#[derive(Debug, Clone)]
+pub struct Backup {
+    /// restic's name of the repository.
+    pub repository: String,
+    /// When backups are made.
+    pub schedule: Schedule,
+    /// When the repository is checked.
+    pub check: Schedule,
+    /// How many backups are kept for each period. Without any, all are.
+    pub keep: Vec<(&'static str, u64)>,
+}
+
+fn duration(value: &Value) -> Option<Millis> {
+    Some(parse_duration(value.as_str()?).ok()? / 1_000_000)
+}
+
+impl Protection {
+    fn read<'a>(setting: impl Fn(&str) -> Option<&'a Value>) -> Self {
+        let given = KEYS
+            .iter()
+            .filter_map(|key| Some(((*key).to_owned(), setting(key)?.clone())));
+        Self(given.collect())
+    }
+
+    /// The settings of a volume.
+    #[must_use]
+    pub fn of_volume(volume: &Volume) -> Self {
+        Self::read(|key| volume.extensions.get(extension::KEY)?.get(key))
+    }
+
+    /// The settings of a service, with the defaults of its stack.
+    #[must_use]
+    pub fn of_service(project: &Project, service: &Service) -> Self {
+        Self::read(|key| extension::setting(project, service, key))
+    }
+
+    /// Whether nothing is set.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Adds other settings. Returns the name of one that both have with different values.
+    pub(crate) fn merge(&mut self, other: Self) -> Option<String> {
+        let mut differing = None;
+        for (key, value) in other.0 {
+            if *self.0.entry(&key).or_insert_with(|| value.clone()) != value {
+                differing = Some(key);
+            }
+        }
+        differing
+    }
+
+    pub(crate) fn has(&self, key: &str) -> bool {
+        self.0.contains_key(key)
+    }
+
+    fn get(&self, key: &str) -> &Value {
+        self.0.get(key).unwrap_or(&Value::Null)
+    }
+
+    /// Number of copies on other nodes.
+    #[must_use]
+    pub fn standby(&self) -> usize {
+        self.get("standby")
+            .as_u64()
+            .map_or(0, |count| count as usize)
+    }
+
+    /// Interval of the copies.
+    #[must_use]
+    pub fn every(&self) -> Millis {
+        duration(self.get("every")).unwrap_or(MINUTE_MS)
+    }
+
+    /// Whether a standby takes over without a command.
+    #[must_use]
+    pub fn is_automatic(&self) -> bool {
+        self.standby() > 0 && *self.get("failover") == "auto"
+    }
+
+    /// Age of the oldest copy that takes over without a command.
+    #[must_use]
+    pub fn max_loss(&self) -> Millis {
+        duration(self.get("max-loss")).unwrap_or(self.every().max(MINUTE_MS).saturating_mul(5))
+    }
+
+    /// Age from which a copy is an alarm.
+    #[must_use]
+    pub fn stale_after(&self) -> Millis {
+        let missed = self.every().saturating_mul(2) + self.every().max(MINUTE_MS);
+        if self.is_automatic() {
+            missed.min(self.max_loss())
+        } else {
+            missed
+        }
+    }
+
+    /// Longest time for which containers are frozen.
+    #[must_use]
+    pub fn freeze(&self) -> Millis {
+        duration(self.get("freeze")).unwrap_or(2_000)
+    }
+
+    /// Most bytes that a standby gets in a second, after compression. 0 is no limit.
+    #[must_use]
+    pub fn rate(&self) -> u64 {
+        let rate = self.get("rate");
+        let parsed = || u64::try_from(parse_bytes(rate.as_str()?).ok()?).ok();
+        rate.as_u64().or_else(parsed).unwrap_or(DEFAULT_RATE_BYTES)
+    }
+
+    /// How many snapshots a node keeps.
+    #[must_use]
+    pub fn kept_snapshots(&self) -> usize {
+        self.get("snapshots")["keep"]
+            .as_u64()
+            .map_or(10, |count| count as usize)
+    }
+
+    /// How long it keeps them.
+    #[must_use]
+    pub fn max_snapshot_age(&self) -> Millis {
+        duration(&self.get("snapshots")["max-age"]).unwrap_or(30 * DAY_MS)
+    }
+
+    /// The settings of backups, if there are any.
+    #[must_use]
+    pub fn backup(&self) -> Option<Backup> {
+        let backup = self.get("backup");
+        let schedule =
+            |key: &str, default| Schedule::parse(backup[key].as_str().unwrap_or(default), "").ok();
+        let keep = PERIODS
+            .into_iter()
+            .filter_map(|period| Some((period, backup["keep"][period].as_u64()?)));
+        Some(Backup {
+            repository: backup["to"].as_str()?.to_owned(),
+            schedule: schedule("schedule", "@daily")?,
+            check: schedule("check", "@weekly")?,
+            keep: keep.collect(),
+        })
+    }
+}
+
+/// Whether a project has any of these settings.
+#[must_use]
+pub fn is_used_in(project: &Project) -> bool {
+    let services = project
+        .services
+        .values()
+        .chain(project.disabled_services.values());
+    let all = services
+        .map(|service| &service.extensions)
+        .chain([&project.extensions]);
+    let mut all = all.chain(project.volumes.values().map(|volume| &volume.extensions));
+    all.any(|extensions| {
+        let settings = extensions.get(extension::KEY);
+        settings.is_some_and(|settings| KEYS.iter().any(|key| settings.get(key).is_some()))
+    })
+}
+
+/// Whether a service mounts data that has standby copies, by its own settings or by those of a volume.
+#[must_use]
+pub fn has_standby(project: &Project, service: &Service) -> bool {
+    let is_set =
+        |count: Option<&Value>| count.and_then(Value::as_u64).is_some_and(|count| count > 0);
+    let is_own = is_set(extension::setting(project, service, "standby"));
+    service.volumes.iter().any(|mount| match mount.kind {
+        MountKind::Volume => {
+            let volume = project.volumes.get(&mount.source);
+            volume.is_some_and(|v| {
+                is_own
+                    || is_set(
+                        v.extensions
+                            .get(extension::KEY)
+                            .and_then(|x| x.get("standby")),
+                    )
+            })
+        }
+        MountKind::Bind => is_own && !mount.read_only,
+        _ => false,
+    })
+}
+
+/// The command that runs in a service's containers `before-snapshot` or `after-snapshot`.
+#[must_use]
+pub fn hook(service: &Service, name: &str) -> Option<Vec<String>> {
+    let words = service
+        .extensions
+        .get(extension::KEY)?
+        .get(name)?
+        .as_array()?;
+    let words: Vec<String> = words
+        .iter()
+        .filter_map(Value::as_str)
+        .map(str::to_owned)
+        .collect();
+    Some(words).filter(|words| !words.is_empty())
+}
+
+/// Whether a member of a data set is a path of the host, and not the name of a volume.
+#[must_use]
+pub fn is_path(member: &str) -> bool {
+    member.starts_with('/')
+}
+
+/// The name of the tie that says which node has a volume, or a path of a stack. No volume has a colon in its name.
+#[must_use]
+pub fn tie_name(stack: &str, member: &str) -> String {
+    if is_path(member) {
+        format!("{stack}:{member}")
+    } else {
+        member.to_owned()
+    }
+}

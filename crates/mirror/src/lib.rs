@@ -1,0 +1,31 @@
+//! Copies of directory trees that are updated block by block, on one host or over a stream.
+//!
+//! A [`Mirror`] is a plain directory with an index: every entry with its attributes, and a hash of each block of each
+//! file. Comparing a tree or an index with another index gives a sequence of changes. These are applied to a directory,
+//! or compressed and sent.
+//!
+//! All functions block. They never follow a symbolic link inside a tree, since containers control what it contains.
+
+mod attributes;
+mod blocks;
+mod change;
+mod compare;
+mod files;
+mod index;
+mod mirror;
+mod scan;
+mod space;
+mod transfer;
+mod verify;
+mod walk;
+mod wire;
+mod writer;
+
+pub use files::{remove, replace_file, sync_file_system};
+pub use mirror::{Mirror, copy_over};
+pub use scan::{Scan, Source, Stamps};
+pub use space::spare_bytes;
+pub use transfer::{Link, send_live};
+pub use verify::Cursor;
+#[doc(hidden)]
+pub use wire::decode_for_fuzzing;

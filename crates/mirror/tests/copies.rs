@@ -1,0 +1,479 @@
+//! Copies are equal to their originals, after any changes and any interruption.
+
+#![allow(clippy::unwrap_used)]
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Read, Write};
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use proptest::prelude::*;
+use proptest::test_runner::RngSeed;
+use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use tempfile::TempDir;
+use wharfie_mirror::{Cursor, Mirror, Scan, Source, Stamps, copy_over, send_live};
+
+const BLOCK: u64 = 16 << 10;
+
+/// An original, its local mirror, and a standby. They are in memory, so that `syncfs` does not wait for other tests.
+struct Hosts(TempDir);
+
+impl Hosts {
+    fn new() -> Self {
+        Self::within(TempDir::new_in("/dev/shm").unwrap())
+    }
+
+    fn within(directory: TempDir) -> Self {
+        fs::create_dir(directory.path().join("live")).unwrap();
+        Self(directory)
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
+    }
+
+    fn scan(&self) -> Scan {
+        let (name, path) = ("volume".into(), self.path("live"));
+        Scan {
+            sources: vec![Source { name, path }],
+            ..Scan::default()
+        }
+    }
+
+    fn open(&self, name: &str) -> Mirror {
+        Mirror::open(&self.path(name)).unwrap()
+    }
+
+    fn update(&self) {
+        let mirror = self.open("local");
+        mirror.update(&self.scan()).unwrap();
+        mirror.hash_clones().unwrap();
+    }
+
+    /// Sends the local mirror to the standby, through a stream with a fault. Returns the number of bytes.
+    fn send_with(&self, label: &str, fault: Fault) -> io::Result<usize> {
+        let (stream, mut other) = UnixStream::pair().unwrap();
+        let (local, standby) = (self.open("local"), self.open("standby"));
+        std::thread::scope(|scope| {
+            let receiver = scope.spawn(move || standby.receive(&mut other, Some(label.as_bytes())));
+            let mut link = Faulty {
+                stream,
+                sent: 0,
+                fault,
+            };
+            let sent = local
+                .send(&mut link, &self.path("known"))
+                .map(|()| link.sent);
+            drop(link);
+            receiver.join().unwrap().and(sent)
+        })
+    }
+
+    fn replicate(&self, label: &str) -> usize {
+        self.update();
+        let bytes = self.send_with(label, Fault::None).unwrap();
+        assert_eq!(self.copy("local"), describe(&self.path("live")));
+        assert_eq!(self.copy("standby"), describe(&self.path("live")));
+        assert_eq!(self.label().as_deref(), Some(label));
+        bytes
+    }
+
+    fn copy(&self, mirror: &str) -> Tree {
+        describe(&self.path(mirror).join("data/volume"))
+    }
+
+    fn label(&self) -> Option<String> {
+        Mirror::label_in(&self.path("standby")).map(|label| String::from_utf8(label).unwrap())
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Fault {
+    None,
+    EndAt(usize),
+    FlipAt(usize),
+}
+
+struct Faulty {
+    stream: UnixStream,
+    sent: usize,
+    fault: Fault,
+}
+
+impl Read for Faulty {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer)
+    }
+}
+
+impl Write for Faulty {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        let (mut bytes, range) = (bytes.to_vec(), self.sent..self.sent + bytes.len());
+        match self.fault {
+            Fault::EndAt(at) if range.contains(&at) => return Err(ErrorKind::BrokenPipe.into()),
+            Fault::FlipAt(at) if range.contains(&at) => bytes[at - self.sent] ^= 1,
+            _ => {}
+        }
+        self.sent = range.end;
+        self.stream.write_all(&bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+type Tree = BTreeMap<PathBuf, String>;
+
+/// All that a program can see of a tree.
+fn describe(root: &Path) -> Tree {
+    let (mut tree, mut open, mut first_names) =
+        (Tree::new(), vec![root.to_owned()], BTreeMap::new());
+    while let Some(path) = open.pop() {
+        let (found, name) = (
+            fs::symlink_metadata(&path).unwrap(),
+            path.strip_prefix(root).unwrap(),
+        );
+        let content = if found.is_dir() {
+            let mut inner: Vec<_> = fs::read_dir(&path)
+                .unwrap()
+                .map(|e| e.unwrap().path())
+                .collect();
+            inner.sort();
+            open.extend(inner);
+            String::new()
+        } else if found.is_file() {
+            let first = first_names.entry(found.ino()).or_insert(name.to_owned());
+            let hash = twox_hash::XxHash3_128::oneshot(&fs::read(&path).unwrap());
+            format!("{first:?} {} {hash}", found.len())
+        } else {
+            format!("{:?}", fs::read_link(&path).ok())
+        };
+        let mut note = [0; 8];
+        let note = lgetxattr(&path, "user.note", &mut note)
+            .map(|length| note[..length].to_vec())
+            .ok();
+        let (mode, owner, time) = (found.mode(), found.uid(), found.modified().unwrap());
+        tree.insert(
+            name.to_owned(),
+            format!("{mode:o} {owner} {time:?} {note:?} {content}"),
+        );
+    }
+    tree
+}
+
+/// Bytes that do not compress.
+fn noise(seed: u64, length: u64) -> Vec<u8> {
+    let word =
+        |n: u64| twox_hash::XxHash3_128::oneshot(&(seed << 32 | n).to_le_bytes()).to_le_bytes();
+    let mut bytes = (0..length.div_ceil(16))
+        .map(word)
+        .collect::<Vec<_>>()
+        .into_flattened();
+    bytes.truncate(length as usize);
+    bytes
+}
+
+fn write_at(path: &Path, offset: u64, bytes: &[u8]) -> io::Result<()> {
+    File::options()
+        .create(true)
+        .write(true)
+        .truncate(false)
+        .open(path)?
+        .write_all_at(bytes, offset)
+}
+
+/// Names whose order differs by byte and by component, and some that programs stumble over.
+const NAMES: [&[u8]; 9] = [
+    b"a",
+    b"a/a",
+    b"a/a/b",
+    b"a/b",
+    b"a b",
+    b"a.b",
+    b"a0",
+    b"-\n\"\\",
+    b"\xff\xfe",
+];
+
+/// Changes a tree. Many attempts fail, which changes nothing.
+fn change(root: &Path, (action, one, other, number): (u8, usize, usize, u64)) -> io::Result<()> {
+    let [one, other] = [one, other].map(|n| root.join(OsStr::from_bytes(NAMES[n])));
+    match action {
+        0..=2 => write_at(
+            &one,
+            number % 5 * BLOCK / 2,
+            &noise(number, number % (3 * BLOCK)),
+        ),
+        3 => write_at(&one, number % 3 * BLOCK, &vec![0; BLOCK as usize]),
+        4 => File::options()
+            .write(true)
+            .open(one)?
+            .set_len(number % (40 * BLOCK)),
+        5 | 6 => fs::create_dir(one),
+        7 => wharfie_mirror::remove(&one),
+        8 => fs::rename(one, other),
+        9 if one.is_file() => fs::hard_link(one, other),
+        10 => symlink(format!("/nowhere/{}", number % 2), one),
+        11 => fs::set_permissions(
+            one,
+            PermissionsExt::from_mode(0o700 | number as u32 & 0o7077),
+        ),
+        _ => Ok(lsetxattr(
+            one,
+            "user.note",
+            &[number as u8],
+            XattrFlags::empty(),
+        )?),
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 150, rng_seed: RngSeed::Fixed(1), failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn copies_follow_any_changes(
+        rounds in prop::collection::vec(prop::collection::vec((0..13_u8, 0..NAMES.len(), 0..NAMES.len(), 0..1_000_000_u64), 1..14), 1..7),
+    ) {
+        let hosts = Hosts::new();
+        for (number, changes) in rounds.into_iter().enumerate() {
+            for one in changes {
+                let _ = change(&hosts.path("live"), one);
+            }
+            hosts.replicate(&number.to_string());
+            hosts.open("standby").verify(&mut Cursor::default(), None).unwrap();
+            copy_over(&hosts.path("live"), &hosts.path("in-place"), hosts.0.path()).unwrap();
+            prop_assert_eq!(describe(&hosts.path("in-place")), describe(&hosts.path("live")));
+        }
+    }
+
+    #[test]
+    fn random_bytes_do_not_crash_a_receiver(bytes in prop::collection::vec(0..6_u8, 0..200)) {
+        let compressed = lz4_flex::block::compress(&bytes);
+        let lengths = [compressed.len(), bytes.len()].map(|length| (length as u32).to_le_bytes());
+        let hosts = Hosts::new();
+        let (mut stream, mut other) = UnixStream::pair().unwrap();
+        stream.write_all(&[&[0], lengths.as_flattened(), &compressed].concat()).unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        let received = hosts.open("standby").receive(&mut other, Some(b"label"));
+        prop_assert_eq!(received.is_ok(), hosts.label().is_some());
+    }
+}
+
+#[test]
+fn only_changed_blocks_travel() {
+    let hosts = Hosts::new();
+    let file = hosts.path("live/table");
+    fs::write(&file, noise(1, 600 * BLOCK)).unwrap();
+    assert!(hosts.replicate("first") > 600 * BLOCK as usize);
+    for block in [3, 599] {
+        write_at(&file, block * BLOCK + 5, b"changed").unwrap();
+    }
+    assert_eq!(hosts.replicate("second") / BLOCK as usize, 2);
+    assert!(hosts.replicate("same") < 50);
+    // A sender that has forgotten what the standby has asks for its index.
+    fs::remove_file(hosts.path("known")).unwrap();
+    write_at(&file, 0, b"changed").unwrap();
+    assert_eq!(hosts.replicate("third") / BLOCK as usize, 1);
+}
+
+#[test]
+fn holes_stay_holes() {
+    let hosts = Hosts::new();
+    write_at(&hosts.path("live/sparse"), 1 << 40, b"end").unwrap();
+    for round in ["first", "second"] {
+        write_at(&hosts.path("live/sparse"), 1 << 39, round.as_bytes()).unwrap();
+        hosts.update();
+        hosts.send_with(round, Fault::None).unwrap();
+        let copy = File::open(hosts.path("standby/data/volume/sparse")).unwrap();
+        let (found, mut read) = (copy.metadata().unwrap(), vec![0; round.len()]);
+        copy.read_exact_at(&mut read, 1 << 39).unwrap();
+        assert_eq!(
+            (found.len(), read),
+            ((1 << 40) + 3, round.as_bytes().to_vec())
+        );
+        assert!(found.blocks() * 512 <= 2 * BLOCK, "{}", found.blocks());
+    }
+}
+
+#[test]
+fn a_link_that_replaces_a_directory_is_not_followed() {
+    let hosts = Hosts::new();
+    fs::create_dir_all(hosts.path("outside")).unwrap();
+    fs::write(hosts.path("outside/file"), "secret").unwrap();
+    let before = describe(&hosts.path("outside"));
+    for _ in 0..2 {
+        fs::create_dir(hosts.path("live/inner")).unwrap();
+        fs::write(hosts.path("live/inner/file"), "data").unwrap();
+        hosts.replicate("directory");
+        fs::remove_dir_all(hosts.path("live/inner")).unwrap();
+        symlink(hosts.path("outside"), hosts.path("live/inner")).unwrap();
+        hosts.replicate("link");
+        fs::remove_file(hosts.path("live/inner")).unwrap();
+    }
+    assert_eq!(describe(&hosts.path("outside")), before);
+}
+
+#[test]
+fn a_failed_transfer_leaves_the_previous_copy_whole() {
+    let hosts = Hosts::new();
+    fs::write(hosts.path("live/table"), noise(1, 50 * BLOCK)).unwrap();
+    hosts.update();
+    hosts.send_with("first", Fault::EndAt(600_000)).unwrap_err();
+    assert_eq!(hosts.label(), None);
+    assert!(
+        hosts.replicate("first") < 20 * BLOCK as usize,
+        "it starts over"
+    );
+    let first = hosts.copy("standby");
+    fs::write(hosts.path("live/table"), noise(2, 50 * BLOCK)).unwrap();
+    hosts.update();
+    for at in [1, 1000, 300_000, 810_000] {
+        for fault in [Fault::EndAt(at), Fault::FlipAt(at)] {
+            hosts.send_with("second", fault).unwrap_err();
+            hosts
+                .open("standby")
+                .verify(&mut Cursor::default(), None)
+                .unwrap();
+            assert_eq!(
+                (hosts.copy("standby"), hosts.label()),
+                (first.clone(), Some("first".into()))
+            );
+        }
+    }
+    hosts.replicate("second");
+}
+
+#[test]
+fn damage_on_the_disk_is_found_and_repaired() {
+    let damages: [fn(&Path); 4] = [
+        |file| write_at(file, 2 * BLOCK, b"rot").unwrap(),
+        |file| write_at(file, BLOCK, &[0; BLOCK as usize]).unwrap(),
+        |file| {
+            File::options()
+                .write(true)
+                .open(file)
+                .unwrap()
+                .set_len(BLOCK)
+                .unwrap()
+        },
+        |file| fs::remove_file(file).unwrap(),
+    ];
+    for damage in damages {
+        let hosts = Hosts::new();
+        fs::write(hosts.path("live/table"), noise(1, 4 * BLOCK)).unwrap();
+        hosts.replicate("first");
+        damage(&hosts.path("standby/data/volume/table"));
+        let error = hosts
+            .open("standby")
+            .verify(&mut Cursor::default(), None)
+            .unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::InvalidData);
+        assert!(error.to_string().contains("volume/table"), "{error}");
+        hosts.open("standby").distrust().unwrap();
+        assert_eq!(hosts.label(), None);
+        hosts.replicate("second");
+    }
+}
+
+#[test]
+fn a_damaged_local_copy_is_not_passed_on() {
+    let hosts = Hosts::new();
+    fs::write(hosts.path("live/table"), noise(1, 4 * BLOCK)).unwrap();
+    hosts.update();
+    write_at(&hosts.path("local/data/volume/table"), 0, b"rot").unwrap();
+    hosts.send_with("first", Fault::None).unwrap_err();
+    assert_eq!(hosts.label(), None);
+    hosts.replicate("second");
+}
+
+#[test]
+fn a_verification_without_time_still_reaches_the_end() {
+    let hosts = Hosts::new();
+    for name in ["a", "b", "c"] {
+        fs::write(hosts.path("live").join(name), name).unwrap();
+    }
+    hosts.replicate("first");
+    fs::write(hosts.path("standby/data/volume/c"), "x").unwrap();
+    let (standby, mut cursor) = (hosts.open("standby"), Cursor::default());
+    let slices = (0..4).map(|_| {
+        standby
+            .verify(&mut cursor, Some(std::time::Instant::now()))
+            .ok()
+    });
+    assert_eq!(
+        slices.collect::<Vec<_>>(),
+        [Some(false), Some(false), Some(false), None]
+    );
+}
+
+#[test]
+fn stamps_are_trusted_only_if_they_are_old_and_the_file_is_not_mapped() {
+    let hosts = Hosts::within(TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).unwrap());
+    let file = hosts.path("live/table");
+    fs::write(&file, "old").unwrap();
+    let is_up_to_date = |name: &str, later: u64, mapped: &[u64]| {
+        let stamps = Stamps {
+            since: SystemTime::now() + Duration::from_secs(later),
+            mapped: mapped.iter().copied().collect(),
+        };
+        let (mirror, scan) = (
+            hosts.open(name),
+            Scan {
+                stamps: Some(stamps),
+                ..hosts.scan()
+            },
+        );
+        assert!(mirror.update(&scan).unwrap());
+        mirror.is_up_to_date(&scan).unwrap()
+    };
+    assert!(is_up_to_date("old", 60, &[]));
+    assert!(!is_up_to_date(
+        "mapped",
+        60,
+        &[file.metadata().unwrap().ino()]
+    ));
+    fs::write(&file, "new").unwrap();
+    let now = Stamps {
+        since: file.metadata().unwrap().modified().unwrap(),
+        mapped: [].into(),
+    };
+    let (mirror, scan) = (
+        hosts.open("young"),
+        Scan {
+            stamps: Some(now),
+            ..hosts.scan()
+        },
+    );
+    mirror.update(&scan).unwrap();
+    assert!(!mirror.is_up_to_date(&scan).unwrap());
+}
+
+#[test]
+fn a_tree_is_sent_without_a_local_copy() {
+    let hosts = Hosts::new();
+    let target = Mirror::open_around(&hosts.path("scratch"), &hosts.path("target")).unwrap();
+    for seed in 0..3 {
+        write_at(
+            &hosts.path("live/table"),
+            seed * BLOCK,
+            &noise(seed, 2 * BLOCK),
+        )
+        .unwrap();
+        let (mut stream, mut other) = UnixStream::pair().unwrap();
+        std::thread::scope(|scope| {
+            scope.spawn(|| target.receive(&mut other, None).unwrap());
+            let bytes = send_live(&hosts.scan(), &mut stream, &hosts.path("known")).unwrap();
+            assert_eq!(bytes, (seed + 2) * BLOCK);
+        });
+        assert_eq!(
+            describe(&hosts.path("target/volume")),
+            describe(&hosts.path("live"))
+        );
+    }
+}

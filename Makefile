@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -64,7 +64,14 @@ test-packages: package ## install the packages on bare Debian 12 systems, and ti
 test-shop: ## take examples/shop through deploys and failures on three hosts (SHOP="--help" for options)
 	@scripts/prerequisites shop
 	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
-	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/shop/run $(SHOP)
+	@scripts/peers weed
+	WHARFIE_WEED=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/weed \
+		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/shop/run $(SHOP)
+
+test-volumes: ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
+	@scripts/prerequisites volumes
+	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
+	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) PYTHONPATH=tests/shop tests/volumes/run $(VOLUMES)
 
 test-stock: ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
 	@scripts/prerequisites stock
@@ -84,6 +91,7 @@ sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for 
 	$(CARGO) build --locked --workspace --all-targets
 	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES))
 	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --jobs --seeds $(SEEDS)
+	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --failover --seeds $(SEEDS)
 
 fuzz: ## run every fuzz target for a minute (FUZZ="--seconds 300 load" for longer, or only some)
 	@scripts/fuzz $(FUZZ)
@@ -109,6 +117,9 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-api
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
+	@scripts/prerequisites volumes
+	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
+	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --seconds 0 --files 0
 
 package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import tempfile
 import time
+import uuid
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -22,6 +23,8 @@ WAIT_TIMEOUT_SECONDS = 180
 
 # Makes the host's Engine the default one, so that no command can reach the Engine of this machine.
 WITH_OWN_ENGINE = '[ ! -e /run/docker.sock ] || mount --bind "$0" /run/docker.sock && exec env -u DOCKER_HOST "$@"'
+# Gives each boot of a host an id of its own.
+WITH_OWN_BOOT = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 
 
 class Failure(Exception):
@@ -90,6 +93,7 @@ class Host:
     def wharfie_command(self, *arguments: str, environment: tuple[str, ...] = ()) -> list[str]:
         return self.lab.command(
             *("exec", self.name, "--", "unshare", "--mount", "--propagation", "slave"),
+            *("sh", "-c", WITH_OWN_BOOT, str(self.disk / "boot_id")),
             *("sh", "-c", WITH_OWN_ENGINE, self.engine.removeprefix("unix://")),
             f"WHARFIE_SOCKET={self.memory}/wharfie.sock",
             f"WHARFIE_STATE_DIR={self.disk}/state",
@@ -115,9 +119,16 @@ class Host:
         rows = (line.split("\t") for line in self.run("docker", "ps", "--format", columns).splitlines())
         return [Container(self.name, id, service, "(healthy)" in state) for id, service, state in rows]
 
+    def has_fence(self, service: str) -> bool:
+        (container,) = (container for container in self.containers() if container.service == service)
+        pid = self.run("docker", "inspect", "--format", "{{.State.Pid}}", container.id).strip()
+        return "wharfie_fence" in run(["nsenter", "--target", pid, "--net", "nft", "list", "tables"])
+
     def start_agent(self) -> None:
         self.disk.mkdir(exist_ok=True)
-        self.memory.mkdir()
+        if not self.memory.exists():
+            self.memory.mkdir()
+            (self.disk / "boot_id").write_text(f"{uuid.uuid4()}\n")
         slow_flush = (f"LD_PRELOAD={self.lab.slow_flush}", f"SLOW_FLUSH={self.disk}/slow")
         arguments = ("agent", "--node-name", self.name, "--engine", self.engine)
         command = self.wharfie_command(*arguments, environment=slow_flush)
@@ -126,6 +137,12 @@ class Host:
                 command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
         eventually(lambda: expect((self.memory / "wharfie.sock").exists(), f"the agent of {self.name} has no socket"))
+
+    def kill_agent(self) -> None:
+        if self.agent:
+            self.agent.kill()
+            self.agent.wait()
+        (self.memory / "wharfie.sock").unlink()
 
     def ask_agent(self, path: str) -> str:
         return run(["curl", "-fsS", "--unix-socket", str(self.memory / "wharfie.sock"), f"http://agent{path}"])
@@ -140,6 +157,14 @@ class Host:
     def power_on(self) -> None:
         run(self.lab.command("power-on", self.name))
         self.start_agent()
+
+    def wipe(self) -> None:
+        """Replaces the host by one with empty disks."""
+        data = self.run("docker", "info", "--format", "{{.DockerRootDir}}").strip()
+        self.power_off()
+        for directory in (data, self.disk / "state"):
+            shutil.rmtree(directory)
+        self.power_on()
 
     def processes(self) -> set[int]:
         """The processes in the host's network namespace and their descendants, which include its containers."""

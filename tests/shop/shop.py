@@ -144,9 +144,10 @@ class Shop:
         exemption.ended = time.monotonic()
 
     @contextlib.contextmanager
-    def losing_orders(self, reason: str) -> Iterator[None]:
-        """Orders that are placed during the block may be missing afterwards."""
+    def losing_orders(self, reason: str, since: float = 0) -> Iterator[None]:
+        """Orders that are placed during the block, or `since` seconds before it, may be missing afterwards."""
         exemption = Exemption(reason)
+        exemption.began -= since
         self.may_lose.append(exemption)
         yield
         exemption.ended = time.monotonic()

@@ -8,6 +8,7 @@ orders. After every step the test checks that
 - every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
 """
 
+import json
 import math
 import os
 import subprocess
@@ -18,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from lab import Host, eventually, expect, run
 from shop import NO_DATABASE, Shop
+from storage import PASSWORD, Storage
 
 Step = Callable[[Shop], None]
 STEPS: list[Step] = []
@@ -26,6 +28,9 @@ NIGHTLY = 'cron: "0 3 * * *"'
 # Half a day from now, so that no dump starts in the middle of another step.
 NOT_DURING_THE_TEST = f'cron: "0 {(time.gmtime().tm_hour + 12) % 24} * * *"'
 OFTEN = 'cron: "@every 15s"'
+
+PLAIN_VOLUME = "\n  data:\n  dumps:"
+WITH_STANDBY = "\n  data: {x-wharfie: {standby: 1, every: 5s, failover: auto}}\n  dumps:"
 
 PAUSE_SECONDS = (1, 3, 5, 10)
 
@@ -194,7 +199,7 @@ def volume_move(shop: Shop) -> None:
     """The database leaves the drained host."""
     old = shop.host_of("db")
     new = host_without_database(shop)
-    with shop.untouched("web"), shop.outage("the database is stopped while its volume is copied", answer=NO_DATABASE):
+    with shop.untouched("web"), shop.outage("the database is stopped for the last changes", answer=NO_DATABASE):
         new.wharfie("volume", "move", "shop_data", new.name)
     expect(shop.host_of("db") is new and not old.containers(), f"the Engines run {shop.containers()}")
     expect("shop_data" not in old.run("docker", "volume", "ls"), f"the volume is still on {old.name}")
@@ -350,6 +355,59 @@ def restore(shop: Shop) -> None:
         host.wharfie("job", "run", "restore")
 
 
+def add_standby(shop: Shop) -> None:
+    if WITH_STANDBY not in (shop.lab.project / "compose.yaml").read_text():
+        with shop.untouched():
+            shop.edit("compose.yaml", PLAIN_VOLUME, WITH_STANDBY)
+            shop.hosts()[0].wharfie("up", "-d")
+            eventually(shop.check_status)
+
+
+@step
+def failover(shop: Shop) -> None:
+    """The database's host loses power, and its standby takes over."""
+    add_standby(shop)
+    old = shop.host_of("db")
+    other = shop.hosts(but=old)[0]
+    shop.traffic.stop(old)
+    # Until its lease has begun, the primary holds the volume.
+    shop.traffic.next_requests(20)
+    eventually(lambda: expect(old.has_fence("db"), "the database has no lease"))
+    (copy,) = json.loads(other.ask_agent("/v1/data-sets"))[0]["copies"]
+    # A second for the clocks, and for requests that were open.
+    with (
+        shop.losing_orders("orders after the last copy stay on the old host", since=copy["age_ms"] / 1000 + 1),
+        shop.outage("there is no database until the old one's lease has expired"),
+    ):
+        old.power_off()
+        cut = time.monotonic()
+    first = min(request.ended for request in shop.traffic.since(cut) if not request.failed)
+    print(f"  the shop took orders again {first - cut:.1f} s after the power cut")
+    with shop.untouched("db"):
+        old.power_on()
+        eventually(lambda: expect(other.listing("volume", "snapshots"), "the old host has kept nothing"))
+        eventually(shop.check_status)
+    (kept,) = other.listing("volume", "snapshots")
+    expect((kept["Node"], kept["Cause"]) == (old.name, "unreplicated"), f"the snapshot is {kept}")
+    shop.traffic.start(old)
+    spread_replicas(shop)
+
+
+@step
+def drain_with_standby(shop: Shop) -> None:
+    """The database leaves by itself, and loses nothing."""
+    add_standby(shop)
+    old = shop.host_of("db")
+    with shop.outage("the database is stopped for the last changes", answer=NO_DATABASE):
+        old.wharfie("node", "drain", old.name)
+        eventually(lambda: expect(not old.containers(), f"{old.containers()} stay"))
+    old.wharfie("node", "undrain", old.name)
+    with shop.untouched("db"):
+        spread_replicas(shop)
+        shop.edit("compose.yaml", WITH_STANDBY, PLAIN_VOLUME)
+        old.wharfie("up", "-d")
+
+
 @step
 def firewalls(shop: Shop) -> None:
     """Every host drops all but the documented ports: one with iptables, as ufw does, the others with nftables."""
@@ -386,7 +444,7 @@ def replace_dead_host(shop: Shop) -> None:
     keeper = shop.lab.hosts["h3"]
     if shop.host_of("db") is keeper:
         # The dumps must survive.
-        with shop.outage("the database is stopped while its volume is copied", answer=NO_DATABASE):
+        with shop.outage("the database is stopped for the last changes", answer=NO_DATABASE):
             keeper.wharfie("volume", "move", "shop_data", "h1")
     dead = shop.host_of("db")
     with shop.losing_orders("orders after the last dump were only on the dead host"):
@@ -401,3 +459,52 @@ def replace_dead_host(shop: Shop) -> None:
             keeper.wharfie("job", "run", "restore")
             keeper.wharfie("node", "rm", dead.name)
             del shop.lab.hosts[dead.name]
+
+
+@step
+def disaster(shop: Shop) -> None:
+    """All hosts are wiped, and the shop returns from S3."""
+    first, *others = shop.hosts()
+    project = shop.lab.project
+    with Storage(shop.lab) as storage:
+        with shop.untouched():
+            (project / "password").write_text(PASSWORD)
+            (project / "credentials").write_text("\n".join(storage.credentials))
+            first.wharfie("secret", "create", "shop/backup-password", "password")
+            first.wharfie("secret", "create", "shop/backup-env", "credentials")
+            (project / "recovery.key").write_text(first.wharfie("secret", "recovery-key"))
+            backup = f"backup: {{to: '{storage.repository}', keep: {{last: 2}}}}"
+            shop.edit("compose.yaml", PLAIN_VOLUME, f"\n  data: {{x-wharfie: {{{backup}}}}}\n  dumps:")
+            first.wharfie("up", "-d")
+            eventually(shop.check_status)
+            with ThreadPoolExecutor() as pool:
+                requests = storage.uploads()
+                interrupted = pool.submit(first.wharfie, "volume", "backup", "shop_data")
+                eventually(lambda: expect(storage.uploads() > requests, "the backup has not begun"))
+                # restic tries again for minutes, so this backup succeeds.
+                storage.stop()
+                storage.start()
+                interrupted.result()
+            storage.stop()
+            error = first.wharfie("volume", "backup", "shop_data", code=1)
+            expect(storage.repository in error, f"the error is {error}")
+            shop.wait_until_reported("the backup of shop_data has failed")
+            storage.start()
+        with shop.losing_orders("orders after the backup are not in it"):
+            first.wharfie("volume", "backup", "shop_data")
+            for host in shop.hosts():
+                shop.traffic.stop(host)
+            for host in shop.hosts():
+                host.wipe()
+        for host in others:
+            host.wharfie("join", first.wharfie("token").strip())
+        arguments = ("restore", storage.repository, "--key", "recovery.key")
+        run(first.wharfie_command(*arguments, environment=storage.environment), cwd=project)
+        with shop.outage("the shop starts"):
+            eventually(shop.check_status)
+            shop.traffic.root_certificate.write_text(first.wharfie("ingress", "ca"))
+            for host in shop.hosts():
+                shop.traffic.start(host)
+        storage.restic("check", "--read-data")
+        storage.restic("restore", "latest", "--target", str(project / "plain"))
+        expect(list(project.glob("plain/data/shop_data/*/PG_VERSION")), "restic alone does not restore the database")

@@ -1,0 +1,133 @@
+"""Takes snapshots of databases under load, and recovers each with the database's own program."""
+
+import shutil
+import struct
+import subprocess
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+from hosts import deploy, pid, store, volume, writer
+from lab import Failure, Host, eventually, expect, run
+from writers import POSTGRES, SLOT_BYTES, SLOTS
+
+AS_NOBODY = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+# The last write, if none before it is missing and all transfers are whole.
+LAST_WRITE = "SELECT max(n) FROM writes HAVING max(n) = count(*) AND (SELECT sum(balance) FROM accounts) = 0"
+PGBENCH_TOTALS = (("abalance", "accounts"), ("tbalance", "tellers"), ("bbalance", "branches"), ("delta", "history"))
+# Copies without a freeze, of which one has to fail the check.
+CONTROLS = 30
+
+
+def last_number(output: str) -> int:
+    words = output.split()
+    expect(words and words[-1].isdigit(), f"writes are missing or torn: {output}")
+    return int(words[-1])
+
+
+def recover_postgres(data: Path, log: Path) -> int:
+    (data / "pg/pg_wal").unlink()
+    (data / "pg/pg_wal").symlink_to(log / "wal")
+    (data / "pg/postmaster.pid").unlink()
+    totals = " UNION ".join(
+        f"SELECT coalesce(sum({column}), 0) FROM pgbench_{table}" for column, table in PGBENCH_TOTALS
+    )
+    indexes = "pg_index WHERE indrelid::regclass::text ~ '^(pgbench|accounts|writes)'"
+    tables = "pg_class WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace"
+    checks = [
+        f"SELECT count(bt_index_check(indexrelid, true)) FROM {indexes}",
+        f"SELECT 1 / (count(*) = 0)::int FROM (SELECT verify_heapam(oid) FROM {tables}) AS damage",
+        f"SELECT 1 / (count(*) = 1)::int FROM ({totals}) AS totals",
+        LAST_WRITE,
+    ]
+    server = [f"{POSTGRES}/postgres", "--single", "-F", "-c", "exit_on_error=on", "-D", str(data / "pg"), "postgres"]
+    output = run([*AS_NOBODY, *server], stdin="\n".join(checks) + "\n", cwd=data)
+    return last_number(output.partition('max = "')[2].partition('"')[0])
+
+
+def recover_mariadb(data: Path, log: Path) -> int:
+    socket = f"--socket={data}/socket"
+    options = ["--no-defaults", f"--datadir={data}", f"--innodb-log-group-home-dir={log}", "--innodb-log-file-size=8M"]
+    command = [*AS_NOBODY, "/usr/sbin/mariadbd", *options, socket, "--skip-networking", "--innodb-buffer-pool-size=16M"]
+    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as server:
+        try:
+            while not (data / "socket").exists():
+                expect(server.poll() is None, "MariaDB does not start")
+                time.sleep(0.02)
+            statements = f"CHECK TABLE accounts, writes EXTENDED; {LAST_WRITE}"
+            output = run(["mariadb", "--no-defaults", socket, "--user=root", "-N", "test", "-e", statements])
+        finally:
+            server.kill()
+    expect(output.count("status\tOK") == 2, f"a table is damaged: {output}")
+    return last_number(output)
+
+
+def recover_sqlite(data: Path, _: Path) -> int:
+    output = run(
+        ["sqlite3", str(data / "db"), "PRAGMA integrity_check", LAST_WRITE.replace(" HAVING", " GROUP BY NULL HAVING")]
+    )
+    expect(output.startswith("ok\n"), f"the database is damaged: {output}")
+    return last_number(output)
+
+
+def recover_mapped(data: Path, _: Path) -> int:
+    content = (data / "slots").read_bytes()
+    slots: list[int] = [struct.unpack_from("q", content, slot * SLOT_BYTES)[0] for slot in range(SLOTS)]
+    expect(slots == sorted(slots, reverse=True) and slots[0] - slots[-1] <= 1, f"the slots have {sorted(set(slots))}")
+    return slots[-1]
+
+
+WORKLOADS: dict[str, Callable[[Path, Path], int]] = {
+    "postgres": recover_postgres,
+    "mariadb": recover_mariadb,
+    "sqlite": recover_sqlite,
+    "mapped": recover_mapped,
+}
+
+
+def check_workload(host: Host, name: str, count: int) -> None:
+    deploy(host, name, writer(name), snapshots={"keep": 1})
+    file, scratch = Path(f"/proc/{pid(host, name)}/root/tmp/acknowledged"), host.lab.directory / "recovered"
+
+    def acknowledged() -> int:
+        content = file.read_bytes() if file.exists() else b""
+        expect(content, f"{name} does not write:\n{host.run('docker', 'logs', f'{name}-db-1') if not content else ''}")
+        return int(struct.unpack("q", content)[0])
+
+    def check(copy: Callable[[Path], None]) -> None:
+        shutil.rmtree(scratch, ignore_errors=True)
+        before = acknowledged()
+        copy(scratch)
+        scratch.chmod(0o755)
+        recovered = WORKLOADS[name](scratch / f"{name}_data", scratch / f"{name}_log")
+        expect(recovered >= before, f"write {before} was acknowledged, and the copy ends with {recovered}")
+
+    def snapshot(to: Path) -> None:
+        taken = host.wharfie("volume", "snapshot", f"{name}_data").strip()
+        run(["cp", "-a", str(snapshots / taken / "data"), str(to)])
+
+    def without_freeze(to: Path) -> None:
+        to.mkdir()
+        for directory, path in live.items():
+            run(["cp", "-a", "--reflink=never", str(path), str(to / directory)], code=None)
+
+    first = eventually(acknowledged)
+    snapshots, live = (
+        store(host) / "snapshots",
+        {f"{name}_{key}": volume(host, f"{name}_{key}") for key in ("log", "data")},
+    )
+    for _ in range(count):
+        check(snapshot)
+    writes, failed = acknowledged() - first, 0
+    expect(writes > count, f"{name} has stopped writing")
+    for _ in range(CONTROLS if name == "mapped" else min(CONTROLS, count // 5)):
+        try:
+            check(without_freeze)
+        except Failure:
+            failed += 1
+    expect(failed or name != "mapped", "the check also passes without a freeze")
+    print(
+        f"{name:<10} {count} snapshots during {writes} writes recovered; {failed} copies without a freeze did not",
+        flush=True,
+    )
+    host.wharfie("down", "-v", "-t", "0")

@@ -1,0 +1,173 @@
+"""Faults of disks and agents. After each, the copy is right or the error is clear, and the service runs on."""
+
+import contextlib
+import os
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+from hosts import deploy, pid, standby, store, volume, wait_for_problem
+from lab import Host, eventually, expect, run
+
+IDLE = ["/usr/bin/sleep", "infinity"]
+ODD_FILES = r"""
+mkdir -p a/b 'with space' && echo one >a/b/one && ln a/b/one same && ln -s /etc/passwd outside && ln -s ../../.. up
+touch -- -dash "$(printf 'new\nline')" "$(printf '\377')" && mkfifo pipe && mknod null c 1 3
+chown 12:34 a && chmod 2775 a
+truncate -s 200M sparse && echo end >>sparse && head -c 30000000 /dev/urandom >random && setcap cap_net_raw=ep random
+"""
+DESCRIBE = r"""
+find . -printf '%p %M %U:%G %T@ %l %n\n' | LC_ALL=C sort | cat -v; getcap -r .; md5sum random; tail -c 4 sparse
+"""
+
+
+def describe(directory: Path, holes: bool = True) -> str:
+    expect(not holes or (directory / "sparse").stat().st_blocks < 2000, "the holes are filled")
+    return run(["sh", "-ec", DESCRIBE], cwd=directory)
+
+
+@contextlib.contextmanager
+def small_disk(hosts: list[Host]) -> Iterator[Callable[[], None]]:
+    """Gives the copies of some hosts a file system of their own. Yields a function that makes it larger."""
+    points = [store(host) for host in hosts]
+    for point in points:
+        point.mkdir(exist_ok=True)
+        run(["mount", "-t", "tmpfs", "-o", "size=20M", "tmpfs", str(point)])
+
+    def enlarge() -> None:
+        for point in points:
+            run(["mount", "-o", "remount,size=300M", str(point)])
+
+    try:
+        yield enlarge
+    finally:
+        for point in points:
+            run(["umount", "--lazy", str(point)], code=None)
+
+
+def start(host: Host, name: str) -> tuple[str, int]:
+    """A stack with odd files. Returns their description, and its process."""
+    deploy(host, name, IDLE)
+    run(["sh", "-ec", ODD_FILES], cwd=volume(host, f"{name}_data"))
+    return describe(volume(host, f"{name}_data")), pid(host, name)
+
+
+def full_primary(hosts: list[Host]) -> None:
+    """The copies are on another file system than the volume, so a restore cannot rename them."""
+    h1 = hosts[0]
+    files, process = start(h1, "full")
+    with small_disk([h1]) as enlarge:
+        expect("too full" in h1.wharfie("volume", "snapshot", "data", code=1), "the error does not name the disk")
+        expect(
+            not h1.listing("volume", "snapshots", "data") and pid(h1, "full") == process, "the failure has left traces"
+        )
+        enlarge()
+        h1.wharfie("volume", "snapshot", "data")
+        (volume(h1, "full_data") / "random").write_text("overwritten")
+        h1.wharfie("volume", "restore", "--yes", "data")
+        expect(describe(volume(h1, "full_data")) == files, "the restored files differ")
+    h1.wharfie("down", "-v")
+
+
+def full_standby(hosts: list[Host]) -> None:
+    h1, *others = hosts
+    files, process = start(h1, "tight")
+    with small_disk(others) as enlarge:
+        deploy(h1, "tight", IDLE, standby=1, every="1s")
+        wait_for_problem(h1, "tight_data", "can spare")
+        enlarge()
+        target = standby(h1)
+        expect(pid(h1, "tight") == process, "the service was restarted")
+        h1.wharfie("volume", "move", "tight_data", target.name)
+        expect(describe(volume(target, "tight_data")) == files, "the moved files differ")
+        h1.wharfie("down", "-v")
+
+
+def damaged_standby(hosts: list[Host]) -> None:
+    h1 = hosts[0]
+    files, _ = start(h1, "rot")
+    deploy(h1, "rot", IDLE, standby=1, every="1s")
+    target = standby(h1)
+    with h1.frozen_agent():
+        wait_for_problem(target, "rot_data is on a node that is down")
+        (copy,) = store(target).glob("mirrors/*/data/rot_data/random")
+        with copy.open("r+b") as file:
+            file.seek(20_000_000)
+            file.write(b"rot")
+        error = target.wharfie("volume", "promote", "--yes", "data", code=1)
+        expect("damaged" in error and "random" in error, f"the error does not name the file: {error}")
+    target = standby(h1)
+    h1.wharfie("volume", "move", "rot_data", target.name)
+    expect(describe(volume(target, "rot_data")) == files, "the copy was not repaired")
+    h1.wharfie("down", "-v")
+
+
+def backup_of_odd_files(hosts: list[Host]) -> None:
+    h1 = hosts[0]
+    files, _ = start(h1, "odd")
+    h1.wharfie("secret", "create", "odd/backup-password", "--random", "32")
+    h1.wharfie("secret", "recovery-key", "--replace")
+    deploy(h1, "odd", IDLE, backup={"to": str(h1.lab.directory / "repository")})
+    h1.wharfie("volume", "backup", "data")
+    (volume(h1, "odd_data") / "random").unlink()
+    h1.wharfie("volume", "restore", "--backup", "--yes", "data")
+    # Before version 0.15, restic fills holes.
+    expect(describe(volume(h1, "odd_data"), holes=False) == files, "the restored files differ")
+    h1.wharfie("down", "-v")
+
+
+def killed_agent(hosts: list[Host]) -> None:
+    """The agent is killed while the container is frozen, and then together with the process that would thaw it."""
+    h1 = hosts[0]
+    deploy(
+        h1,
+        "cold",
+        ["/usr/bin/sh", "-c", "head -c 500M /dev/urandom >/data/big; while :; do touch /data/big /tmp/alive; done"],
+        freeze="10m",
+    )
+    alive = Path(f"/proc/{pid(h1, 'cold')}/root/tmp/alive")
+
+    def wait_until_running() -> None:
+        alive.unlink(missing_ok=True)
+        eventually(lambda: expect(alive.exists(), "the container is frozen"))
+
+    def helpers() -> set[int]:
+        assert h1.agent
+        children = (
+            int(child) for file in Path(f"/proc/{h1.agent.pid}/task").glob("*/children") for child in read(file).split()
+        )
+        return {child for child in children if "\0freeze\0" in read(Path(f"/proc/{child}/cmdline"))}
+
+    for with_helper in (False, True):
+        wait_until_running()
+        assert h1.agent
+        with subprocess.Popen(
+            h1.wharfie_command("volume", "snapshot", "cold_data"), stderr=subprocess.DEVNULL
+        ) as command:
+            while not (found := helpers()):
+                expect(command.poll() is None, "the snapshot has ended before the agent was killed")
+            h1.agent.send_signal(signal.SIGSTOP)
+            while alive.exists():
+                alive.unlink()
+                time.sleep(0.3)
+            for helper in found if with_helper else ():
+                os.kill(helper, signal.SIGKILL)
+            h1.kill_agent()
+        if not with_helper:
+            wait_until_running()
+        h1.start_agent()
+    wait_until_running()
+    expect(not h1.listing("volume", "snapshots", "data"), "there is a snapshot")
+    h1.wharfie("down", "-v", "-t", "0")
+
+
+def read(file: Path) -> str:
+    try:
+        return file.read_text()
+    except OSError:
+        return ""
+
+
+FAULTS = [full_primary, full_standby, damaged_standby, backup_of_odd_files, killed_agent]

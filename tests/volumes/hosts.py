@@ -1,0 +1,137 @@
+"""A lab whose containers run the programs of this machine."""
+
+import contextlib
+import io
+import json
+import os
+import signal
+import sys
+import tarfile
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from lab import Failure, Host, Lab, eventually, expect, run
+
+IMAGE = "programs"
+
+
+def load_image(host: Host) -> None:
+    """Little more than links into /usr, which services mount."""
+    archive = host.lab.directory / "image.tar"
+    with tarfile.open(archive, "w") as tar:
+        for name in (
+            "/bin",
+            "/lib",
+            "/lib64",
+            "/etc/passwd",
+            "/etc/group",
+            "/etc/ld.so.cache",
+            "/etc/alternatives",
+        ):
+            tar.add(name)
+        tar.add(Path(__file__).with_name("writers.py"), "writers.py")
+        temporary = tarfile.TarInfo("tmp")
+        temporary.type, temporary.mode = tarfile.DIRTYPE, 0o1777
+        tar.addfile(temporary, io.BytesIO())
+    host.run("docker", "import", str(archive), IMAGE)
+
+
+def deploy(host: Host, name: str, command: list[str], **settings: object) -> None:
+    """Brings up a stack with the service `db` and the volumes `data` and `log`, on this host if they are new."""
+    service = {
+        "image": IMAGE,
+        "pull_policy": "never",
+        "command": command,
+        "init": True,
+        "restart": "unless-stopped",
+        "stop_signal": "SIGINT",
+        "volumes": ["/usr:/usr:ro", "data:/data", "log:/log"],
+    }
+    stack = {"name": name, "services": {"db": service}, "volumes": {"data": {"x-wharfie": settings}, "log": {}}}
+    host.lab.project.mkdir(exist_ok=True)
+    (host.lab.project / "compose.yaml").write_text(json.dumps(stack))
+    host.wharfie("up", "-d")
+
+
+def writer(name: str, *arguments: str) -> list[str]:
+    return ["/usr/bin/python3", "/writers.py", name, *arguments]
+
+
+def pid(host: Host, stack: str) -> int:
+    return int(host.run("docker", "inspect", "--format", "{{.State.Pid}}", f"{stack}-db-1"))
+
+
+def volume(host: Host, name: str) -> Path:
+    return Path(host.run("docker", "volume", "inspect", "--format", "{{.Mountpoint}}", name).strip())
+
+
+def store(host: Host) -> Path:
+    return Path(host.run("docker", "info", "--format", "{{.DockerRootDir}}").strip(), "wharfie-data")
+
+
+def data_set(host: Host) -> dict[str, Any]:
+    sets: list[dict[str, Any]] = json.loads(host.ask_agent("/v1/data-sets"))
+    expect(len(sets) == 1, f"the data sets are {sets}")
+    return sets[0]
+
+
+def standby(host: Host) -> Host:
+    """Waits until all is well, and returns the host with the copy."""
+
+    def check() -> Host:
+        found = data_set(host)
+        expect(not found["problems"] and len(found["copies"]) == 1, f"the copies are not well: {found}")
+        return host.lab.hosts[found["copies"][0]["node"]]
+
+    return eventually(check)
+
+
+def wait_for_problem(host: Host, *words: str) -> None:
+    def check() -> None:
+        problems = " ".join(host.listing("status")[0]["Troubles"])
+        expect(all(word in problems for word in words), f"`status` has no problem with {words}: {problems}")
+
+    eventually(check)
+
+
+@contextlib.contextmanager
+def on_file_system(kind: str) -> Iterator[None]:
+    """Makes labs use a new file system on a loop device. Without a kind they use that of /var/tmp."""
+    if not kind:
+        yield
+        return
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as directory:
+        image, point = Path(directory, "image"), Path(directory, "mount")
+        point.mkdir()
+        Path(directory).chmod(0o755)
+        run(["truncate", "--size", "30G", str(image)])
+        run([f"mkfs.{kind}", "-q", str(image)])
+        run(["mount", "-o", "loop", str(image), str(point)])
+        os.environ["WHARFIE_LAB_DIR"] = str(point)
+        try:
+            yield
+        finally:
+            run(["umount", "--lazy", str(point)])
+
+
+@contextlib.contextmanager
+def cluster(file_system: str) -> Iterator[list[Host]]:
+    """Three hosts. A failure ends the program, with the logs of their agents."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with on_file_system(file_system):
+        lab = Lab(Path(os.environ["WHARFIE_BIN"]).resolve())
+        try:
+            lab.directory.chmod(0o755)
+            lab.project.mkdir()
+            lab.start([])
+            load_image(lab.hosts["h1"])
+            yield list(lab.hosts.values())
+            expect(all("panicked" not in host.log.read_text() for host in lab.hosts.values()), "an agent has panicked")
+        except Failure as failure:
+            for host in lab.hosts.values():
+                print(f"\n== the agent of {host.name}", *host.log.read_text().splitlines()[-15:], sep="\n")
+            sys.exit(f"failed: {failure}")
+        finally:
+            lab.remove()

@@ -1,14 +1,15 @@
 //! Simulates the failover of a data set. Voters and ballots are the real ones. Around them is a model: agents that are
-//! killed or paused between any two steps, hosts that lose power, one-way links, late messages and drifting clocks.
+//! killed or paused between any two steps, hosts that lose power, one-way links, late messages, and clocks that drift and
+//! jump.
 //!
 //! The check is the promise: at no time do containers on two nodes reach the network.
 
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
-use wharfie_core::data::Term;
 use wharfie_core::data::lease::{
     Answer, Ask, Ballot, FENCE_MS, Grant, Holder, RENEW_MS, Request, Tally, Voter,
 };
+use wharfie_core::data::{Term, Terms};
 use wharfie_core::heal::Millis;
 
 const TICK_MS: Millis = 100;
@@ -16,6 +17,8 @@ const TICK_MS: Millis = 100;
 const HEALED: Millis = 300_000;
 const END: Millis = HEALED + 90_000;
 const VOTE_TIMEOUT_MS: Millis = 2_000;
+/// Wall clocks are set forwards or back by up to this.
+const MAX_JUMP_MS: Millis = 86_400_000;
 
 /// A fault in the protocol that the check has to detect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,6 +31,8 @@ pub enum Mutation {
     LateTimer,
     /// A voter forgets a running lease when its agent restarts.
     ForgottenLease,
+    /// Voters measure leases with the wall clock.
+    WallClock,
 }
 
 /// A container of the data set.
@@ -49,7 +54,7 @@ struct Vote {
     timeout: Millis,
 }
 
-/// What is lost when an agent is killed.
+/// The state that is lost when an agent is killed.
 struct Agent {
     voter: Voter,
     vote: Option<Vote>,
@@ -61,6 +66,8 @@ struct Agent {
 struct Node {
     /// A monotonic clock: where it began, and its speed in thousandths.
     clock: (Millis, Millis),
+    /// How far the wall clock is ahead of it.
+    wall_offset: Millis,
     // On disk.
     term: Term,
     grant: Grant,
@@ -79,6 +86,8 @@ enum Message {
 
 struct World {
     random: StdRng,
+    /// Apart from `random`, so that a seed has the same faults with any clocks.
+    jumps: StdRng,
     mutation: Option<Mutation>,
     now: Millis,
     nodes: Vec<Node>,
@@ -96,6 +105,28 @@ impl World {
         offset + self.now * speed / 1000
     }
 
+    fn wall_clock(&self, node: usize) -> Millis {
+        self.clock(node) + self.nodes[node].wall_offset
+    }
+
+    fn voters_clock(&self, node: usize) -> Millis {
+        if self.mutation == Some(Mutation::WallClock) {
+            self.wall_clock(node)
+        } else {
+            self.clock(node)
+        }
+    }
+
+    /// Sets a wall clock. The monotonic clock of a host that has lost power begins anywhere.
+    fn jump(&mut self) {
+        let index = self.jumps.random_range(0..self.nodes.len());
+        let node = &mut self.nodes[index];
+        node.wall_offset = self.jumps.random_range(-MAX_JUMP_MS..=MAX_JUMP_MS);
+        if node.agent.is_none() && node.container.is_none() {
+            node.clock.0 = self.jumps.random_range(0..1_000_000);
+        }
+    }
+
     fn send(&mut self, from: usize, to: usize, message: Message) {
         let is_late = self.now < HEALED && self.random.random_ratio(1, 20);
         let delay = if is_late {
@@ -110,7 +141,7 @@ impl World {
 
     fn start_agent(&mut self, node: usize) {
         let is_forgetful = self.mutation == Some(Mutation::ForgottenLease);
-        let since = self.clock(node) - if is_forgetful { END } else { 0 };
+        let since = self.voters_clock(node) - if is_forgetful { END } else { 0 };
         let voter = Voter::new(self.nodes[node].grant.clone(), since);
         self.nodes[node].agent.get_or_insert(Agent {
             voter,
@@ -170,7 +201,7 @@ impl World {
                 self.messages.push((at, from, to, message));
                 continue;
             }
-            let now = self.clock(to);
+            let now = self.voters_clock(to);
             let node = &mut self.nodes[to];
             let Some(agent) = &mut node.agent else {
                 continue;
@@ -188,8 +219,10 @@ impl World {
                         .filter(|vote| vote.id == id)
                         .for_each(|vote| vote.tally.answers.push(answer.clone()));
                 }
-                Message::Term(term) if term.epoch > node.term.epoch => node.term = term,
-                Message::Term(_) => {}
+                Message::Term(term) => {
+                    let current = Terms::new([&node.term, &term]).0.into_values().next();
+                    node.term = current.unwrap_or(term);
+                }
             }
         }
     }
@@ -273,6 +306,7 @@ impl World {
         }: Vote,
     ) {
         let (now, is_granted) = (self.clock(index), tally.is_granted());
+        let since = self.wall_clock(index);
         let node = &mut self.nodes[index];
         if matches!(request.ask, Ask::Renew | Ask::Hold) {
             node.holder.note(&term, &tally);
@@ -318,7 +352,7 @@ impl World {
             Ask::TakeOver | Ask::Force => self.takeovers += 1,
         }
         if request.ballot.epoch > node.term.epoch {
-            node.term = term.next(request.ballot.epoch, &request.node, 0);
+            node.term = term.next(request.ballot.epoch, &request.node, since);
         }
     }
 
@@ -340,6 +374,7 @@ impl World {
 pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
     let mut random = StdRng::seed_from_u64(seed);
     let term = Term {
+        lineage: "data".to_owned(),
         epoch: 1,
         node: "0".to_owned(),
         ..Term::default()
@@ -349,6 +384,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
             random.random_range(0..1_000_000),
             random.random_range(960..=1040),
         ),
+        wall_offset: 0,
         term: term.clone(),
         grant: Grant::default(),
         holder: Holder::default(),
@@ -360,6 +396,7 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
     let count = nodes.len();
     let mut world = World {
         random,
+        jumps: StdRng::seed_from_u64(!seed),
         mutation,
         now: 0,
         nodes,
@@ -374,6 +411,9 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
             (0..count).for_each(|node| world.start_agent(node));
         } else if world.now < HEALED && world.random.random_ratio(1, 40) {
             world.fault();
+        }
+        if world.now < HEALED && world.jumps.random_ratio(1, 100) {
+            world.jump();
         }
         world.deliver();
         for node in (0..count)
@@ -424,6 +464,7 @@ mod tests {
             Mutation::NoHold,
             Mutation::LateTimer,
             Mutation::ForgottenLease,
+            Mutation::WallClock,
         ] {
             let has_two_writers =
                 |seed| run(seed, Some(mutation)).is_err_and(|e| e.starts_with("at "));

@@ -18,7 +18,7 @@ pub(crate) struct DataStatus {
 
 /// The data sets that have settings.
 pub(crate) fn protected_sets(context: &Context) -> Vec<DataSet> {
-    let stacks = context.cache.stacks();
+    let stacks = context.cache.extended_stacks();
     let stacks = stacks
         .values()
         .filter(|entry| protection::is_used_in(&entry.stack.project));

@@ -7,6 +7,7 @@ mod access;
 mod agent;
 mod ambassadors;
 mod boot;
+mod boot_id;
 mod context;
 mod dashboard;
 mod data;

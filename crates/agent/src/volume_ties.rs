@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tracing::warn;
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
+use wharfie_core::protection::is_tie_of_path;
 use wharfie_core::protection::tie_name;
 use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
 use wharfie_core::{Intent, labels};
@@ -83,7 +84,7 @@ fn is_of_stack(
 ) -> bool {
     let defined = project.and_then(|p| p.volumes.values().find(|v| v.name == volume));
     // The tie of a path stays, like its files.
-    !volume.contains(':')
+    !is_tie_of_path(volume)
         && defined.map_or(owner.is_some_and(|owner| owner == stack), |v| !v.external)
 }
 

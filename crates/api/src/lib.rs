@@ -26,6 +26,7 @@ pub use fault::{Fault, FaultKind};
 pub use images::*;
 pub use messages::*;
 pub use nodes::{JoinRequest, Joined, Labels, Node, NodeState, TokenReply, TokenRequest, host_of};
-pub use text::{counted, percent_encode};
+pub use text::percent_encode;
 pub use volumes::*;
+pub use wharfie_compose::units::counted;
 pub use wharfie_core::plan::StepEvent;

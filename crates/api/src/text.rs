@@ -9,9 +9,3 @@ pub fn percent_encode(text: &str) -> String {
     };
     text.bytes().map(encode).collect()
 }
-
-/// A number with its noun: `1 node`, `2 nodes`.
-#[must_use]
-pub fn counted(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}

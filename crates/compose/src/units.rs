@@ -2,6 +2,12 @@
 
 use crate::Invalid;
 
+/// A number with its noun: `1 node`, `2 nodes`.
+#[must_use]
+pub fn counted(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
 /// Parses a size such as `512`, `10m`, `1.5gb` or `2GiB` into bytes; units are powers of 1024.
 ///
 /// # Errors

@@ -194,20 +194,11 @@ pub fn is_used_in(project: &Project) -> bool {
 /// Whether a service mounts data that has standby copies, by its own settings or by those of a volume.
 #[must_use]
 pub fn has_standby(project: &Project, service: &Service) -> bool {
-    let is_set =
-        |count: Option<&Value>| count.and_then(Value::as_u64).is_some_and(|count| count > 0);
-    let is_own = is_set(extension::setting(project, service, "standby"));
+    let is_own = Protection::of_service(project, service).standby() > 0;
     service.volumes.iter().any(|mount| match mount.kind {
         MountKind::Volume => {
             let volume = project.volumes.get(&mount.source);
-            volume.is_some_and(|v| {
-                is_own
-                    || is_set(
-                        v.extensions
-                            .get(extension::KEY)
-                            .and_then(|x| x.get("standby")),
-                    )
-            })
+            volume.is_some_and(|volume| is_own || Protection::of_volume(volume).standby() > 0)
         }
         MountKind::Bind => is_own && !mount.read_only,
         _ => false,
@@ -244,4 +235,10 @@ pub fn tie_name(stack: &str, member: &str) -> String {
     } else {
         member.to_owned()
     }
+}
+
+/// Whether a [`tie_name`] is that of a path.
+#[must_use]
+pub fn is_tie_of_path(tie: &str) -> bool {
+    tie.contains(':')
 }

@@ -15,7 +15,7 @@ use crate::blocks::Block;
 const MAGIC: &[u8; 16] = b"wharfie index 1\n";
 const HEADER_BYTES: usize = MAGIC.len() + 16 + 8 + 1;
 
-/// What an entry is.
+/// The type of an entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Directory,

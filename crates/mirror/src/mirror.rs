@@ -20,7 +20,7 @@ use crate::writer::Writer;
 
 pub(crate) const INDEX: &str = "index";
 pub(crate) const NEXT_INDEX: &str = "index.next";
-/// What the caller says about a complete copy that is on the disk. Any other change of the copy removes it.
+/// The caller's description of a complete copy that is on the disk. Any other change of the copy removes it.
 pub(crate) const LABEL: &str = "label";
 pub(crate) const NEXT_LABEL: &str = "label.next";
 /// Received changes that lead to the next index and label. Once this file exists, they count as applied.

@@ -48,7 +48,7 @@ pub struct Stamps {
     pub mapped: BTreeSet<u64>,
 }
 
-/// What to read.
+/// The trees to read, and which files may be skipped.
 #[derive(Debug, Clone, Default)]
 pub struct Scan {
     /// The trees.

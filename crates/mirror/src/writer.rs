@@ -20,7 +20,7 @@ use crate::index::{Entry, Kind, invalid};
 use crate::space::Budget;
 use crate::walk::{checked_names, file_type, open_directory, open_file, open_parent};
 
-/// What an entry is taken to need on the disk, besides its content.
+/// Estimated size of an entry on the disk, besides its content.
 const ENTRY_BYTES: usize = 4 << 10;
 
 /// An open directory, whose time of modification is restored after the changes in it.

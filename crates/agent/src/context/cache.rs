@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use tokio::sync::watch;
 use tracing::warn;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::Stack;
@@ -27,6 +28,7 @@ pub(crate) struct StateCache {
     parsed: Mutex<Parsed>,
     /// Held while objects are read, so that an older state never replaces a newer one.
     reading: Mutex<()>,
+    changes: watch::Sender<()>,
 }
 
 #[derive(Debug, Default)]
@@ -105,7 +107,13 @@ impl StateCache {
             None => Arc::make_mut(&mut parsed.extended).remove(name),
         };
         parsed.generation += 1;
+        self.changes.send_replace(());
         true
+    }
+
+    /// Tells when stacks, ties of volumes, terms or drains have changed.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changes.subscribe()
     }
 
     /// A number that grows with each change of what a snapshot contains.
@@ -116,6 +124,11 @@ impl StateCache {
     /// A stack.
     pub(crate) fn stack(&self, name: &str) -> Option<StackEntry> {
         self.lock().stacks.get(name).cloned()
+    }
+
+    /// The desired state of a stack, which is empty if there is none.
+    pub(crate) fn desired(&self, name: &str) -> Arc<Stack> {
+        self.stack(name).unwrap_or_default().stack
     }
 
     /// All stacks.
@@ -229,10 +242,13 @@ impl StateCache {
         if *parsed.ingress != ingress {
             parsed.ingress = Arc::new(ingress);
         }
-        parsed.generation += u64::from(parsed.drained != drained || parsed.volumes != volumes);
-        parsed.drained = drained;
-        parsed.volumes = volumes;
-        parsed.terms = Arc::new(terms);
+        if parsed.drained != drained || parsed.volumes != volumes || *parsed.terms != terms {
+            parsed.generation += 1;
+            parsed.drained = drained;
+            parsed.volumes = volumes;
+            parsed.terms = Arc::new(terms);
+            self.changes.send_replace(());
+        }
         if *parsed.networks != networks {
             parsed.networks = Arc::new(networks);
         }
@@ -265,16 +281,16 @@ fn resources(stack: &Stack) -> impl Iterator<Item = &String> {
     networks.chain(stack.project.volumes.values().map(|v| &v.name))
 }
 
-/// Whether a stack has jobs, or settings under `x-wharfie` at its top or in a service.
+/// Whether a stack has jobs, or settings under `x-wharfie` at its top, in a service or in a volume.
 fn is_extended(stack: &Stack) -> bool {
     let project = &stack.project;
     let services = project.services.values();
-    let mut services = services.chain(project.disabled_services.values());
+    let services = services.chain(project.disabled_services.values());
+    let mut extensions = std::iter::once(&project.extensions)
+        .chain(services.map(|service| &service.extensions))
+        .chain(project.volumes.values().map(|volume| &volume.extensions));
     !stack.job_versions.is_empty()
-        || project
-            .extensions
-            .contains_key(wharfie_core::extension::KEY)
-        || services.any(|s| s.extensions.contains_key(wharfie_core::extension::KEY))
+        || extensions.any(|all| all.contains_key(wharfie_core::extension::KEY))
 }
 
 /// The objects of the proxy.

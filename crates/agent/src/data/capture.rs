@@ -281,12 +281,7 @@ impl DataManager {
         name: &str,
         progress: &Progress,
     ) -> Result<(), AgentError> {
-        let stack = self
-            .context
-            .cache
-            .stack(&set.stack)
-            .unwrap_or_default()
-            .stack;
+        let stack = self.context.cache.desired(&set.stack);
         for service in set
             .services
             .iter()

@@ -173,12 +173,7 @@ impl DataGuard for DataManager {
             if !protection::is_used_in(project) && self.context.cache.terms().0.is_empty() {
                 return Ok(());
             }
-            let sets = self
-                .context
-                .cache
-                .stack(&project.name)
-                .map(|entry| data::sets(&entry.stack));
-            let sets = sets.unwrap_or_default();
+            let sets = data::sets(&self.context.cache.desired(&project.name));
             for member in self.new_members(project, plan, &sets).await {
                 if let Err(failure) = self.check_new(&project.name, &member, &sets).await {
                     self.state()

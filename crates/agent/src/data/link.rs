@@ -25,6 +25,17 @@ pub(crate) enum Priority {
     Background,
 }
 
+impl Priority {
+    /// Somebody waits for the copies of a move.
+    pub(super) fn of_copy(is_move: bool) -> Self {
+        if is_move {
+            Self::Normal
+        } else {
+            Self::Background
+        }
+    }
+}
+
 /// Runs work on a thread of its own, since a thread cannot raise its priority again.
 pub(crate) async fn on_thread<T: Send + 'static>(
     priority: Priority,
@@ -80,26 +91,28 @@ impl Transfer {
         }
     }
 
-    /// Runs blocking work on a stream, and returns the stream with the result.
+    /// Runs blocking work on a stream. If the future is dropped, the stream is closed.
     pub(crate) async fn run<T: Send + 'static>(
         self,
-        stream: BoxedStream,
+        stream: &mut BoxedStream,
         work: impl FnOnce(&mut BlockingStream) -> io::Result<T> + Send + 'static,
-    ) -> io::Result<(BoxedStream, io::Result<T>)> {
+    ) -> io::Result<T> {
         let (_waiting, abandoned) = watch::channel(());
         let priority = self.priority;
         let mut blocking = BlockingStream {
-            stream,
+            stream: std::mem::replace(stream, Box::new(tokio::io::empty())),
             runtime: Handle::current(),
             transfer: self,
             abandoned,
             free_at: Instant::now(),
         };
-        on_thread(priority, move || {
+        let run = move || {
             let result = work(&mut blocking);
             Ok((blocking.stream, result))
-        })
-        .await
+        };
+        let (returned, result) = on_thread(priority, run).await?;
+        *stream = returned;
+        result
     }
 }
 

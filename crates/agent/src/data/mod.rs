@@ -35,7 +35,7 @@ use wharfie_core::report::DataReport;
 use crate::context::{Context, with_replica};
 use crate::data_status::protected_sets;
 use crate::error::AgentError;
-use crate::kinds::TERM;
+
 use crate::stacks::StackManager;
 use standby::Replica;
 
@@ -44,7 +44,7 @@ pub(crate) use routes::routes;
 pub(crate) use standby::Delivery;
 pub(crate) use store::WorkDirectory;
 
-/// Interval of the check for new data sets and for backups that are due.
+/// Interval of the check for backups that are due.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for snapshots to remove, and for a restore that has not been finished.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -55,6 +55,8 @@ pub(crate) struct DataManager {
     stacks: Arc<StackManager>,
     store: OnceCell<store::Store>,
     state: Mutex<State>,
+    /// The data sets that have settings.
+    sets: watch::Sender<Arc<Vec<DataSet>>>,
     /// Held while containers are frozen. Another snapshot would thaw them too early.
     freezing: tokio::sync::Mutex<()>,
     /// Held while copies are put in place, and while snapshots are removed.
@@ -67,8 +69,6 @@ pub(crate) struct DataManager {
 
 #[derive(Default)]
 struct State {
-    /// The data sets that have settings, as of the last check.
-    sets: Arc<Vec<DataSet>>,
     /// By lineage.
     replicas: BTreeMap<String, Arc<Replica>>,
     /// Copies that are being put in place, by id.
@@ -114,6 +114,7 @@ impl DataManager {
             context,
             stacks: Arc::clone(stacks),
             state: Mutex::new(state),
+            sets: watch::Sender::default(),
             freezing: Default::default(),
             installing: Default::default(),
             backing_up: Default::default(),
@@ -131,17 +132,14 @@ impl DataManager {
     }
 
     fn sets(&self) -> Arc<Vec<DataSet>> {
-        Arc::clone(&self.state().sets)
+        Arc::clone(&self.sets.borrow())
     }
 
-    fn refresh_sets(&self) -> Arc<Vec<DataSet>> {
+    /// Returns whether they have changed.
+    fn refresh_sets(&self) -> bool {
         let sets = Arc::new(protected_sets(&self.context));
-        let mut state = self.state();
-        if state.sets != sets {
-            state.sets = Arc::clone(&sets);
-            state.replicas.values().for_each(|replica| replica.wake());
-        }
-        sets
+        self.sets
+            .send_if_modified(|known| std::mem::replace(known, sets) != *known)
     }
 
     /// Stores a value on this node alone, or deletes it.
@@ -160,18 +158,23 @@ impl DataManager {
     pub(crate) async fn run(self: Arc<Self>) {
         let mut work: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         work.push(Box::pin(Arc::clone(&self).clean_up()));
-        let mut terms = self.context.cache.objects.changes(&TERM);
+        work.push(Box::pin(Arc::clone(&self).begin_lineages()));
+        let (mut changes, mut terms) = (self.context.cache.changes(), self.context.cache.terms());
+        changes.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        work.push(Box::pin(Arc::clone(&self).begin_lineages()));
         loop {
             tokio::select! {
-                _ = checks.tick() => {}
-                Ok(()) = terms.changed() => self.state().replicas.values().for_each(|replica| replica.wake()),
-                Some(()) = work.next() => continue,
-            }
-            for set in self.refresh_sets().iter() {
-                work.extend(self.due_backup(set));
+                _ = checks.tick(), if !self.sets().is_empty() => {
+                    work.extend(self.sets().iter().filter_map(|set| self.due_backup(set)));
+                }
+                Ok(()) = changes.changed() => {
+                    let former = std::mem::replace(&mut terms, self.context.cache.terms());
+                    if self.refresh_sets() || former != terms {
+                        self.state().replicas.values().for_each(|replica| replica.wake());
+                    }
+                }
+                Some(()) = work.next() => {}
             }
             work.extend(self.start_replicas());
         }

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::{Path, Query, Request, State};
-use axum::response::Response;
+use axum::extract::{FromRequest, Path, Query, Request, State};
+use axum::response::{IntoResponse, Response};
+use axum::{RequestExt, Router};
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_api::data::{
@@ -48,13 +48,8 @@ pub(crate) fn routes(manager: &Arc<DataManager>) -> Router {
 impl DataManager {
     /// The set of a stack that has a volume or a path.
     fn find_set(&self, stack: &str, volume: &String) -> Result<DataSet, AgentError> {
-        let sets = self
-            .context
-            .cache
-            .stack(stack)
+        data::sets(&self.context.cache.desired(stack))
             .into_iter()
-            .flat_map(|entry| data::sets(&entry.stack));
-        sets.into_iter()
             .find(|set| set.members.contains(volume))
             .ok_or_else(|| {
                 AgentError::failed(format!("no service of stack {stack} uses {volume}"))
@@ -104,19 +99,33 @@ where
     })
 }
 
-/// The same on the node that a request names.
-async fn stream_on<B: DeserializeOwned + Send + 'static, F>(
-    State(manager): Manager,
-    Query(node): Query<OnNode>,
-    request: Request,
-    work: impl FnOnce(Arc<DataManager>, B, Progress) -> F + Send + 'static,
-) -> Response
-where
-    F: Future<Output = Outcome> + Send,
-{
-    match read_or_forward(&manager.context, node, request).await {
-        Ok(body) => stream(manager, |manager, progress| work(manager, body, progress)),
-        Err(answer) => answer,
+/// A request about a stack, for this node. One for another node is forwarded instead.
+struct StackRequest<B> {
+    manager: Arc<DataManager>,
+    stack: String,
+    body: B,
+}
+
+impl<B: DeserializeOwned + Send> FromRequest<Arc<DataManager>> for StackRequest<B> {
+    type Rejection = Response;
+
+    async fn from_request(
+        mut request: Request,
+        manager: &Arc<DataManager>,
+    ) -> Result<Self, Response> {
+        let Path(stack) = request
+            .extract_parts()
+            .await
+            .map_err(IntoResponse::into_response)?;
+        let Query::<OnNode>(node) = request
+            .extract_parts()
+            .await
+            .map_err(IntoResponse::into_response)?;
+        Ok(Self {
+            body: read_or_forward(&manager.context, node, request).await?,
+            manager: Arc::clone(manager),
+            stack,
+        })
     }
 }
 
@@ -159,135 +168,98 @@ async fn list_snapshots(State(manager): Manager) -> Response {
 }
 
 async fn take_snapshot(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfDataSet, progress| async move {
-            let set = manager.own_set(&stack, &of.volume)?;
-            Ok(vec![manager.take_snapshot(&set, &progress).await?])
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfDataSet>,
+) -> Response {
+    stream(manager, async move |manager, progress| {
+        let set = manager.own_set(&stack, &body.volume)?;
+        Ok(vec![manager.take_snapshot(&set, &progress).await?])
+    })
 }
 
 async fn restore_snapshot(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfSnapshot, progress| async move {
-            let set = manager.own_set(&stack, &of.volume)?;
-            manager
-                .restore_snapshot(&set, &of.volume, &of.id, &progress)
-                .await
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfSnapshot>,
+) -> Response {
+    stream(manager, async move |manager, progress| {
+        let set = manager.own_set(&stack, &body.volume)?;
+        manager
+            .restore_snapshot(&set, &body.volume, &body.id, &progress)
+            .await
+    })
 }
 
 async fn remove_snapshot(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfSnapshot, _| async move {
-            Ok(vec![
-                manager.remove_snapshot(&stack, &of.volume, &of.id).await?,
-            ])
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfSnapshot>,
+) -> Response {
+    stream(manager, async move |manager, _| {
+        let removed = manager.remove_snapshot(&stack, &body.volume, &body.id);
+        Ok(vec![removed.await?])
+    })
 }
 
 async fn promote(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfDataSet, progress| async move {
-            let set = manager.find_set(&stack, &of.volume)?;
-            manager.promote(&set, &progress).await.map(|()| Vec::new())
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfDataSet>,
+) -> Response {
+    stream(manager, async move |manager, progress| {
+        let set = manager.find_set(&stack, &body.volume)?;
+        manager.promote(&set, &progress).await.map(|()| Vec::new())
+    })
 }
 
 async fn back_up(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfDataSet, progress| async move {
-            let set = manager.own_set(&stack, &of.volume)?;
-            Ok(vec![manager.back_up(&set, &progress).await?])
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfDataSet>,
+) -> Response {
+    stream(manager, async move |manager, progress| {
+        let set = manager.own_set(&stack, &body.volume)?;
+        Ok(vec![manager.back_up(&set, &progress).await?])
+    })
 }
 
 async fn list_backups(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfDataSet, _| async move {
-            manager
-                .backups(&manager.find_set(&stack, &of.volume)?, &of.volume)
-                .await
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfDataSet>,
+) -> Response {
+    stream(manager, async move |manager, _| {
+        let set = manager.find_set(&stack, &body.volume)?;
+        manager.backups(&set, &body.volume).await
+    })
 }
 
 async fn restore_backup(
-    manager: Manager,
-    Path(stack): Path<String>,
-    node: Query<OnNode>,
-    request: Request,
-) -> Response {
-    stream_on(
+    StackRequest {
         manager,
-        node,
-        request,
-        |manager, of: OfSnapshot, progress| async move {
-            let set = manager.own_set(&stack, &of.volume)?;
-            manager
-                .restore_backup(&set, &of.volume, &of.id, &progress)
-                .await
-        },
-    )
-    .await
+        stack,
+        body,
+    }: StackRequest<OfSnapshot>,
+) -> Response {
+    stream(manager, async move |manager, progress| {
+        let set = manager.own_set(&stack, &body.volume)?;
+        manager
+            .restore_backup(&set, &body.volume, &body.id, &progress)
+            .await
+    })
 }
 
 async fn restore_repository(

@@ -87,11 +87,7 @@ impl ProblemWatcher {
 /// Adds the stale copies and failed backups, for the receivers of their stacks and services.
 fn add_data_problems(context: &Context, problems: &mut Problems) {
     for status in data_status::all(context, false) {
-        let stack = context
-            .cache
-            .stack(&status.set.stack)
-            .unwrap_or_default()
-            .stack;
+        let stack = context.cache.desired(&status.set.stack);
         let receivers = status
             .set
             .services

@@ -19,7 +19,7 @@ pub(crate) type Start = BoxFuture<'static, Result<(), Error>>;
 
 /// Keeps services from using data that they must not use.
 pub(crate) trait DataGuard: Send + Sync {
-    /// What a service has to wait for on this node.
+    /// The data that a service has to wait for on this node.
     fn need(&self, project: &Project, service: &Service) -> Option<Need>;
 
     /// Fails if a plan would start a service with an empty volume, although its data exists elsewhere.

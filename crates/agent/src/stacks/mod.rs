@@ -164,12 +164,12 @@ impl StackManager {
     /// Stores the id of the machine's current boot. Returns whether the machine has booted since the last agent ran.
     fn note_boot(&self) -> Result<bool, AgentError> {
         let store = self.context.replica.store();
-        let boot = std::fs::read("/proc/sys/kernel/random/boot_id").unwrap_or_default();
+        let boot = crate::boot_id::boot_id().as_bytes();
         let last = store.local("boot")?;
-        if last.as_ref() == Some(&boot) {
+        if last.as_deref() == Some(boot) {
             return Ok(false);
         }
-        store.set_local("boot", Some(&boot))?;
+        store.set_local("boot", Some(boot))?;
         Ok(last.is_some())
     }
 

@@ -79,9 +79,8 @@ fn pods(entry: &StackEntry, nodes: &[Node]) -> Vec<String> {
         let ids: BTreeSet<&String> = tasks.into_iter().flat_map(BTreeMap::values).collect();
         let names = nodes.iter().filter(|n| ids.contains(&n.id));
         let names: BTreeSet<&str> = names.map(|n| n.name.as_str()).collect();
-        let count = replicas(entry, owner);
-        let plural = if count == 1 { "" } else { "s" };
-        let mut line = format!("{owner} with {}: {count} pod{plural}", sidecars.join(", "));
+        let pods = wharfie_api::counted(replicas(entry, owner) as usize, "pod");
+        let mut line = format!("{owner} with {}: {pods}", sidecars.join(", "));
         if !names.is_empty() {
             let names: Vec<&str> = names.into_iter().collect();
             line += &format!(" on {}", names.join(", "));

@@ -24,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
 use wharfie_api::routes::{self, OnNode};
 use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
+use wharfie_core::protection::is_tie_of_path;
 use wharfie_core::protection::{is_path, tie_name};
 use wharfie_core::volumes::GIVEN_UP;
 
@@ -182,7 +183,7 @@ async fn list(State(manager): State<Arc<VolumeManager>>) -> Json<Vec<TiedVolume>
     let known = manager.stacks.context.cache.volumes();
     let tied = known
         .iter()
-        .filter(|(name, place)| place.node != GIVEN_UP && !name.contains(':'));
+        .filter(|(name, place)| place.node != GIVEN_UP && !is_tie_of_path(name));
     let each = tied.map(|(name, place)| TiedVolume {
         name: name.clone(),
         node: place.node.clone(),

@@ -70,8 +70,7 @@ impl VolumeMove<'_> {
             sent: Arc::clone(sent),
             ..Transfer::new(Priority::Normal)
         };
-        let taken = std::mem::replace(stream, Box::new(tokio::io::empty()));
-        let sending = transfer.run(taken, move |link| {
+        let sending = transfer.run(stream, move |link| {
             // Without the mappings of the containers, no stamp can be trusted.
             let scan = writers.ok().and_then(|writers| writers.scan(&sources).ok());
             send_live(
@@ -83,9 +82,7 @@ impl VolumeMove<'_> {
                 &known,
             )
         });
-        let (returned, result) = self.counting(&volume.name, sent, sending).await?;
-        *stream = returned;
-        let answer = match result {
+        let answer = match self.counting(&volume.name, sent, sending).await {
             Ok(_) => receive_message(stream).await,
             // The target may have sent the reason.
             Err(e) => {

@@ -160,12 +160,7 @@ impl VolumeMove<'_> {
             unless_cancelled(&mut cancel, passes).await?;
         }
         let mut locked = tasks::lock_stacks(&workers).await;
-        self.check(&mut locked).await?;
-        let (running, stopped) = self.running_tasks(&locked).await?;
-        let key = format!("{OUTGOING_PREFIX}{}", self.names.join(","));
-        manager
-            .save_progress(key.clone(), serde_json::to_vec(&stopped).ok())
-            .await?;
+        let (running, stopped) = self.prepare_stop(manager, &mut locked).await?;
         let last_copy = async {
             self.stop_tasks(&locked).await?;
             for (volume, stream) in self.volumes.iter().zip(&mut streams) {
@@ -193,10 +188,10 @@ impl VolumeMove<'_> {
                 .await;
             }
             restart_containers(self.stacks, &self.engine, &stopped).await;
-            manager.save_progress(key, None).await?;
+            manager.save_progress(self.progress_key(), None).await?;
             return Err(failure);
         }
-        if let Err(e) = manager.save_progress(key, None).await {
+        if let Err(e) = manager.save_progress(self.progress_key(), None).await {
             warn!("{}", e.text());
         }
         drop(locked);
@@ -244,11 +239,19 @@ impl VolumeMove<'_> {
         Ok(())
     }
 
-    /// The running tasks that use the volumes, and their containers. Fails if another container uses them.
-    pub(super) async fn running_tasks(
+    /// The local key of the containers that the move has stopped.
+    pub(super) fn progress_key(&self) -> String {
+        format!("{OUTGOING_PREFIX}{}", self.names.join(","))
+    }
+
+    /// Finds the running tasks that use the volumes, and stores their containers for the next agent. Fails if another
+    /// container uses them.
+    pub(super) async fn prepare_stop(
         &self,
-        locked: &[LockedStack<'_>],
+        manager: &VolumeManager,
+        locked: &mut [LockedStack<'_>],
     ) -> Result<(BTreeSet<Task>, Stopped), AgentError> {
+        self.check(locked).await?;
         let mut stopped = Stopped {
             volumes: self.names.clone(),
             ..Stopped::default()
@@ -269,6 +272,9 @@ impl VolumeMove<'_> {
             }
             stopped.containers.push(container.id);
         }
+        manager
+            .save_progress(self.progress_key(), serde_json::to_vec(&stopped).ok())
+            .await?;
         Ok((running, stopped))
     }
 

@@ -10,12 +10,12 @@ use wharfie_core::data::{self, Term};
 use wharfie_core::schedule::Readiness;
 
 use super::source::{CONTAINER_REMOVAL_TIMEOUT, VolumeMove, move_volumes, unless_cancelled};
-use super::{OUTGOING_PREFIX, VolumeManager, passes};
+use super::{VolumeManager, passes};
 use crate::context::now;
 use crate::data::{DataManager, Delivery, tasks};
 use crate::error::AgentError;
 
-/// Interval of the check whether this node is drained, and the pause after a move that has failed.
+/// Interval of the search for a standby while this node is drained, and the pause after a move that has failed.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
 const DRAIN_RETRY: Duration = Duration::from_secs(30);
 
@@ -68,12 +68,7 @@ impl VolumeMove<'_> {
             Ok(tasks::lock_stacks(&workers).await)
         })
         .await?;
-        self.check(&mut locked).await?;
-        let (running, stopped) = self.running_tasks(&locked).await?;
-        let key = format!("{OUTGOING_PREFIX}{}", self.names.join(","));
-        manager
-            .save_progress(key.clone(), serde_json::to_vec(&stopped).ok())
-            .await?;
+        let (running, stopped) = self.prepare_stop(manager, &mut locked).await?;
         let handed_over = async {
             self.stop_tasks(&locked).await?;
             self.counting(
@@ -86,7 +81,7 @@ impl VolumeMove<'_> {
         };
         if let Err(failure) = handed_over.await {
             tasks::start(self.stacks, &self.engine, &stopped.containers).await;
-            manager.save_progress(key, None).await?;
+            manager.save_progress(self.progress_key(), None).await?;
             return Err(failure);
         }
         let snapshot = DataManager::former_data_id(&replica);
@@ -94,7 +89,7 @@ impl VolumeMove<'_> {
         if let Err(e) = self
             .commit(&mut locked)
             .await
-            .and(manager.save_progress(key, None).await)
+            .and(manager.save_progress(self.progress_key(), None).await)
         {
             warn!("{}", e.text());
         }
@@ -120,7 +115,9 @@ impl VolumeMove<'_> {
 /// Moves the sets with standby copies off this node while it is drained.
 pub(crate) async fn follow_drains(manager: Arc<VolumeManager>) {
     let context = &manager.stacks.context;
+    let mut changes = context.cache.changes();
     loop {
+        while !context.cache.is_drained(&context.nodes.id()) && changes.changed().await.is_ok() {}
         let (me, terms) = (context.nodes.id(), context.cache.terms());
         let mut pause = DRAIN_INTERVAL;
         for term in terms

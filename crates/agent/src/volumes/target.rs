@@ -142,14 +142,10 @@ async fn create_and_fill(
             MoveMessage::Complete => return Ok(String::new()),
             _ => return Err(AgentError::failed("the source has given up")),
         }
-        let (mirror, taken) = (
-            Arc::clone(&mirror),
-            std::mem::replace(peer, Box::new(tokio::io::empty())),
-        );
-        let (returned, received) = Transfer::new(Priority::Normal)
-            .run(taken, move |link| mirror.receive(link, None))
-            .await?;
-        *peer = returned;
+        let mirror = Arc::clone(&mirror);
+        let received = Transfer::new(Priority::Normal)
+            .run(peer, move |link| mirror.receive(link, None))
+            .await;
         received.map_err(failed)?;
     }
 }

@@ -254,35 +254,35 @@ async fn backups(
     .await
 }
 
+/// Makes a snapshot or a backup, and prints its id.
+async fn copy(
+    context: &Context,
+    given: &str,
+    route: Route<Lines<DataProgress>, OfDataSet, OnNode, 1>,
+    planned: &str,
+    verb: &'static str,
+) -> Result<(), Failure> {
+    let (set, volume) = find_set(context, given).await?;
+    let subject = set.members.join(" and ");
+    if context.dry_run() {
+        return output::line(&format!("{planned} {subject}"));
+    }
+    let route = on(route, &set.stack, &set.node);
+    let made = follow(context, route, &OfDataSet { volume }, (&subject, verb)).await?;
+    Ok(output::lines(made.iter().map(|copy| &copy.id))?)
+}
+
 impl Snapshot {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (set, volume) = find_set(context, &self.volume).await?;
-        let subject = set.members.join(" and ");
-        if context.dry_run() {
-            return output::line(&format!("take a snapshot of {subject}"));
-        }
-        let route = on(routes::SNAPSHOT_CREATE, &set.stack, &set.node);
-        let taken = follow(context, route, &OfDataSet { volume }, (&subject, "Copying")).await?;
-        Ok(output::lines(taken.iter().map(|snapshot| &snapshot.id))?)
+        let (route, planned) = (routes::SNAPSHOT_CREATE, "take a snapshot of");
+        copy(context, &self.volume, route, planned, "Copying").await
     }
 }
 
 impl Backup {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (set, volume) = find_set(context, &self.volume).await?;
-        let subject = set.members.join(" and ");
-        if context.dry_run() {
-            return output::line(&format!("back up {subject}"));
-        }
-        let route = on(routes::VOLUME_BACKUP, &set.stack, &set.node);
-        let made = follow(
-            context,
-            route,
-            &OfDataSet { volume },
-            (&subject, "Backing up"),
-        )
-        .await?;
-        Ok(output::lines(made.iter().map(|backup| &backup.id))?)
+        let route = routes::VOLUME_BACKUP;
+        copy(context, &self.volume, route, "back up", "Backing up").await
     }
 }
 

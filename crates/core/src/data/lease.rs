@@ -40,7 +40,7 @@ pub struct Ballot {
     pub round: u64,
 }
 
-/// What a node asks for.
+/// The kind of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Ask {
@@ -65,11 +65,11 @@ pub struct Request {
     pub node: String,
     /// Its ballot.
     pub ballot: Ballot,
-    /// What it asks for.
+    /// Its kind.
     pub ask: Ask,
 }
 
-/// What a voter has granted. It is on the voter's disk before the answer is sent.
+/// A voter's latest grant. It is on the voter's disk before the answer is sent.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grant {
     /// The highest ballot.

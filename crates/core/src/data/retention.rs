@@ -37,7 +37,7 @@ impl Cause {
     }
 }
 
-/// What a node knows of one of its snapshots. The limits are those of its set when it was taken.
+/// The description of a snapshot. The limits are those of its set when it was taken.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Snapshot {

@@ -1,6 +1,7 @@
 //! What is wrong with the copies and backups of a data set.
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::units::counted;
 use wharfie_time::Millis;
 
 use super::lease::MIN_VOTERS;
@@ -40,7 +41,7 @@ pub struct BackupState {
     pub succeeded: Option<Millis>,
     /// When the repository was last checked.
     pub checked: Millis,
-    /// What was wrong then.
+    /// The error of that check.
     pub check_error: String,
 }
 
@@ -65,7 +66,7 @@ impl BackupState {
     }
 }
 
-/// An age in its largest whole unit.
+/// An age in the largest unit of which it has at least two.
 #[must_use]
 pub fn describe_age(age: Millis) -> String {
     let seconds = age.max(0) / 1000;
@@ -74,8 +75,7 @@ pub fn describe_age(age: Millis) -> String {
         .into_iter()
         .find(|(length, _)| seconds >= 2 * length)
         .unwrap_or((1, "second"));
-    let count = seconds / length;
-    format!("{count} {unit}{}", if count == 1 { "" } else { "s" })
+    counted((seconds / length) as usize, unit)
 }
 
 /// The problem of a set's backups, if there is one.

@@ -318,10 +318,7 @@ impl DataManager {
         progress: &Progress,
     ) -> Result<(), AgentError> {
         tokio::fs::create_dir(directory).await?;
-        let (engine, stack) = (
-            self.context.engine()?,
-            self.context.cache.stack(stack).unwrap_or_default().stack,
-        );
+        let (engine, stack) = (self.context.engine()?, self.context.cache.desired(stack));
         let project = &stack.project;
         for service in stack
             .services()

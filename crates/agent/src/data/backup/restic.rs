@@ -31,7 +31,7 @@ const INHERITED: [&str; 6] = [
     "NO_PROXY",
 ];
 
-/// What opens a repository.
+/// The password of a repository, and the variables for its storage.
 #[derive(Default)]
 pub(super) struct Credentials {
     pub(super) password: Zeroizing<String>,

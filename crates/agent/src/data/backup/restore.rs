@@ -84,12 +84,7 @@ impl DataManager {
         })?;
         let work = self.work_directory().await?;
         let fetched = fetch(&self.restic_of(set, &work).await?, &backup, progress).await?;
-        let stack = self
-            .context
-            .cache
-            .stack(&set.stack)
-            .unwrap_or_default()
-            .stack;
+        let stack = self.context.cache.desired(&set.stack);
         let services: Vec<&str> = set.services.iter().map(String::as_str).collect();
         if self
             .stacks

@@ -38,10 +38,6 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(30);
 /// How long a vote may fail before that is a problem. The other nodes may be starting, or still learn of a term.
 const GRACE: Duration = Duration::from_secs(5);
 
-static BOOT: LazyLock<String> = LazyLock::new(|| {
-    std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default()
-});
-
 /// Milliseconds on a clock that nobody sets.
 pub(super) fn monotonic() -> Millis {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -49,7 +45,7 @@ pub(super) fn monotonic() -> Millis {
 }
 
 pub(super) fn boot() -> Option<String> {
-    Some(BOOT.clone())
+    Some(crate::boot_id::boot_id().to_owned())
 }
 
 /// The primary's state between votes.

@@ -43,7 +43,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval in which transfers are told to end, since one may begin later.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a node stores about its own part.
+/// A node's own part in a lineage, as it is stored.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Role {
@@ -58,7 +58,7 @@ struct Role {
     handed_over: Option<u64>,
 }
 
-/// What a standby knows of its complete copy.
+/// The description of a standby's complete copy.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 struct Label {

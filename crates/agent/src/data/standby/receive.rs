@@ -83,11 +83,7 @@ impl DataManager {
                 prepares,
             }) => {
                 label.taken = now() - age;
-                let priority = if is_move {
-                    Priority::Normal
-                } else {
-                    Priority::Background
-                };
+                let priority = Priority::of_copy(is_move);
                 let received = self
                     .receive(&term, &label, bytes, priority, &mut stream)
                     .await;
@@ -193,11 +189,9 @@ impl DataManager {
             ..Transfer::new(priority)
         };
         let label = serde_json::to_vec(label).map_err(io::Error::from)?;
-        let taken = std::mem::replace(stream, Box::new(tokio::io::empty()));
-        let (returned, received) = transfer
-            .run(taken, move |link| mirror.receive(link, Some(&label)))
-            .await?;
-        *stream = returned;
+        let received = transfer
+            .run(stream, move |link| mirror.receive(link, Some(&label)))
+            .await;
         self.show_mirror(&replica);
         // A connection that breaks is no problem of this node.
         let is_own = |e: &&io::Error| {
@@ -250,12 +244,7 @@ impl DataManager {
 
     /// Gets the images and secrets of a set's services while the primary is up, which may be the only node that has them.
     async fn fetch_needs(&self, set: &DataSet) -> Result<(), AgentError> {
-        let stack = self
-            .context
-            .cache
-            .stack(&set.stack)
-            .unwrap_or_default()
-            .stack;
+        let stack = self.context.cache.desired(&set.stack);
         let services: Vec<&str> = set.services.iter().map(String::as_str).collect();
         let fetched = self.stacks.fetch_images_of(&stack.project, &services).await;
         fetched.map_err(|e| AgentError {
@@ -268,7 +257,7 @@ impl DataManager {
         Ok(())
     }
 
-    /// What a standby does between transfers.
+    /// Fetches what the services need, and verifies a part of the copy. A standby does this between transfers.
     pub(super) async fn get_ready(
         &self,
         replica: &Arc<Replica>,
@@ -278,12 +267,7 @@ impl DataManager {
         if replica.shown().label.is_none() {
             return;
         }
-        let stack = self
-            .context
-            .cache
-            .stack(&set.stack)
-            .unwrap_or_default()
-            .stack;
+        let stack = self.context.cache.desired(&set.stack);
         let is_ready = |(at, known): &(Instant, Arc<Stack>)| {
             at.elapsed() < READY_INTERVAL && Arc::ptr_eq(known, &stack)
         };

@@ -52,17 +52,20 @@ impl DataManager {
 
     /// Begins a lineage for each set on this node that asks for standby copies, as long as the agent runs.
     pub(in crate::data) async fn begin_lineages(self: Arc<Self>) {
-        loop {
-            for set in self
-                .sets()
-                .iter()
-                .filter(|set| set.protection.standby() > 0)
-            {
+        let (mut sets, has_standby) = (self.sets.subscribe(), |set: &DataSet| {
+            set.protection.standby() > 0
+        });
+        while sets
+            .wait_for(|sets| sets.iter().any(has_standby))
+            .await
+            .is_ok()
+        {
+            for set in self.sets().iter().filter(|set| has_standby(set)) {
                 if let Err(e) = self.begin_lineage(set).await {
                     warn!(data = set.name(), "{}", e.text());
                 }
             }
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            let _ = tokio::time::timeout(CHECK_INTERVAL, sets.changed()).await;
         }
     }
 

@@ -11,6 +11,7 @@ use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
 use wharfie_mirror::Mirror;
+use wharfie_time::Backoff;
 
 use super::receive::{Message, SERVICE};
 use super::{Copies, Duty, Label, Replica};
@@ -20,8 +21,8 @@ use crate::data::capture::Captured;
 use crate::data::link::{Priority, Transfer, on_thread, receive_message, send_message};
 use crate::error::AgentError;
 
-/// Pause before a standby is tried again. Its first refusal may only mean that it does not know the term yet.
-const RETRY_PAUSE: Duration = Duration::from_secs(2);
+/// Pauses before a standby is tried again. Its first refusal may only mean that it does not know the term yet.
+const RETRY: Backoff = Backoff::from_millis(100, 600_000);
 /// After failed captures the interval grows up to this factor, since each of them may freeze the services.
 const MAX_BACKOFF: u32 = 8;
 /// Time in which a standby that has failed says why.
@@ -52,14 +53,6 @@ pub(crate) struct Delivery {
     pub(crate) sent: Arc<AtomicU64>,
 }
 
-fn priority(is_move: bool) -> Priority {
-    if is_move {
-        Priority::Normal
-    } else {
-        Priority::Background
-    }
-}
-
 impl DataManager {
     /// Makes and sends a copy if one is due, or if a standby lacks the last one.
     pub(super) async fn send_if_due(
@@ -75,11 +68,11 @@ impl DataManager {
             .filter_map(|id| self.context.nodes.by_id(id));
         let mut nodes: Vec<Node> = nodes.filter(Node::may_answer).collect();
         let every = Duration::from_millis(set.protection.every().unsigned_abs());
-        let interval = every.saturating_mul(
-            2_u32
-                .saturating_pow(schedule.failures.saturating_sub(1))
-                .min(MAX_BACKOFF),
-        );
+        let intervals = Backoff {
+            first: every,
+            longest: every.saturating_mul(MAX_BACKOFF),
+        };
+        let interval = intervals.pause(schedule.failures);
         let is_due = schedule
             .last
             .as_ref()
@@ -97,9 +90,19 @@ impl DataManager {
         {
             return;
         }
+        let mirror = match self.open_mirror(replica, Priority::Background).await {
+            Ok(mirror) => mirror,
+            Err(failure) => return self.show_problem(replica, Duty::Copy, Some(failure)),
+        };
         if is_due || !copies.is_consistent {
             schedule.last = Some((Instant::now(), set.protection.clone()));
-            let captured = self.capture_mirror(replica, set, &mut copies, false).await;
+            let captured = self
+                .capture_mirror(replica, &mirror, set, &mut copies, Priority::Background)
+                .await;
+            // `down -v` has removed the volumes meanwhile.
+            if captured.is_err() && self.context.cache.stack(&set.stack).is_none() {
+                return *schedule = Schedule::default();
+            }
             schedule.failures = if captured.is_ok() {
                 0
             } else {
@@ -111,10 +114,6 @@ impl DataManager {
         }
         let Some(captured) = &schedule.captured else {
             return;
-        };
-        let mirror = match self.open_mirror(replica, Priority::Background).await {
-            Ok(mirror) => mirror,
-            Err(failure) => return self.show_problem(replica, Duty::Copy, Some(failure)),
         };
         let delivery = Delivery::default();
         let results = join_all(
@@ -129,11 +128,8 @@ impl DataManager {
                 // The standby reports its own problems, and the age of its copy shows all others.
                 Err(failure) => {
                     debug!(data = set.name(), node = node.name, "{}", failure.text());
-                    let attempts = schedule.retry.map_or(0, |(_, attempts)| attempts + 1);
-                    schedule.retry = Some((
-                        Instant::now() + RETRY_PAUSE * 2_u32.pow(attempts.min(8)),
-                        attempts,
-                    ));
+                    let attempts = schedule.retry.map_or(1, |(_, attempts)| attempts + 1);
+                    schedule.retry = Some((Instant::now() + RETRY.pause(attempts), attempts));
                 }
             }
         }
@@ -146,17 +142,17 @@ impl DataManager {
     async fn capture_mirror(
         &self,
         replica: &Replica,
+        mirror: &Arc<Mirror>,
         set: &DataSet,
         copies: &mut Copies,
-        is_move: bool,
+        priority: Priority,
     ) -> Result<Captured, AgentError> {
         self.check_identity(replica, set).await?;
-        let mirror = self.open_mirror(replica, priority(is_move)).await?;
+
         let was_consistent = std::mem::take(&mut copies.is_consistent);
-        let captured = self
-            .capture(set, &mirror, was_consistent, priority(is_move))
-            .await?;
-        on_thread(priority(is_move), move || mirror.hash_clones()).await?;
+        let captured = self.capture(set, mirror, was_consistent, priority).await?;
+        let mirror = Arc::clone(mirror);
+        on_thread(priority, move || mirror.hash_clones()).await?;
         copies.is_consistent = true;
         Ok(captured)
     }
@@ -178,8 +174,10 @@ impl DataManager {
                     .help("`wharfie status` says why"),
             );
         };
-        let captured = self.capture_mirror(replica, &set, copies, true).await?;
         let mirror = self.open_mirror(replica, Priority::Normal).await?;
+        let captured = self
+            .capture_mirror(replica, &mirror, &set, copies, Priority::Normal)
+            .await?;
         let sent = self
             .send(replica, &mirror, (&term, &set), &captured, node, delivery)
             .await;
@@ -235,7 +233,7 @@ impl DataManager {
             Arc::default()
         };
         let transfer = Transfer {
-            priority: priority(delivery.is_move),
+            priority: Priority::of_copy(delivery.is_move),
             rate: if delivery.is_move {
                 0
             } else {
@@ -250,10 +248,8 @@ impl DataManager {
             .mirror(&term.lineage)
             .join(format!("index-of-{}", node.id));
         let mirror = Arc::clone(mirror);
-        let (mut stream, sent) = transfer
-            .run(stream, move |link| mirror.send(link, &known))
-            .await?;
-        match sent {
+        let sent = transfer.run(&mut stream, move |link| mirror.send(link, &known));
+        match sent.await {
             Ok(()) => expect_done(answer(&mut stream).await)?,
             Err(e) => {
                 let reason =

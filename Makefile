@@ -119,7 +119,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-dashboard
 	@scripts/prerequisites volumes
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
-	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --seconds 0 --files 0
+	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --minutes 0 --files 0
 
 package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package

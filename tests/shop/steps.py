@@ -13,9 +13,11 @@ import math
 import os
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from lab import Host, eventually, expect, run
 from shop import NO_DATABASE, Shop
@@ -31,6 +33,8 @@ OFTEN = 'cron: "@every 15s"'
 
 PLAIN_VOLUME = "\n  data:\n  dumps:"
 WITH_STANDBY = "\n  data: {x-wharfie: {standby: 1, every: 5s, failover: auto}}\n  dumps:"
+
+ORDERS = "SELECT count(*) || ' with ' || md5(string_agg(id || product, '' ORDER BY id)) AS orders FROM orders"
 
 PAUSE_SECONDS = (1, 3, 5, 10)
 
@@ -502,9 +506,23 @@ def disaster(shop: Shop) -> None:
         run(first.wharfie_command(*arguments, environment=storage.environment), cwd=project)
         with shop.outage("the shop starts"):
             eventually(shop.check_status)
+            orders = shop.sql(ORDERS)
             shop.traffic.root_certificate.write_text(first.wharfie("ingress", "ca"))
             for host in shop.hosts():
                 shop.traffic.start(host)
         storage.restic("check", "--read-data")
-        storage.restic("restore", "latest", "--target", str(project / "plain"))
-        expect(list(project.glob("plain/data/shop_data/*/PG_VERSION")), "restic alone does not restore the database")
+        with tempfile.TemporaryDirectory(dir="/var/tmp") as target:
+            storage.restic("restore", "latest", "--target", target)
+            plain = orders_in(Path(target))
+            expect([plain] == orders, f"restic alone restores {plain}, and Wharfie {orders}")
+
+
+def orders_in(backup: Path) -> str:
+    """Recovers the database of a backup with the PostgreSQL of this machine."""
+    (version,) = backup.glob("data/shop_data/*/PG_VERSION")
+    (version.parent / "postmaster.pid").unlink()
+    run(["chown", "-R", "65534:65534", str(backup)])
+    postgres = f"/usr/lib/postgresql/{version.read_text().strip()}/bin/postgres"
+    as_nobody = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
+    output = run([*as_nobody, postgres, "--single", "-D", str(version.parent), "shop"], stdin=ORDERS, cwd=backup)
+    return output.partition('orders = "')[2].partition('"')[0]

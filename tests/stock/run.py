@@ -16,6 +16,7 @@ import steps_app as app
 import steps_cluster as cluster
 import steps_network as network
 import steps_systemd as systemd
+import steps_volumes as volumes
 from checks import CheckError, note, run
 from machines import SOURCES, SPARE_HOST, Bed
 
@@ -37,6 +38,7 @@ SCENARIO: list[Callable[[Bed], None]] = [
     network.join,
     network.networkd_restart,
     app.volume_move,
+    volumes.failover,
     app.rollback,
     network.count_pings,
     network.ufw_reload,

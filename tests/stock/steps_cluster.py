@@ -1,10 +1,13 @@
 """Steps that make a cluster of two stock servers, and ask it how it is."""
 
+import contextlib
 import json
+import shutil
+from collections.abc import Iterator
 from pathlib import Path
 
 from checks import COMMAND_TIMEOUT_S, check, check_contains, check_equal, note, run, wait_until
-from machines import SOURCES, Bed, Vm
+from machines import SOURCES, SPARE_HOST, Bed, Vm
 
 # An emulated server that starts a container may not answer for longer than the default of 3 s.
 SETTINGS = 'cluster-failure-timeout = "30s"\n'
@@ -70,6 +73,24 @@ def node_add(bed: Bed) -> None:
     for vm in bed.vms:
         vm.sh("systemctl is-enabled wharfie; systemctl is-active wharfie")
         check_contains(vm.sh("ufw status verbose"), "Status: active", "deny (incoming)")
+    wait_until_well(bed)
+
+
+@contextlib.contextmanager
+def third_node(bed: Bed) -> Iterator[None]:
+    """The lab's own host is a member meanwhile."""
+    home = bed.home / SPARE_HOST
+    shutil.rmtree(home, ignore_errors=True)
+    agent = 'wharfie agent --engine "$DOCKER_HOST" >>~/log 2>&1 </dev/null & echo $! >~/pid'
+    bed.spare_host("setsid", "sh", "-c", f'echo "$0" >"$WHARFIE_CONFIG"; {agent}', SETTINGS)
+    try:
+        wait_until(lambda: check((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
+        bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", bed.laptop("wharfie", "token"))
+        yield
+        bed.wharfie(f"node drain {SPARE_HOST}")
+        bed.wharfie(f"node rm {SPARE_HOST}")
+    finally:
+        bed.spare_host("sh", "-c", "kill $(cat ~/pid)")
     wait_until_well(bed)
 
 

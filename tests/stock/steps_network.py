@@ -6,9 +6,9 @@ from functools import partial
 
 import pings
 from checks import check, check_contains, check_equal, note, wait_until
-from machines import SPARE_HOST, Bed, Vm
+from machines import Bed, Vm
 from steps_app import check_ingress, check_web, names
-from steps_cluster import SETTINGS, SETTINGS_FILE, wait_until_well
+from steps_cluster import SETTINGS, SETTINGS_FILE, third_node, wait_until_well
 
 PING_DURATION_S = 600
 # Longer than three periods of the agent's repairs, and shorter than the two minutes of a WireGuard session.
@@ -95,23 +95,11 @@ def agent_restarts(bed: Bed) -> None:
 
 def join(bed: Bed) -> None:
     """No ping is lost while a third node joins the network and leaves it."""
-    home = bed.home / SPARE_HOST
-    with pings.none_lost(bed):
-        agent = 'wharfie agent --engine "$DOCKER_HOST" >>~/log 2>&1 </dev/null & echo $! >~/pid'
-        bed.spare_host("setsid", "sh", "-c", f'echo "$0" >"$WHARFIE_CONFIG"; {agent}', SETTINGS)
-        try:
-            wait_until(lambda: check((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
-            token = bed.laptop("wharfie", "token")
-            bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", token)
-            for vm in bed.vms:
-                ping = f"docker exec $(docker ps -q --filter name=pings-ping) ping -c 1 -W 10 {pings.container(vm)}"
-                wait_until(partial(bed.spare_host, "sh", "-c", ping))
-            wait_until_well(bed, nodes=3)
-            bed.wharfie(f"node drain {SPARE_HOST}")
-            bed.wharfie(f"node rm {SPARE_HOST}")
-        finally:
-            bed.spare_host("sh", "-c", "kill $(cat ~/pid)")
-        wait_until_well(bed)
+    with pings.none_lost(bed), third_node(bed):
+        for vm in bed.vms:
+            ping = f"docker exec $(docker ps -q --filter name=pings-ping) ping -c 1 -W 10 {pings.container(vm)}"
+            wait_until(partial(bed.spare_host, "sh", "-c", ping))
+        wait_until_well(bed, nodes=3)
 
 
 def check_traffic(bed: Bed) -> None:

@@ -1,13 +1,14 @@
 """Takes snapshots of databases under load, and recovers each with the database's own program."""
 
+import contextlib
 import shutil
 import struct
 import subprocess
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from hosts import deploy, pid, store, volume, writer
+from hosts import deploy, pid, store, writer
 from lab import Failure, Host, eventually, expect, run
 from writers import POSTGRES, SLOT_BYTES, SLOTS
 
@@ -15,7 +16,7 @@ AS_NOBODY = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
 # The last write, if none before it is missing and all transfers are whole.
 LAST_WRITE = "SELECT max(n) FROM writes HAVING max(n) = count(*) AND (SELECT sum(balance) FROM accounts) = 0"
 PGBENCH_TOTALS = (("abalance", "accounts"), ("tbalance", "tellers"), ("bbalance", "branches"), ("delta", "history"))
-# Copies without a freeze, of which one has to fail the check.
+# Most snapshots with the freeze switched off.
 CONTROLS = 30
 
 
@@ -85,49 +86,61 @@ WORKLOADS: dict[str, Callable[[Path, Path], int]] = {
 }
 
 
+@contextlib.contextmanager
+def freeze_switched_off(host: Host, process: int) -> Iterator[None]:
+    """Covers the freezer of a container with plain files, for the agent alone. They say that it is frozen."""
+    assert host.agent
+    cgroups = dict(line.split(":", 2)[1:] for line in Path(f"/proc/{process}/cgroup").read_text().splitlines())
+    if "freezer" in cgroups:
+        directory, names = f"/sys/fs/cgroup/freezer{cgroups['freezer']}", ["freezer.state"]
+    else:
+        directory, names = f"/sys/fs/cgroup{cgroups['']}", ["cgroup.freeze", "cgroup.events"]
+    for_agent = ["nsenter", "--target", str(host.agent.pid), "--mount"]
+    with contextlib.ExitStack() as mounts:
+        for name in names:
+            cover = host.disk / name
+            cover.write_text("frozen 1\n" if name == "cgroup.events" else "")
+            run([*for_agent, "mount", "--bind", str(cover), f"{directory}/{name}"])
+            mounts.callback(run, [*for_agent, "umount", f"{directory}/{name}"])
+        yield
+
+
 def check_workload(host: Host, name: str, count: int) -> None:
     deploy(host, name, writer(name), snapshots={"keep": 1})
-    file, scratch = Path(f"/proc/{pid(host, name)}/root/tmp/acknowledged"), host.lab.directory / "recovered"
+    process, snapshots = pid(host, name), store(host) / "snapshots"
+    file, scratch = Path(f"/proc/{process}/root/tmp/acknowledged"), host.lab.memory / "recovered"
 
     def acknowledged() -> int:
         content = file.read_bytes() if file.exists() else b""
         expect(content, f"{name} does not write:\n{host.run('docker', 'logs', f'{name}-db-1') if not content else ''}")
         return int(struct.unpack("q", content)[0])
 
-    def check(copy: Callable[[Path], None]) -> None:
+    def damage_of_snapshot() -> Failure | None:
         shutil.rmtree(scratch, ignore_errors=True)
         before = acknowledged()
-        copy(scratch)
-        scratch.chmod(0o755)
-        recovered = WORKLOADS[name](scratch / f"{name}_data", scratch / f"{name}_log")
-        expect(recovered >= before, f"write {before} was acknowledged, and the copy ends with {recovered}")
-
-    def snapshot(to: Path) -> None:
         taken = host.wharfie("volume", "snapshot", f"{name}_data").strip()
-        run(["cp", "-a", str(snapshots / taken / "data"), str(to)])
-
-    def without_freeze(to: Path) -> None:
-        to.mkdir()
-        for directory, path in live.items():
-            run(["cp", "-a", "--reflink=never", str(path), str(to / directory)], code=None)
-
-    first = eventually(acknowledged)
-    snapshots, live = (
-        store(host) / "snapshots",
-        {f"{name}_{key}": volume(host, f"{name}_{key}") for key in ("log", "data")},
-    )
-    for _ in range(count):
-        check(snapshot)
-    writes, failed = acknowledged() - first, 0
-    expect(writes > count, f"{name} has stopped writing")
-    for _ in range(CONTROLS if name == "mapped" else min(CONTROLS, count // 5)):
+        run(["cp", "-a", str(snapshots / taken / "data"), str(scratch)])
+        scratch.chmod(0o755)
         try:
-            check(without_freeze)
-        except Failure:
-            failed += 1
+            recovered = WORKLOADS[name](scratch / f"{name}_data", scratch / f"{name}_log")
+            expect(recovered >= before, f"write {before} was acknowledged, and the copy ends with {recovered}")
+        except Failure as damage:
+            return damage
+        return None
+
+    host.lab.memory.chmod(0o755)
+    first = eventually(acknowledged)
+    for _ in range(count):
+        if damage := damage_of_snapshot():
+            raise damage
+    writes, controls = acknowledged() - first, CONTROLS if name == "mapped" else min(CONTROLS, count // 5)
+    expect(writes > count, f"{name} has stopped writing")
+    with freeze_switched_off(host, process):
+        failed = sum(damage_of_snapshot() is not None for _ in range(controls))
     expect(failed or name != "mapped", "the check also passes without a freeze")
     print(
-        f"{name:<10} {count} snapshots during {writes} writes recovered; {failed} copies without a freeze did not",
+        f"{name:<10} {count} snapshots during {writes} writes recovered; without the freeze "
+        f"{failed} of {controls} did not",
         flush=True,
     )
     host.wharfie("down", "-v", "-t", "0")

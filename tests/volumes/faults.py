@@ -1,14 +1,17 @@
 """Faults of disks and agents. After each, the copy is right or the error is clear, and the service runs on."""
 
 import contextlib
+import json
 import os
+import shutil
 import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from hosts import deploy, pid, standby, store, volume, wait_for_problem
+from hosts import data_sets, deploy, pid, standby, store, volume, wait_for_problem
 from lab import Host, eventually, expect, run
 
 IDLE = ["/usr/bin/sleep", "infinity"]
@@ -114,8 +117,70 @@ def backup_of_odd_files(hosts: list[Host]) -> None:
     (volume(h1, "odd_data") / "random").unlink()
     h1.wharfie("volume", "restore", "--backup", "--yes", "data")
     # Before version 0.15, restic fills holes.
-    expect(describe(volume(h1, "odd_data"), holes=False) == files, "the restored files differ")
+    holes = "--sparse" in run(["restic", "restore", "--help"])
+    expect(describe(volume(h1, "odd_data"), holes) == files, "the restored files differ")
     h1.wharfie("down", "-v")
+
+
+def backup_with_a_link(hosts: list[Host]) -> None:
+    """A link in the place of a volume would give its containers another directory of the host."""
+    h1 = hosts[0]
+    files, process = start(h1, "link")
+    repository, content = h1.lab.directory / "repository-of-link", h1.lab.directory / "content"
+    (h1.lab.project / "password").write_text("secret")
+    h1.wharfie("secret", "create", "link/backup-password", "password")
+    h1.wharfie("secret", "recovery-key", "--replace")
+    deploy(h1, "link", IDLE, backup={"to": str(repository)})
+    h1.wharfie("volume", "backup", "data")
+    restic = ["env", "RESTIC_PASSWORD=secret", "restic", "--no-cache", "--repo", str(repository)]
+    made = json.loads(run([*restic, "snapshots", "--json"]))[0]
+    run([*restic, "restore", "latest", "--target", str(content)])
+    shutil.rmtree(content / "data/link_data")
+    (content / "data/link_data").symlink_to(h1.lab.project)
+    run(
+        [*restic, "backup", "--host", made["hostname"], "--tag", ",".join(made["tags"]), *os.listdir(content)],
+        cwd=content,
+    )
+    error = h1.wharfie("volume", "restore", "--backup", "--yes", "data", code=1)
+    expect("lacks link_data" in error, f"the error is {error}")
+    expect((describe(volume(h1, "link_data")), pid(h1, "link")) == (files, process), "the failure has left traces")
+    h1.wharfie("down", "-v")
+
+
+def move_from_full_disk(hosts: list[Host]) -> None:
+    """A move is the way out of a full disk, so it needs no space there."""
+    h1, h2, _ = hosts
+    files, _ = start(h1, "stuffed")
+    with small_disk([h1]):
+        run(["mount", "-o", "remount,nr_inodes=1", str(store(h1))])
+        h1.wharfie("volume", "move", "stuffed_data", "stuffed_log", h2.name)
+    expect(describe(volume(h2, "stuffed_data"), holes=False) == files, "the moved files differ")
+    h1.wharfie("down", "-v")
+
+
+def target_lost_in_last_pass(hosts: list[Host]) -> None:
+    """The target's agent is killed while a move stops the service, with and without standby copies."""
+    h1, h2, _ = hosts
+    script = (
+        "trap 'touch /data/stopping; until rm /data/stop; do sleep 0.1; done; exit' INT; while :; do sleep 0.1; done"
+    )
+    for settings in ({}, {"standby": 2}):
+        deploy(h1, "late", ["/usr/bin/sh", "-c", script], **settings)
+        eventually(lambda: expect(not any(found["problems"] for found in data_sets(h1)), "the copies are not well"))
+        data, process = volume(h1, "late_data"), pid(h1, "late")
+        with ThreadPoolExecutor() as pool:
+            move = pool.submit(h1.wharfie, "volume", "move", "late_data", "late_log", h2.name, code=None)
+            eventually(lambda data=data: expect((data / "stopping").exists(), "the service is not being stopped"))
+            h2.kill_agent()
+            (data / "stop").touch()
+            expect(f"node {h2.name}" in move.result(), f"the error is {move.result()}")
+        expect(pid(h1, "late") not in (0, process) and (data / "stopping").exists(), "the service does not run again")
+        h2.start_agent()
+        eventually(lambda: h1.wharfie("status", "--quiet"))
+        (data / "stop").touch()
+        h1.wharfie("volume", "move", "late_data", "late_log", h2.name)
+        expect((volume(h2, "late_data") / "stopping").exists(), "the last write was not moved")
+        h1.wharfie("down", "-v", "-t", "0")
 
 
 def killed_agent(hosts: list[Host]) -> None:
@@ -170,4 +235,13 @@ def read(file: Path) -> str:
         return ""
 
 
-FAULTS = [full_primary, full_standby, damaged_standby, backup_of_odd_files, killed_agent]
+FAULTS = [
+    full_primary,
+    full_standby,
+    damaged_standby,
+    backup_of_odd_files,
+    backup_with_a_link,
+    move_from_full_disk,
+    target_lost_in_last_pass,
+    killed_agent,
+]

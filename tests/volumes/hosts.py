@@ -71,8 +71,13 @@ def store(host: Host) -> Path:
     return Path(host.run("docker", "info", "--format", "{{.DockerRootDir}}").strip(), "wharfie-data")
 
 
-def data_set(host: Host) -> dict[str, Any]:
+def data_sets(host: Host) -> list[dict[str, Any]]:
     sets: list[dict[str, Any]] = json.loads(host.ask_agent("/v1/data-sets"))
+    return sets
+
+
+def data_set(host: Host) -> dict[str, Any]:
+    sets = data_sets(host)
     expect(len(sets) == 1, f"the data sets are {sets}")
     return sets[0]
 

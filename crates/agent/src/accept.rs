@@ -178,14 +178,17 @@ pub(crate) async fn serve_local(
 
 /// Answers all requests with an error while the agent waits for the state that it has lost.
 pub(crate) async fn refuse_while_refilling(listener: &UnixListener) -> Infallible {
-    let refuse = async |_| {
+    // rustc 1.95 crashes in incremental builds if this is an async closure.
+    async fn refuse(
+        _: axum::http::Request<hyper::body::Incoming>,
+    ) -> Result<axum::response::Response, Infallible> {
         let failure = AgentError::failed(
             "this node's state was damaged, and it waits for another node to send it; containers keep running",
         )
         .help("start the agent of another node. If none is left, restart this agent with its state directory moved away, and run `wharfie restore FILE --key KEY` with a backup");
         let status = StatusCode::SERVICE_UNAVAILABLE;
-        Ok::<_, Infallible>(error_response(status, failure))
-    };
+        Ok(error_response(status, failure))
+    }
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {

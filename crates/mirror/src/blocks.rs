@@ -11,12 +11,12 @@ use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
 
-/// A page of MariaDB, or two of PostgreSQL. The index takes 0.15 % of the size of the files.
-pub(crate) const BLOCK_BYTES: usize = 16 << 10;
+/// A page of PostgreSQL, or half of one of MariaDB. The index takes 0.25 % of the size of the files.
+pub(crate) const BLOCK_BYTES: usize = 8 << 10;
 /// Blocks that are read at once. They fit into the processor's cache.
-pub(crate) const RUN_BLOCKS: u64 = 16;
+pub(crate) const RUN_BLOCKS: u64 = 32;
 /// Least number of blocks for which a thread is started.
-const BLOCKS_PER_THREAD: u64 = 256;
+const BLOCKS_PER_THREAD: u64 = 512;
 pub(crate) static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
 
 static THREADS: LazyLock<u64> =

@@ -31,6 +31,10 @@ pub(crate) enum Change<'a> {
     Put(Cow<'a, Entry>),
     /// Ends a stream, with the digest of the tree that results from it.
     End { digest: u128 },
+    /// Removes a file at the end of the stream. Until then it can be reused.
+    Retire { path: &'a [u8] },
+    /// Like [`Self::Open`], for a file that starts with the content of a retired one.
+    Reuse { path: &'a [u8], from: &'a [u8] },
 }
 
 fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Error> {
@@ -40,6 +44,11 @@ fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Erro
 /// Receives changes.
 pub(crate) trait Sink {
     fn apply(&mut self, change: &Change<'_>) -> io::Result<()>;
+
+    /// Whether it takes [`Change::Retire`], which needs hard links.
+    fn can_reuse_files(&self) -> bool {
+        false
+    }
 
     /// Opens a file that shares its blocks with the original, in place of [`Change::Open`]. Returns its size, or `None`
     /// if the file system cannot do that.

@@ -2,22 +2,51 @@
 
 use std::borrow::Cow;
 use std::io;
+use std::ops::Range;
 
 use crate::blocks::{Block, Content, Patched, differing_runs, hash_run};
 use crate::change::{Change, Sink, write_run};
 use crate::index::{Entry, Kind, Reader, Record};
 
+/// Least size of a file whose new name is looked for.
+const RENAMED_BLOCKS: usize = 32;
+/// Most files that wait for a new name. Their space is not free until the end.
+const MAX_RETIRED: usize = 256;
+
 /// Compares entries, which come in the order of an index.
 pub(crate) struct Comparison<'s> {
-    pub(crate) base: Reader,
+    base: Reader,
     pub(crate) sink: &'s mut dyn Sink,
+    /// Paths and blocks of large files that are gone. They may turn up under a later name: PostgreSQL renames the old
+    /// files of its log at each checkpoint.
+    retired: Vec<(Vec<u8>, Vec<Block>)>,
 }
 
-impl Comparison<'_> {
+impl<'s> Comparison<'s> {
+    pub(crate) fn new(base: Reader, sink: &'s mut dyn Sink) -> Self {
+        let retired = Vec::new();
+        Self {
+            base,
+            sink,
+            retired,
+        }
+    }
+
     /// Removes the earlier entries before a path, and returns the one with this path. `None` removes all that are left.
     pub(crate) fn advance(&mut self, path: Option<&[u8]>) -> io::Result<Option<Record>> {
-        while let Some(gone) = self.base.pop_before(path)? {
-            self.remove(&gone)?;
+        while let Some(mut gone) = self.base.pop_before(path)? {
+            let has_room = self.sink.can_reuse_files() && self.retired.len() < MAX_RETIRED;
+            match gone
+                .blocks
+                .take_if(|blocks| has_room && blocks.len() >= RENAMED_BLOCKS)
+            {
+                Some(blocks) => {
+                    let path = gone.entry.path;
+                    self.sink.apply(&Change::Retire { path: &path })?;
+                    self.retired.push((path, blocks));
+                }
+                None => self.remove(&gone)?,
+            }
         }
         self.base.pop_if(|next| Some(next) == path)
     }
@@ -59,13 +88,20 @@ impl Comparison<'_> {
         self.sink.apply(&Change::Put(Cow::Borrowed(new)))
     }
 
-    /// Writes a whole file, and returns its blocks.
+    /// Writes a file that has no earlier version under its name, and returns its blocks.
     pub(crate) fn put_new_file(
         &mut self,
         new: &Entry,
         content: Content<'_>,
     ) -> io::Result<Vec<Block>> {
-        let (path, old_size) = (&new.path, None);
+        let path = &new.path;
+        if let Some((from, old_blocks)) = self.take_retired(content)? {
+            self.sink.apply(&Change::Reuse { path, from: &from })?;
+            let expected = content.hash()?;
+            let runs = differing_runs(&old_blocks, &expected, content.size);
+            return self.write_runs(runs, (new, expected), content);
+        }
+        let old_size = None;
         self.sink.apply(&Change::Open { path, old_size })?;
         let mut blocks = Vec::new();
         content.read_runs(0..Block::count(content.size), |first, bytes| {
@@ -74,6 +110,20 @@ impl Comparison<'_> {
         })?;
         self.put(new)?;
         Ok(blocks)
+    }
+
+    /// Takes the retired file that has the same last block as a new one.
+    fn take_retired(&mut self, content: Content<'_>) -> io::Result<Option<(Vec<u8>, Vec<Block>)>> {
+        let count = Block::count(content.size);
+        if self.retired.is_empty() || count < RENAMED_BLOCKS as u64 {
+            return Ok(None);
+        }
+        let last = content.hash_range(count - 1..count)?;
+        let found = self
+            .retired
+            .iter()
+            .position(|(_, blocks)| blocks.last() == last.last());
+        Ok(found.map(|index| self.retired.swap_remove(index)))
     }
 
     /// Writes the blocks in which a file differs from the earlier one. Returns its blocks as they were written, which
@@ -94,6 +144,15 @@ impl Comparison<'_> {
         };
         let path = &new.path;
         self.sink.apply(&Change::Open { path, old_size })?;
+        self.write_runs(runs, (new, expected), content)
+    }
+
+    fn write_runs(
+        &mut self,
+        runs: Vec<Range<u64>>,
+        (new, expected): (&Entry, Vec<Block>),
+        content: Content<'_>,
+    ) -> io::Result<Vec<Block>> {
         let (mut blocks, mut bytes) = (Patched::new(expected), Vec::new());
         for run in runs {
             content.read(&run, &mut bytes)?;

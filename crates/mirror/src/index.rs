@@ -12,7 +12,7 @@ use twox_hash::XxHash3_128;
 use crate::blocks::Block;
 
 /// Begins an index. A mirror whose index begins otherwise is read again.
-const MAGIC: &[u8; 16] = b"wharfie index 1\n";
+const MAGIC: &[u8; 16] = b"wharfie index 2\n";
 const HEADER_BYTES: usize = MAGIC.len() + 16 + 8 + 1;
 
 /// The type of an entry.

@@ -19,6 +19,7 @@ mod transfer;
 mod verify;
 mod walk;
 mod wire;
+mod write_behind;
 mod writer;
 
 pub use files::{remove, replace_file, sync_file_system};

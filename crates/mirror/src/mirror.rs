@@ -10,12 +10,13 @@ use rustix::fs::OFlags;
 
 use crate::attributes::At;
 use crate::blocks::Content;
-use crate::change::Change;
+use crate::change::{Change, Sink};
 use crate::files::{about, ignore_missing, remove, sync_file, sync_file_system};
 use crate::index::{Entry, Kind, Output, Reader, invalid};
 use crate::scan::{Scan, Source};
 use crate::walk::{open_file, open_parent};
 use crate::wire;
+use crate::write_behind::Cache;
 use crate::writer::Writer;
 
 pub(crate) const INDEX: &str = "index";
@@ -170,6 +171,10 @@ impl Mirror {
             let before = base.totals;
             let writer = Writer::open(&self.data)?.with_budget(&self.directory);
             let mut writer = writer.with_clones(self.file("clone"));
+            // Later updates may run while containers are frozen, and often write the same blocks again.
+            if base.peek().is_none() {
+                writer = writer.with_write_behind(Cache::Keep);
+            }
             let after = scan.run(
                 base,
                 &mut writer,
@@ -257,7 +262,7 @@ impl Mirror {
     pub(crate) fn apply_journal(&self) -> io::Result<()> {
         if self.file(NEXT_INDEX).exists() {
             let mut journal = BufReader::new(File::open(self.file(JOURNAL))?);
-            let mut writer = Writer::open(&self.data)?;
+            let mut writer = Writer::open(&self.data)?.with_write_behind(Cache::Drop);
             let applied = wire::decode(&mut journal, &mut writer, &mut |_| Ok(()));
             if let Err(e) = applied.and_then(|_| writer.finish()) {
                 // With more space it will work. Otherwise the copy or the journal is damaged.
@@ -301,7 +306,9 @@ pub fn copy_over(from: &Path, to: &Path, scratch: &Path) -> io::Result<()> {
         )?;
     }
     let mut writer = Writer::open(parent)?;
-    scan(from).run(Reader::open(&index)?, &mut writer, None)?;
+    // Without reuse of files: the destination may have no hard links, or several file systems.
+    let mut plain = |change: &Change<'_>| writer.apply(change);
+    scan(from).run(Reader::open(&index)?, &mut plain, None)?;
     writer.finish()?;
     remove(&index)?;
     sync_file_system(if to.is_dir() { to } else { parent })

@@ -110,6 +110,19 @@ impl Scan {
         Ok(())
     }
 
+    /// The space that the trees take on their disks.
+    ///
+    /// # Errors
+    /// A tree cannot be read.
+    pub fn allocated_bytes(&self) -> io::Result<u64> {
+        let mut bytes = 0;
+        self.walk(|found, _| {
+            bytes += found.stat.st_blocks.cast_unsigned() * 512;
+            Ok(())
+        })?;
+        Ok(bytes)
+    }
+
     fn has_stamp(&self, old: &Record, stat: &Stat) -> bool {
         self.stamps.is_some() && old.stamp == Some(stamp(stat))
     }
@@ -140,7 +153,7 @@ impl Scan {
         sink: &mut dyn Sink,
         mut output: Option<Output>,
     ) -> io::Result<Totals> {
-        let mut comparison = Comparison { base, sink };
+        let mut comparison = Comparison::new(base, sink);
         self.walk(|found, links| {
             let old = comparison.advance(Some(found.path))?;
             let record = match (links.repeated(found), old) {

@@ -4,11 +4,12 @@
 //! the receiver's if that has another digest. Then it sends the changes. The receiver hashes what arrives, builds its next
 //! index from that, and accepts the result only if it has the sender's digest.
 
+use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
-use crate::blocks::{Patched, hash_run};
+use crate::blocks::{Block, Patched, hash_run};
 use crate::change::{Change, Sink};
 use crate::compare::Comparison;
 use crate::files::{about, remove, replace_file, sync_file};
@@ -17,6 +18,7 @@ use crate::mirror::{INDEX, JOURNAL, LABEL, Mirror, NEXT_INDEX, NEXT_LABEL};
 use crate::scan::Scan;
 use crate::space::{self, Budget};
 use crate::wire::{Encoder, decode};
+use crate::write_behind::Cache;
 use crate::writer::Writer;
 
 /// A stream between a sender and a receiver.
@@ -77,8 +79,7 @@ impl Mirror {
             return encoder.apply(&Change::End { digest });
         }
         let root = File::open(&self.data)?.into();
-        let sink = &mut encoder;
-        let mut comparison = Comparison { base, sink };
+        let mut comparison = Comparison::new(base, &mut encoder);
         while let Some(Record { entry, blocks, .. }) = index.pop()? {
             let old = comparison.advance(Some(&entry.path))?;
             if !matches!(entry.kind, Kind::File { .. }) {
@@ -126,14 +127,11 @@ impl Mirror {
     /// # Errors
     /// The stream fails or is damaged, or the disk is too full. The mirror has to be opened again then.
     pub fn receive(&self, link: &mut dyn Link, label: Option<&[u8]>) -> io::Result<()> {
-        let base = self.index()?;
-        link.write_all(&base.totals.digest.to_le_bytes())?;
-        link.flush()?;
-        if read_array(link)? != [0] {
-            self.send_index(link)?;
-        }
+        let base = self.offer_base(link)?;
         let Some(label) = label else {
-            return self.receive_in_place(link, base, Writer::open(&self.data)?);
+            return self
+                .receive_in_place(link, base, Writer::open(&self.data)?)
+                .and_then(|()| self.sync());
         };
         if self.file(LABEL).exists() {
             let draft = self.file("journal.draft");
@@ -145,7 +143,35 @@ impl Mirror {
             base,
             Writer::open(&self.data)?.with_budget(&self.data),
         )?;
+        self.sync()?;
         replace_file(&self.file(LABEL), label)
+    }
+
+    /// Receives most of a first copy. It does not count before [`Self::receive`] completes it.
+    ///
+    /// # Errors
+    /// As for that, or there is a complete copy already.
+    pub fn receive_seed(&self, link: &mut dyn Link) -> io::Result<()> {
+        if self.file(LABEL).exists() {
+            return Err(ErrorKind::AlreadyExists.into());
+        }
+        let base = self.offer_base(link)?;
+        self.receive_in_place(
+            link,
+            base,
+            Writer::open(&self.data)?.with_budget(&self.data),
+        )
+    }
+
+    /// The receiver's part of [`agree_on_base`].
+    fn offer_base(&self, link: &mut dyn Link) -> io::Result<Reader> {
+        let base = self.index()?;
+        link.write_all(&base.totals.digest.to_le_bytes())?;
+        link.flush()?;
+        if read_array(link)? != [0] {
+            self.send_index(link)?;
+        }
+        Ok(base)
     }
 
     fn send_index(&self, link: &mut dyn Link) -> io::Result<()> {
@@ -163,17 +189,17 @@ impl Mirror {
         &self,
         link: &mut dyn Link,
         base: Reader,
-        mut writer: Writer,
+        writer: Writer,
     ) -> io::Result<()> {
+        let mut writer = writer.with_write_behind(Cache::Drop);
         self.change(|| {
             let mut builder = IndexBuilder::new(base, &self.file(NEXT_INDEX))?;
             let mut both =
                 |change: &Change<'_>| builder.apply(change).and_then(|()| writer.apply(change));
             let digest = decode(link, &mut both, &mut |_| Ok(()))?;
             writer.finish()?;
-            builder.finish_as(digest)
-        })?;
-        self.sync()
+            builder.finish_as(digest).map(drop)
+        })
     }
 
     fn receive_journal(
@@ -212,6 +238,8 @@ pub(crate) struct IndexBuilder {
     base: Reader,
     output: Output,
     blocks: Patched,
+    /// The blocks of the files that can be reused, by their paths.
+    retired: HashMap<Vec<u8>, Vec<Block>>,
 }
 
 impl IndexBuilder {
@@ -220,6 +248,7 @@ impl IndexBuilder {
             base,
             output: Output::create(path)?,
             blocks: Patched::new(Vec::new()),
+            retired: HashMap::new(),
         })
     }
 
@@ -255,6 +284,17 @@ impl Sink for IndexBuilder {
             Change::Open { path, old_size } => {
                 let old = self.advance(Some(path))?.filter(|_| old_size.is_some());
                 self.blocks = Patched::new(old.and_then(|old| old.blocks).unwrap_or_default());
+            }
+            Change::Retire { path } => {
+                let blocks = self.advance(Some(path))?.and_then(|old| old.blocks);
+                self.retired
+                    .extend(blocks.map(|blocks| (path.to_vec(), blocks)));
+            }
+            Change::Reuse { path, from } => {
+                self.advance(Some(path))?;
+                let blocks = self.retired.remove(*from);
+                self.blocks =
+                    Patched::new(blocks.ok_or_else(|| invalid("the file to reuse is not known"))?);
             }
             Change::Write { first, bytes } => {
                 hash_run(*first, bytes).for_each(|(number, block)| self.blocks.set(number, block));

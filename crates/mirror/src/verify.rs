@@ -14,7 +14,7 @@ use crate::mirror::Mirror;
 use crate::walk::open_parent;
 
 /// Blocks that are compared between two looks at the clock.
-const SLICE_BLOCKS: u64 = 4096;
+const SLICE_BLOCKS: u64 = 8192;
 
 /// Where a verification goes on. The copy may change meanwhile.
 #[derive(Debug, Clone, Default)]

@@ -24,6 +24,10 @@ impl<'a> Encoder<'a> {
 }
 
 impl Sink for Encoder<'_> {
+    fn can_reuse_files(&self) -> bool {
+        true
+    }
+
     fn apply(&mut self, change: &Change<'_>) -> io::Result<()> {
         postcard::to_io(change, &mut self.changes).map_err(invalid)?;
         let is_last = matches!(change, Change::End { .. });

@@ -19,6 +19,7 @@ use crate::files::{about, remove};
 use crate::index::{Entry, Kind, invalid};
 use crate::space::Budget;
 use crate::walk::{checked_names, file_type, open_directory, open_file, open_parent};
+use crate::write_behind::{Cache, WriteBehind};
 
 /// Estimated size of an entry on the disk, besides its content.
 const ENTRY_BYTES: usize = 4 << 10;
@@ -39,6 +40,9 @@ pub(crate) struct Writer {
     clone_draft: Option<PathBuf>,
     /// Devices whose files cannot be cloned.
     without_clones: Vec<u64>,
+    /// Files to remove at the end.
+    retired: Vec<Vec<u8>>,
+    behind: Option<WriteBehind>,
 }
 
 impl Writer {
@@ -50,6 +54,8 @@ impl Writer {
             budget: None,
             clone_draft: None,
             without_clones: Vec::new(),
+            retired: Vec::new(),
+            behind: None,
         })
     }
 
@@ -64,7 +70,15 @@ impl Writer {
         self
     }
 
+    pub(crate) fn with_write_behind(mut self, cache: Cache) -> Self {
+        self.behind = Some(WriteBehind::new(cache));
+        self
+    }
+
     pub(crate) fn finish(mut self) -> io::Result<()> {
+        for path in std::mem::take(&mut self.retired) {
+            self.apply(&Change::Remove { path: &path })?;
+        }
         self.leave(0)
     }
 
@@ -134,7 +148,22 @@ impl Writer {
                 .0
         };
         self.file = Some((path.to_vec(), file));
+        self.behind.iter_mut().for_each(WriteBehind::begin_file);
         Ok(())
+    }
+
+    /// Opens a retired file under a new name.
+    fn reuse_file(&mut self, path: &[u8], from: &[u8]) -> io::Result<()> {
+        let name = self.enter(path)?;
+        let (at, (directory, from)) = (self.at(name), open_parent(&self.root, from)?);
+        match create(at, || {
+            linkat(&directory, from, at.directory, name, AtFlags::empty())
+        }) {
+            // These changes were applied before, and the old name is gone.
+            Err(e) if e.kind() == io::ErrorKind::NotFound => {}
+            linked => linked?,
+        }
+        self.open_file(path, false)
     }
 
     fn write(&self, write: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
@@ -147,6 +176,7 @@ impl Writer {
 
     fn put(&mut self, entry: &Entry) -> io::Result<()> {
         let file = self.file.take().filter(|(path, _)| *path == entry.path);
+
         let name = self.enter(&entry.path)?;
         let at = self.at(name);
         let existing = || statat(at.directory, name, AtFlags::SYMLINK_NOFOLLOW);
@@ -215,9 +245,19 @@ impl Sink for Writer {
             Change::Open { path, old_size } => self
                 .open_file(path, old_size.is_none())
                 .map_err(about(path)),
+            Change::Retire { path } => {
+                self.retired.push(path.to_vec());
+                Ok(())
+            }
+            Change::Reuse { path, from } => self.reuse_file(path, from).map_err(about(path)),
             Change::Write { first, bytes } => {
                 self.spend(bytes.len())?;
-                self.write(|file| file.write_all_at(bytes, Block::offset(*first)))
+                let offset = Block::offset(*first);
+                self.write(|file| file.write_all_at(bytes, offset))?;
+                if let (Some(behind), Some((_, file))) = (&mut self.behind, &self.file) {
+                    behind.note(file, offset, bytes.len() as u64);
+                }
+                Ok(())
             }
             Change::Clear { number } => self.write(|file| clear(file, *number)),
             Change::Put(entry) => {
@@ -226,6 +266,10 @@ impl Sink for Writer {
             }
             Change::End { .. } => Ok(()),
         }
+    }
+
+    fn can_reuse_files(&self) -> bool {
+        true
     }
 
     fn open_clone(&mut self, path: &[u8], original: &File) -> io::Result<Option<u64>> {

@@ -18,7 +18,7 @@ use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
 use tempfile::TempDir;
 use wharfie_mirror::{Cursor, Mirror, Scan, Source, Stamps, copy_over, send_live};
 
-const BLOCK: u64 = 16 << 10;
+const BLOCK: u64 = 8 << 10;
 
 /// An original, its local mirror, and a standby. They are in memory, so that `syncfs` does not wait for other tests.
 struct Hosts(TempDir);
@@ -224,6 +224,9 @@ fn change(root: &Path, (action, one, other, number): (u8, usize, usize, u64)) ->
             one,
             PermissionsExt::from_mode(0o700 | number as u32 & 0o7077),
         ),
+        // Large enough to be reused after a rename.
+        13 => write_at(&one, 0, &noise(number % 2, 33 * BLOCK)),
+        14 if one.is_file() => fs::rename(one, other),
         _ => Ok(lsetxattr(
             one,
             "user.note",
@@ -238,7 +241,7 @@ proptest! {
 
     #[test]
     fn copies_follow_any_changes(
-        rounds in prop::collection::vec(prop::collection::vec((0..13_u8, 0..NAMES.len(), 0..NAMES.len(), 0..1_000_000_u64), 1..14), 1..7),
+        rounds in prop::collection::vec(prop::collection::vec((0..15_u8, 0..NAMES.len(), 0..NAMES.len(), 0..1_000_000_u64), 1..14), 1..7),
     ) {
         let hosts = Hosts::new();
         for (number, changes) in rounds.into_iter().enumerate() {
@@ -253,7 +256,7 @@ proptest! {
     }
 
     #[test]
-    fn random_bytes_do_not_crash_a_receiver(bytes in prop::collection::vec(0..6_u8, 0..200)) {
+    fn random_bytes_do_not_crash_a_receiver(bytes in prop::collection::vec(0..8_u8, 0..200)) {
         let compressed = lz4_flex::block::compress(&bytes);
         let lengths = [compressed.len(), bytes.len()].map(|length| (length as u32).to_le_bytes());
         let hosts = Hosts::new();
@@ -280,6 +283,44 @@ fn only_changed_blocks_travel() {
     fs::remove_file(hosts.path("known")).unwrap();
     write_at(&file, 0, b"changed").unwrap();
     assert_eq!(hosts.replicate("third") / BLOCK as usize, 1);
+}
+
+#[test]
+fn a_renamed_file_does_not_travel_again() {
+    let hosts = Hosts::new();
+    let log = |number: u64| hosts.path(&format!("live/log{number}"));
+    for number in [1, 2] {
+        fs::write(log(number), noise(number, 100 * BLOCK)).unwrap();
+    }
+    hosts.replicate("first");
+    fs::rename(log(1), log(4)).unwrap();
+    fs::rename(log(2), log(3)).unwrap();
+    write_at(&log(3), 0, b"changed").unwrap();
+    assert_eq!(hosts.replicate("second") / BLOCK as usize, 1);
+}
+
+#[test]
+fn a_journal_can_be_applied_twice() {
+    let hosts = Hosts::new();
+    fs::write(hosts.path("live/log1"), noise(1, 100 * BLOCK)).unwrap();
+    hosts.replicate("first");
+    fs::rename(hosts.path("live/log1"), hosts.path("live/log2")).unwrap();
+    write_at(&hosts.path("live/log2"), 0, b"changed").unwrap();
+    // This name outlasts the journal's own.
+    fs::write(hosts.path("standby/journal.draft"), "").unwrap();
+    fs::hard_link(hosts.path("standby/journal.draft"), hosts.path("journal")).unwrap();
+    hosts.replicate("second");
+
+    // As after a crash before the last renames.
+    fs::rename(hosts.path("journal"), hosts.path("standby/journal")).unwrap();
+    fs::rename(
+        hosts.path("standby/index"),
+        hosts.path("standby/index.next"),
+    )
+    .unwrap();
+    let standby = hosts.open("standby");
+    assert!(standby.verify(&mut Cursor::default(), None).unwrap());
+    assert_eq!(hosts.copy("standby"), describe(&hosts.path("live")));
 }
 
 #[test]
@@ -322,16 +363,16 @@ fn a_link_that_replaces_a_directory_is_not_followed() {
 #[test]
 fn a_failed_transfer_leaves_the_previous_copy_whole() {
     let hosts = Hosts::new();
-    fs::write(hosts.path("live/table"), noise(1, 50 * BLOCK)).unwrap();
+    fs::write(hosts.path("live/table"), noise(1, 100 * BLOCK)).unwrap();
     hosts.update();
     hosts.send_with("first", Fault::EndAt(600_000)).unwrap_err();
     assert_eq!(hosts.label(), None);
     assert!(
-        hosts.replicate("first") < 20 * BLOCK as usize,
+        hosts.replicate("first") < 40 * BLOCK as usize,
         "it starts over"
     );
     let first = hosts.copy("standby");
-    fs::write(hosts.path("live/table"), noise(2, 50 * BLOCK)).unwrap();
+    fs::write(hosts.path("live/table"), noise(2, 100 * BLOCK)).unwrap();
     hosts.update();
     for at in [1, 1000, 300_000, 810_000] {
         for fault in [Fault::EndAt(at), Fault::FlipAt(at)] {
@@ -452,6 +493,33 @@ fn stamps_are_trusted_only_if_they_are_old_and_the_file_is_not_mapped() {
     );
     mirror.update(&scan).unwrap();
     assert!(!mirror.is_up_to_date(&scan).unwrap());
+}
+
+#[test]
+fn a_seed_shortens_the_first_copy_and_replaces_no_complete_one() {
+    let hosts = Hosts::new();
+    let seed = || {
+        let (mut stream, mut other) = UnixStream::pair().unwrap();
+        let standby = hosts.open("standby");
+        std::thread::scope(|scope| {
+            let receiver = scope.spawn(move || standby.receive_seed(&mut other));
+            let sent = send_live(&hosts.scan(), &mut stream, &hosts.path("known"));
+            receiver.join().unwrap().and(sent)
+        })
+    };
+    fs::write(hosts.path("live/table"), noise(1, 50 * BLOCK)).unwrap();
+    seed().unwrap();
+    assert_eq!(hosts.label(), None);
+    write_at(&hosts.path("live/table"), 0, b"changed").unwrap();
+    assert_eq!(hosts.replicate("first") / BLOCK as usize, 1);
+
+    let first = hosts.copy("standby");
+    fs::remove_file(hosts.path("live/table")).unwrap();
+    assert_eq!(seed().unwrap_err().kind(), ErrorKind::AlreadyExists);
+    assert_eq!(
+        (hosts.copy("standby"), hosts.label()),
+        (first, Some("first".into()))
+    );
 }
 
 #[test]

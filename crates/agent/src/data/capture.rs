@@ -162,18 +162,14 @@ fn warm_up(
 }
 
 impl DataManager {
-    /// Makes a mirror show a set at one instant. If it shows an earlier instant and nothing has changed since, no container
-    /// is frozen.
-    pub(super) async fn capture(
+    /// The trees of a set, and those of its members that are volumes.
+    pub(super) async fn sources_of(
         &self,
         set: &DataSet,
-        mirror: &Arc<Mirror>,
-        is_consistent: bool,
-        priority: Priority,
-    ) -> Result<Captured, AgentError> {
-        let (engine, store) = (self.context.engine()?, self.store().await?);
+    ) -> Result<(Vec<Source>, Vec<LocalVolume>), AgentError> {
+        let store = self.store().await?;
         self.check_is_whole(set)?;
-        let Located { paths, volumes } = locate(&engine, &set.members).await?;
+        let Located { paths, volumes } = locate(&self.context.engine()?, &set.members).await?;
         if let Some(path) = paths.iter().find(|path| store.0.starts_with(path)) {
             return Err(AgentError::failed(format!(
                 "{} cannot be copied, since it contains the copies",
@@ -184,13 +180,29 @@ impl DataManager {
             name: copy_name(member).into(),
             path,
         };
-        let sources: Vec<Source> = set.members.iter().zip(paths).map(source).collect();
+        Ok((set.members.iter().zip(paths).map(source).collect(), volumes))
+    }
+
+    /// Makes a mirror show a set at one instant. If it shows an earlier instant and nothing has changed since, no container
+    /// is frozen.
+    pub(super) async fn capture(
+        &self,
+        set: &DataSet,
+        mirror: &Arc<Mirror>,
+        is_consistent: bool,
+        priority: Priority,
+    ) -> Result<Captured, AgentError> {
+        let (engine, store) = (self.context.engine()?, self.store().await?);
+        let (sources, volumes) = self.sources_of(set).await?;
         let budget = Duration::from_millis(set.protection.freeze().unsigned_abs());
-        let failed = |e: io::Error| AgentError::failed(format!("cannot copy {}: {e}", set.name()));
+        let failed = |e| cannot_copy(set, &e);
         let (began, writers) = (now(), Writers::find(&engine, &set.members).await?);
+        // At the end of a move the tasks are stopped, and one pass is enough.
+        let is_last_pass =
+            is_consistent && priority == Priority::Normal && writers.processes.is_empty();
         let (warm_mirror, warm_sources) = (Arc::clone(mirror), sources.clone());
         let warm = move || warm_up(&warm_mirror, &writers, &warm_sources, is_consistent, budget);
-        if !on_thread(priority, warm).await.map_err(failed)? {
+        if !is_last_pass && !on_thread(priority, warm).await.map_err(failed)? {
             return Ok(Captured {
                 taken: began,
                 frozen: Duration::ZERO,
@@ -223,6 +235,7 @@ impl DataManager {
             debug!(
                 data = set.name(),
                 frozen_ms = frozen.as_millis(),
+                took_ms = now() - began,
                 "captured"
             );
             return Ok(Captured {
@@ -325,6 +338,10 @@ impl DataManager {
         }
         Ok(())
     }
+}
+
+pub(super) fn cannot_copy(set: &DataSet, e: &io::Error) -> AgentError {
+    AgentError::failed(format!("cannot copy {}: {e}", set.name()))
 }
 
 fn over_budget(set: &DataSet, store: &std::path::Path) -> AgentError {

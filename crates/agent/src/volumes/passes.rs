@@ -16,7 +16,7 @@ use crate::data::{WorkDirectory, Writers};
 use crate::error::AgentError;
 
 /// Most passes while the tasks run.
-const MAX_PASSES: usize = 5;
+const MAX_PASSES: usize = 8;
 /// A pass that takes no longer leaves little for the last one.
 const SHORT_PASS: Duration = Duration::from_millis(500);
 
@@ -25,7 +25,7 @@ pub(super) fn numbers() -> impl Iterator<Item = usize> {
     let (mut began, mut previous) = (Instant::now(), Duration::MAX);
     (0..MAX_PASSES).take_while(move |number| {
         let took = std::mem::replace(&mut began, Instant::now()).elapsed();
-        *number == 0 || took > SHORT_PASS && took < std::mem::replace(&mut previous, took) / 5 * 4
+        *number == 0 || took > SHORT_PASS && took < std::mem::replace(&mut previous, took) / 10 * 9
     })
 }
 
@@ -90,8 +90,8 @@ impl VolumeMove<'_> {
                     Ok(Ok(answer)) => Ok(answer),
                     _ => {
                         return Err(AgentError::failed(format!(
-                            "volume {} cannot be sent: {e}",
-                            volume.name
+                            "volume {} cannot be sent to node {}: {e}",
+                            volume.name, self.to.name
                         )));
                     }
                 }

@@ -355,9 +355,9 @@ impl VolumeMove<'_> {
                 match tokio::time::timeout(PROGRESS_INTERVAL, receive_message(&mut from)).await {
                     Ok(Ok(answer)) => return Err(self.unexpected_answer(Ok(answer))),
                     _ => {
-                        let name = &volume.name;
+                        let (name, to) = (&volume.name, &self.to.name);
                         return Err(AgentError::failed(format!(
-                            "volume {name} cannot be sent: {e}"
+                            "volume {name} cannot be sent to node {to}: {e}"
                         )));
                     }
                 }

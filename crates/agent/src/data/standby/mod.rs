@@ -3,6 +3,7 @@
 //! Two loops run for each. [`lease`] has the votes, and never waits for a disk full of data. The loop here has the copies:
 //! it sends them as the primary, and changes this node's role when the term says so.
 
+mod deliver;
 mod failover;
 mod fences;
 mod lease;
@@ -31,8 +32,8 @@ use super::store::Store;
 use super::{DataManager, stored};
 use crate::error::AgentError;
 
+pub(crate) use deliver::Delivery;
 pub(super) use receive::offer;
-pub(crate) use send::Delivery;
 
 /// Prefixes of local keys, which end with a lineage.
 const ROLE_PREFIX: &str = "data-role/";

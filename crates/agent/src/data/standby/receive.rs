@@ -47,6 +47,11 @@ pub(super) enum Message {
         is_move: bool,
         prepares: bool,
     },
+    /// Primary: here are the files as they are now, for a standby without a copy. It answers in the same way.
+    Seed {
+        term: Term,
+        bytes: u64,
+    },
     /// Primary: remove your copy.
     Release {
         term: Term,
@@ -85,12 +90,16 @@ impl DataManager {
                 label.taken = now() - age;
                 let priority = Priority::of_copy(is_move);
                 let received = self
-                    .receive(&term, &label, bytes, priority, &mut stream)
+                    .receive(&term, Some(&label), bytes, priority, &mut stream)
                     .await;
                 match received {
                     Ok(()) if prepares => self.prepare_for_move(&term).await,
                     received => received,
                 }
+            }
+            Ok(Message::Seed { term, bytes }) => {
+                self.receive(&term, None, bytes, Priority::Background, &mut stream)
+                    .await
             }
             Ok(Message::Release { term }) => self.release(&term).await,
             _ => return debug!("unexpected first message from a primary"),
@@ -137,10 +146,11 @@ impl DataManager {
         check().map(|()| copies)
     }
 
+    /// Receives a copy, or a seed if there is no label.
     async fn receive(
         &self,
         term: &Term,
-        label: &Label,
+        label: Option<&Label>,
         bytes: u64,
         priority: Priority,
         stream: &mut BoxedStream,
@@ -188,9 +198,15 @@ impl DataManager {
             interrupt: Some(replica.interrupt.subscribe()),
             ..Transfer::new(priority)
         };
-        let label = serde_json::to_vec(label).map_err(io::Error::from)?;
+        let label = label
+            .map(serde_json::to_vec)
+            .transpose()
+            .map_err(io::Error::from)?;
         let received = transfer
-            .run(stream, move |link| mirror.receive(link, Some(&label)))
+            .run(stream, move |link| match label {
+                Some(label) => mirror.receive(link, Some(&label)),
+                None => mirror.receive_seed(link),
+            })
             .await;
         self.show_mirror(&replica);
         // A connection that breaks is no problem of this node.

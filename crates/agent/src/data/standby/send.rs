@@ -1,8 +1,6 @@
 //! The primary's part: captures the set, and sends it to the standbys.
 
-use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,23 +8,21 @@ use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
-use wharfie_mirror::Mirror;
 use wharfie_time::Backoff;
 
+use super::deliver::{Delivery, REASON_TIMEOUT, Sender};
 use super::receive::{Message, SERVICE};
-use super::{Copies, Duty, Label, Replica};
+use super::{Copies, Duty, Replica};
 use crate::context::now;
 use crate::data::DataManager;
 use crate::data::capture::Captured;
-use crate::data::link::{Priority, Transfer, on_thread, receive_message, send_message};
+use crate::data::link::{Priority, on_thread, receive_message, send_message};
 use crate::error::AgentError;
 
 /// Pauses before a standby is tried again. Its first refusal may only mean that it does not know the term yet.
 const RETRY: Backoff = Backoff::from_millis(100, 600_000);
 /// After failed captures the interval grows up to this factor, since each of them may freeze the services.
 const MAX_BACKOFF: u32 = 8;
-/// Time in which a standby that has failed says why.
-const REASON_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// When the next copy is due.
 #[derive(Default)]
@@ -42,15 +38,26 @@ pub(super) struct Schedule {
     retry: Option<(Instant, u32)>,
 }
 
-/// How a copy is sent.
-#[derive(Clone, Default)]
-pub(crate) struct Delivery {
-    /// Whether the node is about to take over.
-    pub(crate) is_move: bool,
-    /// Whether it makes sure that it can: it verifies the copy, and gets images and secrets.
-    pub(crate) prepares: bool,
-    /// Counts the bytes.
-    pub(crate) sent: Arc<AtomicU64>,
+impl Sender<'_> {
+    /// Makes the mirror show the set as it is now.
+    async fn capture(
+        &self,
+        copies: &mut Copies,
+        priority: Priority,
+    ) -> Result<Captured, AgentError> {
+        self.manager.check_identity(self.replica, self.set).await?;
+        let (mirror, was_consistent) = (
+            Arc::clone(&self.mirror),
+            std::mem::take(&mut copies.is_consistent),
+        );
+        let captured = self
+            .manager
+            .capture(self.set, &mirror, was_consistent, priority)
+            .await?;
+        on_thread(priority, move || mirror.hash_clones()).await?;
+        copies.is_consistent = true;
+        Ok(captured)
+    }
 }
 
 impl DataManager {
@@ -94,11 +101,22 @@ impl DataManager {
             Ok(mirror) => mirror,
             Err(failure) => return self.show_problem(replica, Duty::Copy, Some(failure)),
         };
+        let sender = Sender {
+            manager: self,
+            replica,
+            term,
+            set,
+            mirror,
+        };
         if is_due || !copies.is_consistent {
             schedule.last = Some((Instant::now(), set.protection.clone()));
-            let captured = self
-                .capture_mirror(replica, &mirror, set, &mut copies, Priority::Background)
-                .await;
+            let captured = async {
+                if !copies.is_consistent {
+                    sender.seed(&nodes).await?;
+                }
+                sender.capture(&mut copies, Priority::Background).await
+            };
+            let captured = captured.await;
             // `down -v` has removed the volumes meanwhile.
             if captured.is_err() && self.context.cache.stack(&set.stack).is_none() {
                 return *schedule = Schedule::default();
@@ -115,13 +133,8 @@ impl DataManager {
         let Some(captured) = &schedule.captured else {
             return;
         };
-        let delivery = Delivery::default();
-        let results = join_all(
-            nodes
-                .iter()
-                .map(|node| self.send(replica, &mirror, (term, set), captured, node, &delivery)),
-        )
-        .await;
+        let send = async |node| sender.send(captured, node, &Delivery::default()).await;
+        let results = join_all(nodes.iter().map(send)).await;
         for (node, result) in nodes.into_iter().zip(results) {
             match result {
                 Ok(()) => schedule.served.push(node.id),
@@ -133,28 +146,7 @@ impl DataManager {
                 }
             }
         }
-        if !mirror.is_trusted() {
-            copies.is_consistent = false;
-        }
-    }
-
-    /// Makes the mirror show the set as it is now.
-    async fn capture_mirror(
-        &self,
-        replica: &Replica,
-        mirror: &Arc<Mirror>,
-        set: &DataSet,
-        copies: &mut Copies,
-        priority: Priority,
-    ) -> Result<Captured, AgentError> {
-        self.check_identity(replica, set).await?;
-
-        let was_consistent = std::mem::take(&mut copies.is_consistent);
-        let captured = self.capture(set, mirror, was_consistent, priority).await?;
-        let mirror = Arc::clone(mirror);
-        on_thread(priority, move || mirror.hash_clones()).await?;
-        copies.is_consistent = true;
-        Ok(captured)
+        copies.is_consistent &= sender.mirror.is_trusted();
     }
 
     /// Gives a node a copy of the set as it is now, for a move.
@@ -174,101 +166,17 @@ impl DataManager {
                     .help("`wharfie status` says why"),
             );
         };
-        let mirror = self.open_mirror(replica, Priority::Normal).await?;
-        let captured = self
-            .capture_mirror(replica, &mirror, &set, copies, Priority::Normal)
-            .await?;
-        let sent = self
-            .send(replica, &mirror, (&term, &set), &captured, node, delivery)
-            .await;
-        copies.is_consistent &= mirror.is_trusted();
+        let sender = Sender {
+            manager: self,
+            replica,
+            term: &term,
+            set: &set,
+            mirror: self.open_mirror(replica, Priority::Normal).await?,
+        };
+        let captured = sender.capture(copies, Priority::Normal).await?;
+        let sent = sender.send(&captured, node, delivery).await;
+        copies.is_consistent &= sender.mirror.is_trusted();
         sent
-    }
-
-    async fn send(
-        &self,
-        replica: &Replica,
-        mirror: &Arc<Mirror>,
-        (term, set): (&Term, &DataSet),
-        captured: &Captured,
-        node: &Node,
-        delivery: &Delivery,
-    ) -> Result<(), AgentError> {
-        let lost = |e: io::Error| {
-            AgentError::failed(format!("the copy for node {} has failed: {e}", node.name))
-        };
-        let expect_done = |answer: io::Result<Message>| match answer.map_err(lost)? {
-            Message::Done => Ok(()),
-            Message::Failed { fault } => Err(AgentError::from(fault)),
-            _ => Err(lost(io::ErrorKind::InvalidData.into())),
-        };
-        let began = Instant::now();
-        let mut stream = self.context.nodes.open(node, SERVICE).await?;
-        let offer = Message::Copy {
-            term: term.clone(),
-            label: Label {
-                serial: (term.epoch, captured.taken),
-                taken: 0,
-                stack: set.stack.clone(),
-                members: set.members.clone(),
-                volumes: captured.volumes.clone(),
-            },
-            age: (now() - captured.taken).max(0),
-            bytes: mirror.bytes()?,
-            is_move: delivery.is_move,
-            prepares: delivery.prepares,
-        };
-        send_message(&mut stream, &offer).await.map_err(lost)?;
-        let mut interrupt = replica.interrupt.subscribe();
-        let mut answer = async |stream: &mut wharfie_host::BoxedStream| {
-            tokio::select! {
-                answer = receive_message(stream) => answer,
-                _ = interrupt.changed() => Err(io::ErrorKind::Interrupted.into()),
-            }
-        };
-        expect_done(answer(&mut stream).await)?;
-        let counted = if delivery.is_move {
-            Arc::clone(&delivery.sent)
-        } else {
-            Arc::default()
-        };
-        let transfer = Transfer {
-            priority: Priority::of_copy(delivery.is_move),
-            rate: if delivery.is_move {
-                0
-            } else {
-                set.protection.rate()
-            },
-            sent: Arc::clone(&counted),
-            interrupt: Some(replica.interrupt.subscribe()),
-        };
-        let known = self
-            .store()
-            .await?
-            .mirror(&term.lineage)
-            .join(format!("index-of-{}", node.id));
-        let mirror = Arc::clone(mirror);
-        let sent = transfer.run(&mut stream, move |link| mirror.send(link, &known));
-        match sent.await {
-            Ok(()) => expect_done(answer(&mut stream).await)?,
-            Err(e) => {
-                let reason =
-                    tokio::time::timeout(REASON_TIMEOUT, receive_message(&mut stream)).await;
-                return match reason {
-                    Ok(Ok(Message::Failed { fault })) => Err(fault.into()),
-                    _ => Err(lost(e)),
-                };
-            }
-        }
-        let (bytes, took_ms) = (counted.load(Ordering::Relaxed), began.elapsed().as_millis());
-        debug!(
-            data = set.name(),
-            node = node.name,
-            bytes,
-            took_ms,
-            "sent a copy"
-        );
-        Ok(())
     }
 
     /// Tells the nodes that are no standbys any more to remove their copies, once all standbys have recent ones.

@@ -1,0 +1,184 @@
+//! The primary's side of one transfer to a standby.
+
+use std::io;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use futures_util::future::{join, join_all};
+use tokio::time::Instant;
+use tracing::debug;
+use wharfie_api::Node;
+use wharfie_core::data::{self, DataSet, Term};
+use wharfie_host::BoxedStream;
+use wharfie_mirror::{Mirror, send_live};
+
+use super::receive::{Message, SERVICE};
+use super::{Label, Replica};
+use crate::context::now;
+use crate::data::capture::{Captured, cannot_copy};
+use crate::data::link::{
+    BlockingStream, Priority, Transfer, on_thread, receive_message, send_message,
+};
+use crate::data::{DataManager, Writers};
+use crate::error::AgentError;
+
+/// Time in which a standby that has failed says why.
+pub(super) const REASON_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How a copy is sent.
+#[derive(Clone, Default)]
+pub(crate) struct Delivery {
+    /// Whether the node is about to take over.
+    pub(crate) is_move: bool,
+    /// Whether it makes sure that it can: it verifies the copy, and gets images and secrets.
+    pub(crate) prepares: bool,
+    /// Counts the bytes.
+    pub(crate) sent: Arc<AtomicU64>,
+}
+
+/// A data set of which this node is the primary, with its mirror. The caller holds `copies`.
+pub(super) struct Sender<'a> {
+    pub(super) manager: &'a DataManager,
+    pub(super) replica: &'a Replica,
+    pub(super) term: &'a Term,
+    pub(super) set: &'a DataSet,
+    pub(super) mirror: Arc<Mirror>,
+}
+
+impl Sender<'_> {
+    /// Fills an empty mirror, and meanwhile sends the files to those nodes that have no copy. Their first copy then needs
+    /// only the changes.
+    pub(super) async fn seed(&self, nodes: &[Node]) -> Result<(), AgentError> {
+        let (context, set) = (&self.manager.context, self.set);
+        let snapshot = context.snapshot();
+        let copies = data::copies(&snapshot, self.term, now());
+        let has_no_copy = |node: &&Node| copies.iter().all(|copy| copy.node.id != node.id);
+        let nodes: Vec<&Node> = nodes.iter().filter(has_no_copy).collect();
+        if nodes.is_empty() || self.mirror.bytes()? > 0 {
+            return Ok(());
+        }
+        self.manager.check_identity(self.replica, set).await?;
+        let (sources, _) = self.manager.sources_of(set).await?;
+        let writers = Writers::find(&context.engine()?, &set.members).await?;
+        let measured = on_thread(Priority::Background, move || {
+            let scan = writers.scan(&sources)?;
+            Ok((scan.allocated_bytes()?, scan))
+        });
+        let (bytes, scan) = measured.await.map_err(|e| cannot_copy(set, &e))?;
+        let send = async |node: &Node| {
+            let (term, scan) = (self.term.clone(), scan.clone());
+            let work = move |link: &mut BlockingStream, known: &Path| {
+                send_live(&scan, link, known).map(drop)
+            };
+            // The first copy makes up for a failure.
+            if let Err(e) = self
+                .deliver(
+                    node,
+                    Message::Seed { term, bytes },
+                    &Delivery::default(),
+                    work,
+                )
+                .await
+            {
+                debug!(data = set.name(), node = node.name, "{}", e.text());
+            }
+        };
+        let (mirror, own_scan) = (Arc::clone(&self.mirror), scan.clone());
+        let fill = on_thread(Priority::Background, move || mirror.update(&own_scan));
+        let (filled, _) = join(fill, join_all(nodes.into_iter().map(send))).await;
+        filled.map(drop).map_err(|e| cannot_copy(set, &e))
+    }
+
+    /// Sends the mirror.
+    pub(super) async fn send(
+        &self,
+        captured: &Captured,
+        node: &Node,
+        delivery: &Delivery,
+    ) -> Result<(), AgentError> {
+        let offer = Message::Copy {
+            term: self.term.clone(),
+            label: Label {
+                serial: (self.term.epoch, captured.taken),
+                taken: 0,
+                stack: self.set.stack.clone(),
+                members: self.set.members.clone(),
+                volumes: captured.volumes.clone(),
+            },
+            age: (now() - captured.taken).max(0),
+            bytes: self.mirror.bytes()?,
+            is_move: delivery.is_move,
+            prepares: delivery.prepares,
+        };
+        let mirror = Arc::clone(&self.mirror);
+        self.deliver(node, offer, delivery, move |link, known| {
+            mirror.send(link, known)
+        })
+        .await
+    }
+
+    /// Makes an offer, and runs the work if the node accepts it. The work gets the file for the node's index.
+    async fn deliver(
+        &self,
+        node: &Node,
+        offer: Message,
+        delivery: &Delivery,
+        work: impl FnOnce(&mut BlockingStream, &Path) -> io::Result<()> + Send + 'static,
+    ) -> Result<(), AgentError> {
+        let lost = |e: io::Error| {
+            AgentError::failed(format!("the copy for node {} has failed: {e}", node.name))
+        };
+        let mut interrupt = self.replica.interrupt.subscribe();
+        let mut expect_done = async |stream: &mut BoxedStream| {
+            let answer = tokio::select! {
+                answer = receive_message(stream) => answer,
+                _ = interrupt.changed() => Err(io::ErrorKind::Interrupted.into()),
+            };
+            match answer.map_err(lost)? {
+                Message::Done => Ok(()),
+                Message::Failed { fault } => Err(AgentError::from(fault)),
+                _ => Err(lost(io::ErrorKind::InvalidData.into())),
+            }
+        };
+        let (began, sent_before) = (Instant::now(), delivery.sent.load(Ordering::Relaxed));
+        let mut stream = self.manager.context.nodes.open(node, SERVICE).await?;
+        send_message(&mut stream, &offer).await.map_err(lost)?;
+        expect_done(&mut stream).await?;
+        let transfer = Transfer {
+            priority: Priority::of_copy(delivery.is_move),
+            rate: if delivery.is_move {
+                0
+            } else {
+                self.set.protection.rate()
+            },
+            sent: Arc::clone(&delivery.sent),
+            interrupt: Some(self.replica.interrupt.subscribe()),
+        };
+        let directory = self.manager.store().await?.mirror(&self.term.lineage);
+        let known = directory.join(format!("index-of-{}", node.id));
+        if let Err(e) = transfer
+            .run(&mut stream, move |link| work(link, &known))
+            .await
+        {
+            return match tokio::time::timeout(REASON_TIMEOUT, receive_message(&mut stream)).await {
+                Ok(Ok(Message::Failed { fault })) => Err(fault.into()),
+                _ => Err(lost(e)),
+            };
+        }
+        expect_done(&mut stream).await?;
+        let (bytes, took_ms) = (
+            delivery.sent.load(Ordering::Relaxed) - sent_before,
+            began.elapsed().as_millis(),
+        );
+        debug!(
+            data = self.set.name(),
+            node = node.name,
+            bytes,
+            took_ms,
+            "sent a copy"
+        );
+        Ok(())
+    }
+}

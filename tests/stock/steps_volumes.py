@@ -1,0 +1,55 @@
+"""Steps about copies of volumes. They need the kernel's freezer and its packet filter."""
+
+from checks import check, check_contains, check_equal, wait_until
+from machines import SPARE_HOST, Bed, Vm, init_pid
+from steps_cluster import third_node, wait_until_well
+
+# Appends to one file and then to another. At no instant is the second one ahead, or the first one by more than a line.
+COUNTER = f"""
+services:
+  db:
+    image: stock/base
+    init: true
+    restart: always
+    command: [sh, -c, "while :; do echo >>/data/first; usleep 50000; echo >>/data/second; done"]
+    volumes: ["data:/data"]
+    deploy: {{placement: {{constraints: [node.hostname != {SPARE_HOST}]}}}}
+volumes:
+  data: {{x-wharfie: {{standby: 1, every: 20s, failover: auto, freeze: 1m}}}}
+"""
+COPIES = "/var/lib/docker/wharfie-data"
+
+
+def running_on(vm: Vm) -> str:
+    container = vm.container("counter", "db")
+    check(container, f"the counter does not run on {vm.name}")
+    return container
+
+
+def failover(bed: Bed) -> None:
+    """A snapshot shows one instant. A container whose agent hangs is cut off, and its standby takes over."""
+    with third_node(bed):
+        bed.wharfie("-p counter -f - up -d", stdin=COUNTER)
+        wait_until_well(bed, nodes=3)
+        (primary,) = (vm for vm in bed.vms if vm.container("counter", "db"))
+        standby, container = bed.other(primary), running_on(primary)
+        snapshot = bed.laptop("wharfie", "volume", "snapshot", "counter_data")
+        counts = primary.sh(f"cd {COPIES}/snapshots/{snapshot}/data/counter_data; wc -l <first; wc -l <second")
+        first, second = map(int, counts.split())
+        check(second > 0 and first - second in (0, 1), f"the snapshot has {first} and {second} lines")
+
+        in_network = f"nsenter --target {init_pid(container)} --net"
+        ping = f"{in_network} ping -c 1 -W 10 {primary.address}"
+        wait_until(lambda: check_contains(primary.sh(f"{in_network} nft list tables"), "wharfie_fence"))
+        primary.sh(ping)
+        primary.sh("systemctl kill --kill-whom=main --signal=STOP wharfie")
+        try:
+            wait_until(lambda: running_on(standby))
+            check_equal("the old container", running_on(primary), container)
+            primary.sh(f"! {ping}")
+        finally:
+            primary.sh("systemctl kill --kill-whom=main --signal=CONT wharfie")
+        wait_until_well(bed, nodes=3)
+        check_equal("the container of the old primary", primary.container("counter", "db"), "")
+        check_contains(bed.wharfie("volume snapshots counter_data"), "unreplicated")
+        bed.wharfie("-p counter down -v")

@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from hosts import deploy, pid, store, writer
+from hosts import cgroups, deploy, pid, store, writer
 from lab import Failure, Host, eventually, expect, run
 from writers import POSTGRES, SLOT_BYTES, SLOTS
 
@@ -90,11 +90,11 @@ WORKLOADS: dict[str, Callable[[Path, Path], int]] = {
 def freeze_switched_off(host: Host, process: int) -> Iterator[None]:
     """Covers the freezer of a container with plain files, for the agent alone. They say that it is frozen."""
     assert host.agent
-    cgroups = dict(line.split(":", 2)[1:] for line in Path(f"/proc/{process}/cgroup").read_text().splitlines())
-    if "freezer" in cgroups:
-        directory, names = f"/sys/fs/cgroup/freezer{cgroups['freezer']}", ["freezer.state"]
+    own = cgroups(process)
+    if "freezer" in own:
+        directory, names = f"/sys/fs/cgroup/freezer{own['freezer']}", ["freezer.state"]
     else:
-        directory, names = f"/sys/fs/cgroup{cgroups['']}", ["cgroup.freeze", "cgroup.events"]
+        directory, names = f"/sys/fs/cgroup{own['']}", ["cgroup.freeze", "cgroup.events"]
     for_agent = ["nsenter", "--target", str(host.agent.pid), "--mount"]
     with contextlib.ExitStack() as mounts:
         for name in names:

@@ -1,17 +1,15 @@
 """Faults of disks and agents. After each, the copy is right or the error is clear, and the service runs on."""
 
-import contextlib
 import json
 import os
 import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from hosts import data_sets, deploy, pid, standby, store, volume, wait_for_problem
+from hosts import copies_in_memory, data_sets, deploy, pid, standby, store, volume, wait_for_problem
 from lab import Host, eventually, expect, run
 
 IDLE = ["/usr/bin/sleep", "infinity"]
@@ -31,25 +29,6 @@ def describe(directory: Path, holes: bool = True) -> str:
     return run(["sh", "-ec", DESCRIBE], cwd=directory)
 
 
-@contextlib.contextmanager
-def small_disk(hosts: list[Host]) -> Iterator[Callable[[], None]]:
-    """Gives the copies of some hosts a file system of their own. Yields a function that makes it larger."""
-    points = [store(host) for host in hosts]
-    for point in points:
-        point.mkdir(exist_ok=True)
-        run(["mount", "-t", "tmpfs", "-o", "size=20M", "tmpfs", str(point)])
-
-    def enlarge() -> None:
-        for point in points:
-            run(["mount", "-o", "remount,size=300M", str(point)])
-
-    try:
-        yield enlarge
-    finally:
-        for point in points:
-            run(["umount", "--lazy", str(point)], code=None)
-
-
 def start(host: Host, name: str) -> tuple[str, int]:
     """A stack with odd files. Returns their description, and its process."""
     deploy(host, name, IDLE)
@@ -61,12 +40,12 @@ def full_primary(hosts: list[Host]) -> None:
     """The copies are on another file system than the volume, so a restore cannot rename them."""
     h1 = hosts[0]
     files, process = start(h1, "full")
-    with small_disk([h1]) as enlarge:
+    with copies_in_memory([h1], "20M") as remount:
         expect("too full" in h1.wharfie("volume", "snapshot", "data", code=1), "the error does not name the disk")
         expect(
             not h1.listing("volume", "snapshots", "data") and pid(h1, "full") == process, "the failure has left traces"
         )
-        enlarge()
+        remount("size=300M")
         h1.wharfie("volume", "snapshot", "data")
         (volume(h1, "full_data") / "random").write_text("overwritten")
         h1.wharfie("volume", "restore", "--yes", "data")
@@ -77,10 +56,10 @@ def full_primary(hosts: list[Host]) -> None:
 def full_standby(hosts: list[Host]) -> None:
     h1, *others = hosts
     files, process = start(h1, "tight")
-    with small_disk(others) as enlarge:
+    with copies_in_memory(others, "20M") as remount:
         deploy(h1, "tight", IDLE, standby=1, every="1s")
         wait_for_problem(h1, "tight_data", "can spare")
-        enlarge()
+        remount("size=300M")
         target = standby(h1)
         expect(pid(h1, "tight") == process, "the service was restarted")
         h1.wharfie("volume", "move", "tight_data", target.name)
@@ -151,8 +130,8 @@ def move_from_full_disk(hosts: list[Host]) -> None:
     """A move is the way out of a full disk, so it needs no space there."""
     h1, h2, _ = hosts
     files, _ = start(h1, "stuffed")
-    with small_disk([h1]):
-        run(["mount", "-o", "remount,nr_inodes=1", str(store(h1))])
+    with copies_in_memory([h1], "20M") as remount:
+        remount("nr_inodes=1")
         h1.wharfie("volume", "move", "stuffed_data", "stuffed_log", h2.name)
     expect(describe(volume(h2, "stuffed_data"), holes=False) == files, "the moved files differ")
     h1.wharfie("down", "-v")

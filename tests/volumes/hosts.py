@@ -8,7 +8,7 @@ import signal
 import sys
 import tarfile
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -69,6 +69,31 @@ def volume(host: Host, name: str) -> Path:
 
 def store(host: Host) -> Path:
     return Path(host.run("docker", "info", "--format", "{{.DockerRootDir}}").strip(), "wharfie-data")
+
+
+def cgroups(process: int) -> dict[str, str]:
+    """The cgroups of a process, by their controllers. That of version 2 has none."""
+    lines = (line.split(":", 2) for line in Path(f"/proc/{process}/cgroup").read_text().splitlines())
+    return {controller: path for _, controllers, path in lines for controller in controllers.split(",")}
+
+
+@contextlib.contextmanager
+def copies_in_memory(hosts: list[Host], size: str) -> Iterator[Callable[[str], None]]:
+    """Gives the copies of some hosts a file system of their own. Yields a function that changes its options."""
+    points = [store(host) for host in hosts]
+    for point in points:
+        point.mkdir(exist_ok=True)
+        run(["mount", "-t", "tmpfs", "-o", f"size={size}", "tmpfs", str(point)])
+
+    def remount(options: str) -> None:
+        for point in points:
+            run(["mount", "-o", f"remount,{options}", str(point)])
+
+    try:
+        yield remount
+    finally:
+        for point in points:
+            run(["umount", "--lazy", str(point)], code=None)
 
 
 def data_sets(host: Host) -> list[dict[str, Any]]:

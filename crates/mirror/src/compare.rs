@@ -6,12 +6,13 @@ use std::ops::Range;
 
 use crate::blocks::{Block, Content, Patched, differing_runs, hash_run};
 use crate::change::{Change, Sink, write_run};
-use crate::index::{Entry, Kind, Reader, Record};
+use crate::index::{Entry, Kind, Reader, Record, is_below, names};
 
 /// Least size of a file whose new name is looked for.
 const RENAMED_BLOCKS: usize = 32;
-/// Most files that wait for a new name. Their space is not free until the end.
-const MAX_RETIRED: usize = 256;
+/// Most files that wait for a new name, and their size together. Their space is not free until the end.
+const MAX_RETIRED_FILES: usize = 256;
+const MAX_RETIRED_BYTES: u64 = 2 << 30;
 
 /// Compares entries, which come in the order of an index.
 pub(crate) struct Comparison<'s> {
@@ -20,26 +21,24 @@ pub(crate) struct Comparison<'s> {
     /// Paths and blocks of large files that are gone. They may turn up under a later name: PostgreSQL renames the old
     /// files of its log at each checkpoint.
     retired: Vec<(Vec<u8>, Vec<Block>)>,
+    /// The last entry that was removed for one of another type.
+    replaced: Option<Vec<u8>>,
 }
 
 impl<'s> Comparison<'s> {
     pub(crate) fn new(base: Reader, sink: &'s mut dyn Sink) -> Self {
-        let retired = Vec::new();
         Self {
             base,
             sink,
-            retired,
+            retired: Vec::new(),
+            replaced: None,
         }
     }
 
     /// Removes the earlier entries before a path, and returns the one with this path. `None` removes all that are left.
     pub(crate) fn advance(&mut self, path: Option<&[u8]>) -> io::Result<Option<Record>> {
         while let Some(mut gone) = self.base.pop_before(path)? {
-            let has_room = self.sink.can_reuse_files() && self.retired.len() < MAX_RETIRED;
-            match gone
-                .blocks
-                .take_if(|blocks| has_room && blocks.len() >= RENAMED_BLOCKS)
-            {
+            match gone.blocks.take_if(|blocks| self.may_retire(blocks)) {
                 Some(blocks) => {
                     let path = gone.entry.path;
                     self.sink.apply(&Change::Retire { path: &path })?;
@@ -49,6 +48,21 @@ impl<'s> Comparison<'s> {
             }
         }
         self.base.pop_if(|next| Some(next) == path)
+    }
+
+    fn may_retire(&self, blocks: &[Block]) -> bool {
+        let total = || {
+            blocks.len()
+                + self
+                    .retired
+                    .iter()
+                    .map(|(_, blocks)| blocks.len())
+                    .sum::<usize>()
+        };
+        self.sink.can_reuse_files()
+            && blocks.len() >= RENAMED_BLOCKS
+            && self.retired.len() < MAX_RETIRED_FILES
+            && Block::offset(total() as u64) <= MAX_RETIRED_BYTES
     }
 
     pub(crate) fn remove(&mut self, old: &Record) -> io::Result<()> {
@@ -70,6 +84,7 @@ impl<'s> Comparison<'s> {
         };
         if !is_reusable {
             self.remove(&old)?;
+            self.replaced = Some(new.path.clone());
         }
         Ok(is_reusable.then_some(old))
     }
@@ -95,7 +110,7 @@ impl<'s> Comparison<'s> {
         content: Content<'_>,
     ) -> io::Result<Vec<Block>> {
         let path = &new.path;
-        if let Some((from, old_blocks)) = self.take_retired(content)? {
+        if let Some((from, old_blocks)) = self.take_retired(path, content)? {
             self.sink.apply(&Change::Reuse { path, from: &from })?;
             let expected = content.hash()?;
             let runs = differing_runs(&old_blocks, &expected, content.size);
@@ -113,16 +128,26 @@ impl<'s> Comparison<'s> {
     }
 
     /// Takes the retired file that has the same last block as a new one.
-    fn take_retired(&mut self, content: Content<'_>) -> io::Result<Option<(Vec<u8>, Vec<Block>)>> {
+    fn take_retired(
+        &mut self,
+        path: &[u8],
+        content: Content<'_>,
+    ) -> io::Result<Option<(Vec<u8>, Vec<Block>)>> {
         let count = Block::count(content.size);
-        if self.retired.is_empty() || count < RENAMED_BLOCKS as u64 {
+        // If these changes are applied twice, that removal would take the only name of the reused file.
+        let is_replaced = self
+            .replaced
+            .as_ref()
+            .is_some_and(|replaced| path == replaced || is_below(path, replaced));
+        if is_replaced || self.retired.is_empty() || count < RENAMED_BLOCKS as u64 {
             return Ok(None);
         }
         let last = content.hash_range(count - 1..count)?;
-        let found = self
-            .retired
-            .iter()
-            .position(|(_, blocks)| blocks.last() == last.last());
+        // After an interruption both names are left, and an index notices hard links only within a source.
+        let is_match = |(from, blocks): &(Vec<u8>, Vec<Block>)| {
+            names(from).next() == names(path).next() && blocks.last() == last.last()
+        };
+        let found = self.retired.iter().position(is_match);
         Ok(found.map(|index| self.retired.swap_remove(index)))
     }
 

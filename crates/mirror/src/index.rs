@@ -88,6 +88,11 @@ pub(crate) fn names(path: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
     path.split(|byte| *byte == b'/')
 }
 
+pub(crate) fn is_below(path: &[u8], directory: &[u8]) -> bool {
+    path.strip_prefix(directory)
+        .is_some_and(|rest| rest.starts_with(b"/"))
+}
+
 /// The order of paths in an index.
 pub(crate) fn order(one: &[u8], other: &[u8]) -> Ordering {
     names(one).cmp(names(other))
@@ -164,11 +169,7 @@ impl Reader {
 
     /// Skips the records of what a directory contains.
     pub(crate) fn skip_below(&mut self, directory: &[u8]) -> io::Result<()> {
-        let is_below = |path: &[u8]| {
-            let rest = path.strip_prefix(directory);
-            rest.is_some_and(|rest| rest.starts_with(b"/"))
-        };
-        while self.pop_if(is_below)?.is_some() {}
+        while self.pop_if(|path| is_below(path, directory))?.is_some() {}
         Ok(())
     }
 }

@@ -65,6 +65,13 @@ impl Mirror {
     /// The disk fails, or is too full to finish a change.
     pub fn open(directory: &Path) -> io::Result<Self> {
         let mirror = Self::open_around(directory, &Self::data_in(directory))?;
+        // In another format, blocks may have another size.
+        if mirror.file(JOURNAL).exists()
+            && Reader::open(&mirror.file(NEXT_INDEX))
+                .is_err_and(|e| e.kind() == ErrorKind::InvalidData)
+        {
+            mirror.distrust()?;
+        }
         if mirror.file(JOURNAL).exists() {
             mirror.apply_journal()?;
         }

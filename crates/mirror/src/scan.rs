@@ -117,7 +117,14 @@ impl Scan {
     pub fn allocated_bytes(&self) -> io::Result<u64> {
         let mut bytes = 0;
         self.walk(|found, _| {
-            bytes += found.stat.st_blocks.cast_unsigned() * 512;
+            let names = if file_type(&found.stat) == FileType::RegularFile {
+                u32::try_from(found.stat.st_nlink)
+                    .unwrap_or(u32::MAX)
+                    .max(1)
+            } else {
+                1
+            };
+            bytes += found.stat.st_blocks.cast_unsigned() * 512 / u64::from(names);
             Ok(())
         })?;
         Ok(bytes)

@@ -222,8 +222,19 @@ impl Mirror {
             remove(&self.file(NEXT_INDEX))?;
             return replace_file(&self.file(LABEL), label);
         }
+        // Files that are not reused are removed last.
+        let freed_late = Block::offset(
+            builder
+                .retired
+                .values()
+                .map(|blocks| blocks.len() as u64)
+                .sum(),
+        );
         let after = builder.finish_as(digest)?;
-        space::check(&self.data, after.bytes.saturating_sub(before.bytes))?;
+        space::check(
+            &self.data,
+            (after.bytes + freed_late).saturating_sub(before.bytes),
+        )?;
         journal.sync_all()?;
         sync_file(&self.file(NEXT_INDEX))?;
         replace_file(&self.file(NEXT_LABEL), label)?;

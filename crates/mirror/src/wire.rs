@@ -1,7 +1,7 @@
 //! Changes as a stream: frames, each with its length and a compressed sequence of changes. The last change is
 //! [`Change::End`]. A journal has the same format.
 
-use std::io::{self, Read, Write};
+use std::io::{self, BufWriter, Read, Write};
 
 use crate::change::{Change, Sink};
 use crate::index::{invalid, read_array};
@@ -12,13 +12,14 @@ const FRAME_BYTES: usize = 256 << 10;
 const MAX_FRAME_BYTES: usize = 16 << 20;
 
 pub(crate) struct Encoder<'a> {
-    output: &'a mut dyn Write,
+    /// Each write wakes the threads of the link on both nodes.
+    output: BufWriter<&'a mut dyn Write>,
     changes: Vec<u8>,
 }
 
 impl<'a> Encoder<'a> {
     pub(crate) fn new(output: &'a mut dyn Write) -> Self {
-        let changes = Vec::new();
+        let (output, changes) = (BufWriter::with_capacity(FRAME_BYTES, output), Vec::new());
         Self { output, changes }
     }
 }

@@ -76,16 +76,23 @@ impl Writer {
     }
 
     pub(crate) fn finish(mut self) -> io::Result<()> {
-        for path in std::mem::take(&mut self.retired) {
-            self.apply(&Change::Remove { path: &path })?;
-        }
+        self.remove_retired()?;
         self.leave(0)
     }
 
+    fn remove_retired(&mut self) -> io::Result<()> {
+        let retired = std::mem::take(&mut self.retired);
+        retired
+            .iter()
+            .try_for_each(|path| self.apply(&Change::Remove { path }))
+    }
+
     fn spend(&mut self, bytes: usize) -> io::Result<()> {
-        self.budget
-            .as_mut()
-            .map_or(Ok(()), |budget| budget.spend(bytes))
+        match self.budget.as_mut().map(|budget| budget.spend(bytes)) {
+            // The next attempt gets their space.
+            Some(Err(e)) => self.remove_retired().and(Err(e)),
+            _ => Ok(()),
+        }
     }
 
     fn leave(&mut self, depth: usize) -> io::Result<()> {

@@ -83,6 +83,29 @@ impl Hosts {
         bytes
     }
 
+    /// The standby applies its journal again, as after a crash before the last renames.
+    fn replicate_with_crash(&self, label: &str) {
+        let (kept, of_standby) = (self.path("journal"), |name| self.path("standby").join(name));
+        let is_journaled = self.label().is_some();
+        if is_journaled {
+            // This name outlasts the journal's own.
+            fs::write(&kept, "").unwrap();
+            fs::hard_link(&kept, of_standby("journal.draft")).unwrap();
+        }
+        self.replicate(label);
+        if is_journaled {
+            fs::rename(kept, of_standby("journal")).unwrap();
+            fs::rename(of_standby("index"), of_standby("index.next")).unwrap();
+        }
+        assert!(
+            self.open("standby")
+                .verify(&mut Cursor::default(), None)
+                .unwrap()
+        );
+        assert_eq!(self.copy("standby"), describe(&self.path("live")));
+        assert_eq!(self.label().as_deref(), Some(label));
+    }
+
     fn copy(&self, mirror: &str) -> Tree {
         describe(&self.path(mirror).join("data/volume"))
     }
@@ -248,8 +271,7 @@ proptest! {
             for one in changes {
                 let _ = change(&hosts.path("live"), one);
             }
-            hosts.replicate(&number.to_string());
-            hosts.open("standby").verify(&mut Cursor::default(), None).unwrap();
+            hosts.replicate_with_crash(&number.to_string());
             copy_over(&hosts.path("live"), &hosts.path("in-place"), hosts.0.path()).unwrap();
             prop_assert_eq!(describe(&hosts.path("in-place")), describe(&hosts.path("live")));
         }
@@ -297,30 +319,40 @@ fn a_renamed_file_does_not_travel_again() {
     fs::rename(log(2), log(3)).unwrap();
     write_at(&log(3), 0, b"changed").unwrap();
     assert_eq!(hosts.replicate("second") / BLOCK as usize, 1);
+    fs::rename(log(3), log(5)).unwrap();
+    hosts.replicate_with_crash("third");
 }
 
 #[test]
-fn a_journal_can_be_applied_twice() {
+fn a_journal_that_replaces_a_hard_link_can_be_applied_twice() {
     let hosts = Hosts::new();
-    fs::write(hosts.path("live/log1"), noise(1, 100 * BLOCK)).unwrap();
+    fs::write(hosts.path("live/a"), noise(1, 100 * BLOCK)).unwrap();
+    fs::hard_link(hosts.path("live/a"), hosts.path("live/b")).unwrap();
     hosts.replicate("first");
-    fs::rename(hosts.path("live/log1"), hosts.path("live/log2")).unwrap();
-    write_at(&hosts.path("live/log2"), 0, b"changed").unwrap();
-    // This name outlasts the journal's own.
-    fs::write(hosts.path("standby/journal.draft"), "").unwrap();
-    fs::hard_link(hosts.path("standby/journal.draft"), hosts.path("journal")).unwrap();
-    hosts.replicate("second");
+    fs::remove_file(hosts.path("live/a")).unwrap();
+    hosts.replicate_with_crash("second");
+}
 
-    // As after a crash before the last renames.
-    fs::rename(hosts.path("journal"), hosts.path("standby/journal")).unwrap();
-    fs::rename(
-        hosts.path("standby/index"),
-        hosts.path("standby/index.next"),
-    )
-    .unwrap();
-    let standby = hosts.open("standby");
-    assert!(standby.verify(&mut Cursor::default(), None).unwrap());
-    assert_eq!(hosts.copy("standby"), describe(&hosts.path("live")));
+#[test]
+fn files_of_two_sources_never_share_an_inode() {
+    let hosts = Hosts::new();
+    let source = |name: &str| {
+        fs::create_dir(hosts.path(name)).unwrap();
+        Source {
+            name: name.into(),
+            path: hosts.path(name),
+        }
+    };
+    let scan = Scan {
+        sources: vec![source("a"), source("b")],
+        stamps: None,
+    };
+    fs::write(hosts.path("a/log"), noise(1, 100 * BLOCK)).unwrap();
+    hosts.open("local").update(&scan).unwrap();
+    let former = File::open(hosts.path("local/data/a/log")).unwrap();
+    fs::rename(hosts.path("a/log"), hosts.path("b/log")).unwrap();
+    hosts.open("local").update(&scan).unwrap();
+    assert_eq!(former.metadata().unwrap().nlink(), 0);
 }
 
 #[test]

@@ -48,15 +48,15 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Fills an empty mirror, and meanwhile sends the files to those nodes that have no copy. Their first copy then needs
+    /// Fills an empty mirror, and meanwhile sends the files to nodes that have no copy yet. Their first copy then needs
     /// only the changes.
     pub(super) async fn seed(&self, nodes: &[Node]) -> Result<(), AgentError> {
         let (context, set) = (&self.manager.context, self.set);
         let snapshot = context.snapshot();
         let copies = data::copies(&snapshot, self.term, now());
-        let has_no_copy = |node: &&Node| copies.iter().all(|copy| copy.node.id != node.id);
-        let nodes: Vec<&Node> = nodes.iter().filter(has_no_copy).collect();
-        if nodes.is_empty() || self.mirror.bytes()? > 0 {
+        // A node that has one must not wait for the others.
+        let has_copy = |node: &Node| copies.iter().any(|copy| copy.node.id == node.id);
+        if nodes.iter().any(has_copy) || self.mirror.bytes()? > 0 {
             return Ok(());
         }
         self.manager.check_identity(self.replica, set).await?;
@@ -87,7 +87,7 @@ impl Sender<'_> {
         };
         let (mirror, own_scan) = (Arc::clone(&self.mirror), scan.clone());
         let fill = on_thread(Priority::Background, move || mirror.update(&own_scan));
-        let (filled, _) = join(fill, join_all(nodes.into_iter().map(send))).await;
+        let (filled, _) = join(fill, join_all(nodes.iter().map(send))).await;
         filled.map(drop).map_err(|e| cannot_copy(set, &e))
     }
 

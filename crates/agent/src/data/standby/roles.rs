@@ -363,7 +363,9 @@ impl DataManager {
         if let Some(store) = self.store.get().cloned() {
             let directory = store.mirror(&replica.lineage);
             let retired = on_thread(Priority::Background, move || {
-                let label = Label::read(&directory).filter(|_| Mirror::open(&directory).is_ok());
+                let label = Label::read(&directory)
+                    .and_then(|_| Mirror::open(&directory).ok())
+                    .and_then(|_| Label::read(&directory));
                 let Some(label) = label else {
                     return store.discard(&directory).map(drop);
                 };

@@ -11,6 +11,7 @@ orders. After every step the test checks that
 import json
 import math
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -260,11 +261,12 @@ def pauses_of_hosts(shop: Shop) -> None:
 
 def roll_out_label(shop: Shop, label: str) -> None:
     """Replaces all replicas with ones that have a label. It builds, since the last build may be broken."""
-    shop.edit("compose.yaml", "    image: shop/web\n", f"    image: shop/web\n    labels: {{{label}: test}}\n")
+    earlier = re.search(r"    labels: \{.*: test\}\n", (shop.lab.project / "compose.yaml").read_text())
+    image = "    image: shop/web\n"
+    shop.edit("compose.yaml", image + (earlier[0] if earlier else ""), f"{image}    labels: {{{label}: test}}\n")
     shop.hosts()[0].wharfie("build", "web")
     shop.hosts()[0].wharfie("up", "-d", "--wait", "web")
     shop.version = "2" if 'VERSION = "2"' in (shop.lab.project / "web/app.py").read_text() else "1"
-    shop.edit("compose.yaml", f"    labels: {{{label}: test}}\n", "")
 
 
 @step

@@ -66,11 +66,9 @@ impl Writers {
             paused: Vec::new(),
         };
         for container in tasks::running_users(engine, members).await? {
-            let pid = match engine.first_process(&container.id).await {
-                Err(e) if e.is_not_found() => None,
-                pid => pid?,
+            let Some(pid) = tasks::process_of(engine, &container).await? else {
+                continue;
             };
-            let Some(pid) = pid else { continue };
             let is_paused = container.state == State::Paused;
             writers.processes.insert((pid, is_paused));
             match wharfie_metrics::freezer_of(&container.id, pid) {

@@ -38,6 +38,17 @@ pub(crate) async fn running_users(
     Ok(containers)
 }
 
+/// The first process of a container, unless it has ended or is gone.
+pub(super) async fn process_of(
+    engine: &Engine,
+    container: &Container,
+) -> Result<Option<u32>, AgentError> {
+    match engine.first_process(&container.id).await {
+        Err(e) if e.is_not_found() => Ok(None),
+        pid => Ok(pid?),
+    }
+}
+
 /// The stack of a container. Empty if it has none.
 pub(crate) fn stack_of(container: &Container) -> &str {
     container
@@ -198,14 +209,17 @@ pub(crate) async fn stop(
             .await?;
         }
     }
-    match running_users(engine, members).await?.first() {
-        Some(user) => Err(AgentError::failed(format!(
-            "container {} has started to use volume {} again",
-            user.name,
-            members.join(" or ")
-        ))),
-        None => Ok(()),
+    for user in running_users(engine, members).await? {
+        // The Engine's list shows a container as running for a moment after its stop has returned.
+        if process_of(engine, &user).await?.is_some() {
+            return Err(AgentError::failed(format!(
+                "container {} has started to use volume {} again",
+                user.name,
+                members.join(" or ")
+            )));
+        }
     }
+    Ok(())
 }
 
 /// Starts containers of stacks again, behind their firewalls. What fails is left to the reconcile loops.
@@ -216,8 +230,11 @@ pub(crate) async fn start(stacks: &Arc<StackManager>, engine: &Engine, ids: &[St
             .all_containers(false)
             .await?
             .iter()
-            .filter(|c| ids.contains(&c.id) && !c.is_running())
+            .filter(|c| ids.contains(&c.id))
         {
+            if process_of(engine, container).await?.is_some() {
+                continue;
+            }
             let (service, name) = (container.service.clone(), container.name.clone());
             let plan = plans.entry(stack_of(container).to_owned()).or_default();
             plan.push(Operation::StartContainer { service, name }, Vec::new());

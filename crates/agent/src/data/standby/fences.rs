@@ -9,7 +9,7 @@ use wharfie_core::data::{DataSet, Term};
 use wharfie_host::Engine;
 use wharfie_hostnet::{Error, Fence, Namespace, Timer};
 
-use super::super::tasks::stack_of;
+use super::super::tasks::{process_of, stack_of};
 use crate::error::AgentError;
 
 /// The fences, by the ids of their namespaces. Containers of a pod share one.
@@ -51,11 +51,9 @@ pub(super) async fn namespaces(
         {
             continue;
         }
-        let pid = match engine.first_process(&container.id).await {
-            Err(e) if e.is_not_found() => None,
-            pid => pid?,
+        let Some(pid) = process_of(engine, container).await? else {
+            continue;
         };
-        let Some(pid) = pid else { continue };
         match Namespace::of_process(pid) {
             Ok(namespace) if Namespace::here().is_ok_and(|host| host.is_same(&namespace)) => {
                 return Err(AgentError::failed(format!(

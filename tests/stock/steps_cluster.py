@@ -80,7 +80,9 @@ def node_add(bed: Bed) -> None:
 def third_node(bed: Bed) -> Iterator[None]:
     """The lab's own host is a member meanwhile."""
     home = bed.home / SPARE_HOST
+    # A new server has nothing of an earlier membership.
     shutil.rmtree(home, ignore_errors=True)
+    bed.spare_host("sh", "-c", "docker ps -aq | xargs -r docker rm -f; docker network prune -f")
     agent = 'wharfie agent --engine "$DOCKER_HOST" >>~/log 2>&1 </dev/null & echo $! >~/pid'
     bed.spare_host("setsid", "sh", "-c", f'echo "$0" >"$WHARFIE_CONFIG"; {agent}', SETTINGS)
     try:
@@ -90,7 +92,8 @@ def third_node(bed: Bed) -> Iterator[None]:
         bed.wharfie(f"node drain {SPARE_HOST}")
         bed.wharfie(f"node rm {SPARE_HOST}")
     finally:
-        bed.spare_host("sh", "-c", "kill $(cat ~/pid)")
+        # The proxy outlives its agent, in the same session.
+        bed.spare_host("sh", "-c", "kill $(ps -o pid= --sid $(ps -o sid= $(cat ~/pid)))")
     wait_until_well(bed)
 
 

@@ -13,7 +13,7 @@ const AGENT: &str = "
     access stacks ingress lan zone images network secrets
     ambassadors sleep boot docker forward identity data_status volume_ties
     context accept nodes
-    handler guards json log socket detached http_client runtime_dir executors supervisor traces kinds error";
+    handler guards json log socket detached http_client runtime_dir boot_id executors supervisor traces kinds error";
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "

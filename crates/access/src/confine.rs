@@ -16,9 +16,9 @@ const CONFINED: &str = "attach build cap_drop cgroup command configs container_n
     pre_start pre_stop profiles pull_policy read_only restart scale secrets security_opt shm_size stdin_open \
     stop_grace_period stop_signal sysctls tmpfs tty ulimits user volumes volumes_from working_dir";
 /// Keys of `x-wharfie` that make an agent run, read or connect to nothing on its host.
-const CONFINED_SETTINGS: &str = "address address-per affinity after-snapshot before-rollout before-snapshot every failover \
+const CONFINED_SETTINGS: &str = "address address-per affinity after-snapshot before-rollout before-snapshot every failover files \
     firewall freeze heal identity ingress job-labels max-loss move-after names on-secret-change owner pod rate schedule \
-    singleton snapshots standby volumes wait-for when-isolated";
+    singleton snapshots standby update-labels updates volumes wait-for when-isolated";
 /// Longest name: that of a file.
 const MAX_NAME_BYTES: usize = 255;
 /// Log drivers that write only to the Engine's own directory.
@@ -321,10 +321,11 @@ impl Findings<'_> {
         }
         for (i, mount) in service.volumes.iter().enumerate() {
             let path = at(&format!("volumes[{i}]"));
-            if !matches!(
+            let is_own = matches!(
                 mount.kind,
                 MountKind::Volume | MountKind::Tmpfs | MountKind::Image
-            ) {
+            );
+            if !is_own && !mount.is_detached() {
                 self.host(path, "mounts files of the host");
             } else if mount.target.contains(':') {
                 self.outside(path, "has a colon in its target");

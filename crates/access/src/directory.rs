@@ -228,7 +228,9 @@ impl Directory {
         (now < expires).then_some(Login { principal, expires })
     }
 
-    pub(crate) fn principal(&self, name: &str) -> Option<Principal> {
+    /// The rights of a user. `None` if there is no such user.
+    #[must_use]
+    pub fn principal(&self, name: &str) -> Option<Principal> {
         let user = self.users.get(name)?;
         Some(Principal {
             teams: user.teams.clone(),

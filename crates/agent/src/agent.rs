@@ -14,6 +14,7 @@ use crate::context::Context;
 use crate::data::DataManager;
 use crate::dockermod::DockermodListener;
 use crate::error::AgentError;
+use crate::git::GitManager;
 use crate::images::ImageManager;
 use crate::ingress::IngressManager;
 use crate::jobs::JobManager;
@@ -22,6 +23,7 @@ use crate::metrics::MetricsManager;
 use crate::network::NetworkManager;
 use crate::rest::Rest;
 use crate::stacks::StackManager;
+use crate::updates::UpdateManager;
 use crate::volumes::VolumeManager;
 use crate::zone::ZoneManager;
 use crate::{docker, guards, kinds, log, socket};
@@ -42,6 +44,8 @@ pub(crate) struct Agent {
     pub(crate) metrics: Arc<MetricsManager>,
     pub(crate) access: Arc<AccessManager>,
     pub(crate) rest: Arc<Rest>,
+    pub(crate) git: Arc<GitManager>,
+    pub(crate) updates: Arc<UpdateManager>,
     pub(crate) log: log::Log,
     /// The cluster. Tests may connect agents in another way.
     pub(crate) cluster: Option<Arc<Cluster>>,
@@ -177,6 +181,7 @@ impl Agent {
                 || !self.stacks.is_idle()
                 || self.dockermod.is_open()
                 || self.access.has_listeners()
+                || !self.context.cache.objects.of(&kinds::REPOSITORY).is_empty()
             {
                 idle = Duration::ZERO;
                 continue;

@@ -10,16 +10,13 @@ use wharfie_access::session::end_session;
 use wharfie_access::{Caller, Principal};
 use wharfie_api::Fault;
 use wharfie_api::access::Event;
+use wharfie_client::Client;
 use wharfie_client::failure::Failure;
-use wharfie_client::{Client, Remote};
 use wharfie_dashboard::Credentials;
-use wharfie_host::{BoxedStream, Dialer};
 
 use crate::agent::Agent;
 use crate::error::AgentError;
-use crate::handler::Origin;
-use crate::nodes::PIPE_BYTES;
-use crate::nodes::proxy::serve_as;
+use crate::nodes::proxy::client_as;
 
 /// The pages of the dashboard. `api` is the REST API with its gate.
 pub(crate) fn router(agent: Arc<Agent>, api: Router) -> Router {
@@ -38,21 +35,7 @@ struct Backend {
 
 impl wharfie_dashboard::Agent for Backend {
     fn client(&self, caller: &Caller) -> Client {
-        let (api, caller) = (self.api.clone(), caller.clone());
-        let dialer = Dialer::new(move || {
-            let (client, server) = tokio::io::duplex(PIPE_BYTES);
-            tokio::spawn(serve_as(
-                Box::new(server),
-                api.clone(),
-                (caller.clone(), Origin::User),
-            ));
-            Box::pin(async { Ok(Box::new(client) as BoxedStream) })
-        });
-        Client::remote(Remote {
-            url: "this node".to_owned(),
-            dialer,
-            token: None,
-        })
+        client_as(&self.api, caller)
     }
 
     fn log_in(

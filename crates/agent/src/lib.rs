@@ -8,6 +8,7 @@ mod agent;
 mod ambassadors;
 mod boot;
 mod boot_id;
+mod bundles;
 mod context;
 mod dashboard;
 mod data;
@@ -18,6 +19,7 @@ mod dockermod;
 mod error;
 mod executors;
 mod forward;
+mod git;
 mod guards;
 mod handler;
 mod http;
@@ -48,6 +50,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod traces;
+mod updates;
 mod volume_ties;
 mod volumes;
 mod zone;
@@ -73,6 +76,7 @@ use crate::dockermod::templates::Templates;
 use crate::dockermod::{DockermodListener, Service};
 use crate::error::AgentError;
 use crate::executors::{Executors, blocking};
+use crate::git::GitManager;
 use crate::images::ImageManager;
 use crate::ingress::{CertificateManager, IngressManager};
 use crate::jobs::JobManager;
@@ -85,6 +89,7 @@ use crate::observe::Observer;
 use crate::rest::Rest;
 use crate::secrets::SecretManager;
 use crate::stacks::StackManager;
+use crate::updates::UpdateManager;
 use crate::volumes::VolumeManager;
 use crate::zone::ZoneManager;
 
@@ -144,6 +149,8 @@ impl Agent {
             stacks: Arc::clone(&stacks),
             access: AccessManager::new(Arc::clone(&context), Arc::clone(&certificates)),
             rest: Rest::new(Arc::clone(&stacks)),
+            git: GitManager::new(Arc::clone(&context), Arc::clone(&secrets)),
+            updates: UpdateManager::new(Arc::clone(&context), Arc::clone(&images)),
             log,
             cluster,
             dockermod,
@@ -172,7 +179,12 @@ impl Agent {
             volumes::follow_drains(Arc::clone(&agent.volumes)),
         );
         loops.spawn("kept logs", Arc::clone(&stacks).prune_kept_logs());
-        loops.spawn("kept images", images::keep_images(images));
+        loops.spawn("kept images", images::keep_images(Arc::clone(&images)));
+        loops.spawn("unused images", images::release_images(Arc::clone(&images)));
+        loops.spawn("spare images", images::keep_spares(images));
+        loops.spawn("bundles", bundles::keep_bundles(Arc::clone(&context)));
+        loops.spawn("repositories", Arc::clone(&agent.git).run(api.clone()));
+        loops.spawn("image updates", Arc::clone(&agent.updates).run(api.clone()));
         loops.spawn("identity tokens", Arc::clone(&secrets.identity).run());
         loops.spawn("secrets", secrets::run(secrets));
         loops.spawn("traces", metrics::export_traces(Arc::clone(&context)));

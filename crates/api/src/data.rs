@@ -102,7 +102,7 @@ pub struct SnapshotInfo {
     pub node: String,
     /// The instant that it shows, in milliseconds since 1970.
     pub taken: i64,
-    /// Why it exists: `manual`, `replaced`, `unreplicated`, `moved`, `standby` or `backup`.
+    /// Why it exists: `manual`, `replaced`, `unreplicated`, `moved`, `standby`, `update` or `backup`.
     pub cause: String,
     /// Size of its files, if that is known.
     pub bytes: Option<u64>,
@@ -115,6 +115,9 @@ pub struct SnapshotInfo {
 pub struct OfDataSet {
     /// One of its volumes or paths.
     pub volume: String,
+    /// For a snapshot: whether it precedes an automatic update. Such snapshots do not push out those of users.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_for_update: bool,
 }
 
 /// Names a snapshot or a backup of a data set.

@@ -80,3 +80,61 @@ pub struct ImagesRemoved {
     /// Freed disk space in bytes, if the Engine reports it.
     pub freed: u64,
 }
+
+/// One entry of `GET /v1/updates`: a service with `x-wharfie.updates`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct UpdateInfo {
+    /// Name of the stack.
+    pub stack: String,
+    /// Name of the service.
+    pub service: String,
+    /// Its image.
+    pub image: String,
+    /// Whether new images are deployed without a command.
+    pub is_automatic: bool,
+    /// The image that the registry has instead, as `NAME:TAG@sha256:…`.
+    pub available: Option<String>,
+    /// When Wharfie first saw it, in milliseconds since 1970.
+    pub seen: Option<i64>,
+    /// When it will be deployed, in milliseconds since 1970.
+    pub due: Option<i64>,
+    /// When the registry was last asked, in milliseconds since 1970.
+    pub checked: Option<i64>,
+    /// Why its deployment has failed.
+    pub failure: Option<String>,
+    /// Whether a user has asked for a check since that failure.
+    pub is_acknowledged: bool,
+    /// Why the last check has failed, or why its update could not begin.
+    pub error: Option<String>,
+}
+
+impl UpdateInfo {
+    /// The available image, with the first digits of its digest.
+    #[must_use]
+    pub fn short_available(&self) -> String {
+        let (image, digest) = self
+            .available
+            .as_deref()
+            .and_then(|a| a.split_once("@sha256:"))
+            .unwrap_or_default();
+        digest
+            .get(..12)
+            .map(|digits| format!("{image} ({digits})"))
+            .unwrap_or_default()
+    }
+
+    /// What happens next, or what went wrong.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        match (&self.error, &self.failure, self.due) {
+            (Some(error), ..) => error.clone(),
+            (_, Some(failure), _) => format!("failed: {failure}"),
+            (_, _, Some(due)) => format!("will be deployed at {}", crate::time::show(due)),
+            _ if self.checked.is_none() => "not checked yet".to_owned(),
+            _ if self.available.is_none() => "up to date".to_owned(),
+            _ if self.is_automatic => "was undone, and is not deployed again".to_owned(),
+            _ => "waits for `wharfie up --pull always`".to_owned(),
+        }
+    }
+}

@@ -1,11 +1,13 @@
 //! The messages and the routes of the agent's API. It does no I/O: the client and the server are other crates.
 
 pub mod access;
+pub mod bundles;
 pub mod bytes;
 pub mod data;
 pub mod director;
 pub mod dns;
 mod fault;
+pub mod git;
 mod images;
 pub mod ingress;
 pub mod jobs;

@@ -124,6 +124,9 @@ pub struct Version {
     pub changes: Vec<String>,
     /// Whether the version is lost: a node that did not know it wrote another one in its place.
     pub lost: bool,
+    /// The commit that the version has deployed or restored.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub commit: Option<crate::git::CommitInfo>,
 }
 
 /// Query of `GET /v1/stacks/{name}/definition`.

@@ -18,7 +18,7 @@ Applications  up, plan, down        deploy, preview the changes, remove
               status, ps, logs      what is wrong, what runs, its output
               exec, run, job        run a command now, or on a schedule
               scale, restart, stop  change what runs
-              history, undo         list earlier versions, restore one
+              history, undo, git    list and restore versions, deploy each push
 Cluster       node, token, join     add, drain, upgrade and remove hosts
               top, dashboard        load, and everything in a browser
 Network       ingress, ambassador   HTTP routes and certificates, other ports

@@ -178,6 +178,7 @@ pub(crate) enum Command {
     Events(commands::events::Events),
     History(commands::history::History),
     Undo(commands::undo::Undo),
+    Git(commands::git::Git),
     Template(commands::template::Template),
     Token(commands::token::Token),
     User(commands::access::user::User),
@@ -202,6 +203,7 @@ pub(crate) enum Command {
     Install(commands::install::Install),
     Uninstall(commands::uninstall::Uninstall),
     Freeze(commands::freeze::Freeze),
+    GitDeploy(commands::git::GitDeploy),
     Tunnel(commands::tunnel::Tunnel),
     Proxy(commands::proxy::Proxy),
     Version(commands::version::Version),
@@ -220,6 +222,7 @@ impl Command {
                 | Self::Dockermod(_)
                 | Self::Doctor(_)
                 | Self::Freeze(_)
+                | Self::GitDeploy(_)
                 | Self::Install(_)
                 | Self::Join(_)
                 | Self::Proxy(_)

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_client::{Client, Remote};
 use wharfie_compose::model::Project;
 use wharfie_compose::{LoadOptions, Loaded};
 use wharfie_core::desired::Definition;
 use wharfie_core::pre_start;
-use wharfie_host::{DEFAULT_HOST, client_config};
+use wharfie_host::{DEFAULT_HOST, Dialer, client_config};
 
 use crate::cli::Global;
 use crate::clusters::{self, Contexts};
@@ -97,6 +97,20 @@ impl Context {
         Ok(())
     }
 
+    /// The same options for an agent that acts as one of its users, at a socket.
+    pub(crate) fn through(&self, socket: &std::path::Path) -> Self {
+        let socket = socket.display().to_string();
+        let remote = Remote {
+            url: format!("unix://{socket}"),
+            dialer: Dialer::unix(&socket),
+            token: None,
+        };
+        Self {
+            global: self.global.clone(),
+            remote: Some(Client::remote(remote)),
+        }
+    }
+
     /// A client for the agent.
     pub(crate) fn agent(&self) -> Client {
         self.remote
@@ -161,15 +175,20 @@ impl Context {
     /// their profiles is active.
     pub(crate) fn load(&self, named: &[String]) -> Result<Loaded, Failure> {
         let mut loaded = load_with(&self.load_options()?, named)?;
-        let engine = self.global.host.as_deref().unwrap_or(DEFAULT_HOST);
-        loaded.project.proxies = client_config::proxies(engine);
-        pre_start::expand(&mut loaded.project).map_err(|(path, why)| {
-            Failure::Refused(loaded.fault_at(&path, format!("{path}: {why}")).into())
-        })?;
+        self.fill_in(&mut loaded)?;
         if self.remote.is_some() {
             crate::carried_files::include(&mut loaded.project);
         }
         Ok(loaded)
+    }
+
+    /// Adds the proxies of the user's Docker settings to a project, and the services for its `pre_start` steps.
+    pub(crate) fn fill_in(&self, loaded: &mut Loaded) -> Result<(), Failure> {
+        let engine = self.global.host.as_deref().unwrap_or(DEFAULT_HOST);
+        loaded.project.proxies = client_config::proxies(engine);
+        pre_start::expand(&mut loaded.project).map_err(|(path, why)| {
+            Failure::Refused(loaded.fault_at(&path, format!("{path}: {why}")).into())
+        })
     }
 
     /// The project of a command that also works without compose files. The files are loaded unless

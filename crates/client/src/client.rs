@@ -16,6 +16,7 @@ use wharfie_core::desired::Definition;
 use wharfie_host::{BoxedStream, Dialer, Engine, http1};
 
 use crate::failure::{Failure, Message as Words};
+use wharfie_api::bundles::BundleCheck;
 use wharfie_api::nodes::{ENGINE, PROTOCOL};
 use wharfie_api::routes::{self, Lines, Method, NoBody, Route, Upgrade};
 use wharfie_api::secrets::ProtectedProject;
@@ -86,7 +87,7 @@ impl Client {
     /// Whether the client may do everything. It may, unless it has logged in as a user with another role.
     pub async fn is_admin(&self) -> Result<bool, Failure> {
         let ask = async || match &self.remote {
-            Some(remote) if remote.url.starts_with("https") => {
+            Some(remote) if remote.url.starts_with("https") || remote.url.starts_with("unix") => {
                 Ok(self.call(routes::WHOAMI).await?.is_admin())
             }
             _ => Ok(true),
@@ -210,6 +211,21 @@ impl Client {
     ) -> Result<Option<ProtectedProject>, Failure> {
         self.ask_if_known(routes::STACK_ENCRYPT.at([stack]), project)
             .await
+    }
+
+    /// Asks which bundles a node lacks. None if no agent runs, or if it does not know bundles.
+    pub async fn check_bundles(
+        &self,
+        stack: &str,
+        digests: &Vec<String>,
+    ) -> Result<Option<BundleCheck>, Failure> {
+        match self
+            .ask_if_known(routes::BUNDLE_CHECK.at([stack]), digests)
+            .await
+        {
+            Err(failure) if failure.text().contains("no such route") => Ok(None),
+            answer => answer,
+        }
     }
 
     /// Calls a route that older agents do not know. They do not answer it with a fault.

@@ -47,6 +47,7 @@ mod short;
 mod source;
 mod template;
 pub mod units;
+mod versions;
 mod yaml;
 
 pub use discover::normalize_project_name;
@@ -57,6 +58,7 @@ pub use load::{LoadOptions, Loaded, load, variables};
 pub use model::Project;
 pub use output::{config_hash, network_hash, volume_hash};
 pub use schema::attribute_paths;
-pub use source::FileSystem;
+pub use source::{FileSystem, resolve_within};
 pub use template::Variable;
+pub use versions::VersionRange;
 pub use yaml::read_yaml;

@@ -798,7 +798,7 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 31] = [
+static X_WHARFIE: [Field; 34] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
@@ -809,6 +809,7 @@ static X_WHARFIE: [Field; 31] = [
     f("before-snapshot", Command).merge(Merge::Replace),
     f("every", INTERVAL),
     f("failover", FAILOVER),
+    f("files", Choice(&["travel", "stay"])),
     f("firewall", Shape::Object(&FIREWALL)),
     f("freeze", FREEZE),
     f("heal", Choice(&["auto", "always", "never"])),
@@ -833,10 +834,34 @@ static X_WHARFIE: [Field; 31] = [
     f("singleton", Bool),
     f("snapshots", Shape::Object(&SNAPSHOTS)),
     f("standby", STANDBY),
+    f("update-labels", Choice(&["watchtower"])),
+    f("updates", Short(short::updates, &UPDATES)),
     f("volumes", Choice(&["stay", "fresh"])),
     f("wait-for", Shape::Object(&WAIT_FOR)),
     f("when-isolated", Choice(&["keep", "stop"])),
 ];
+
+static UPDATES: Object = closed(
+    "updates",
+    &[
+        f("min-age", Wait),
+        f("mode", Choice(&["off", "notify", "auto"])),
+        f(
+            "schedule",
+            Matching(
+                protection::is_schedule,
+                "a schedule such as \"0 4 * * *\" or @daily",
+            ),
+        ),
+        f(
+            "versions",
+            Matching(
+                |text| crate::VersionRange::parse(text).is_some(),
+                "a range in quotes, such as \"16\", \"1.2.x\" or \">=1.2, <3\"",
+            ),
+        ),
+    ],
+);
 
 static SCHEDULE: Object = closed(
     "a schedule",

@@ -382,3 +382,11 @@ pub(crate) fn split_command(line: &str) -> Result<(Vec<String>, Option<String>),
     words.extend(word);
     Ok((words, None))
 }
+
+/// `x-wharfie.updates: auto`.
+pub(crate) fn updates(text: &str) -> Result<Vec<Node>, String> {
+    match text {
+        "off" | "notify" | "auto" => Ok(vec![map_node([("mode", text.into())])]),
+        _ => Err("it takes `off`, `notify`, `auto`, or `{mode: …}`".to_owned()),
+    }
+}

@@ -22,6 +22,8 @@ pub enum FileSystem {
     Disk,
     /// Only these texts, by their absolute paths. A project from another machine learns nothing about this one.
     Memory(BTreeMap<PathBuf, String>),
+    /// Only the disk below this directory, whatever symbolic links say. The directory's own path has no links.
+    Confined(PathBuf),
 }
 
 impl FileSystem {
@@ -29,12 +31,14 @@ impl FileSystem {
         match self {
             Self::Disk => path.is_file(),
             Self::Memory(texts) => texts.contains_key(path),
+            Self::Confined(root) => resolve_within(root, path).is_ok_and(|real| real.is_file()),
         }
     }
 
     fn open(&self, path: &Path) -> std::io::Result<Box<dyn std::io::Read + '_>> {
         match self {
             Self::Disk => Ok(Box::new(std::fs::File::open(path)?)),
+            Self::Confined(root) => Ok(Box::new(std::fs::File::open(resolve_within(root, path)?)?)),
             Self::Memory(texts) => match texts.get(path) {
                 Some(text) => Ok(Box::new(text.as_bytes())),
                 None => Err(std::io::ErrorKind::NotFound.into()),
@@ -43,10 +47,34 @@ impl FileSystem {
     }
 }
 
+/// Resolves the links in a path that must lead to something below `root`, whose own path has none.
+///
+/// # Errors
+/// The path does not exist, or leads elsewhere. The error does not tell what exists there.
+pub fn resolve_within(root: &Path, path: &Path) -> std::io::Result<PathBuf> {
+    let outside = || std::io::Error::other("it is outside of the repository");
+    match path.canonicalize() {
+        Ok(real) if real.starts_with(root) => Ok(real),
+        Ok(_) => Err(outside()),
+        Err(error) => {
+            // A link that leads nowhere may point outside too.
+            let existing = path.ancestors().find(|p| p.symlink_metadata().is_ok());
+            let real = existing.and_then(|p| p.canonicalize().ok());
+            Err(real
+                .filter(|real| real.starts_with(root))
+                .map_or_else(outside, |_| error))
+        }
+    }
+}
+
 /// The texts of all files of one load.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
     texts: Vec<(PathBuf, Source)>,
+    /// The same texts without changes, by absolute path.
+    pub(crate) written: BTreeMap<PathBuf, Arc<str>>,
+    /// The variables that the texts refer to and that have a value.
+    pub(crate) variables: BTreeMap<String, String>,
 }
 
 impl Sources {
@@ -75,6 +103,7 @@ impl Sources {
                     .help("save the file in UTF-8 encoding")
             })?
             .into();
+        self.written.insert(path.to_owned(), Arc::clone(&text));
         Ok((self.add(shown, Arc::clone(&text))?, text))
     }
 

@@ -119,6 +119,7 @@ impl Intent {
     pub fn word(&self) -> &'static str {
         match self {
             Self::Up { .. } if self.adopts() => "import",
+            Self::Up { options, .. } if options.is_update => "update",
             Self::Up { .. } => "up",
             Self::Down { .. } => "down",
             Self::Start { .. } => "start",

@@ -199,6 +199,8 @@ pub const SECRETS_LEVEL: u32 = 2;
 pub const JOBS_LEVEL: u32 = 4;
 /// The level from which an agent checks routes on request.
 pub const ROUTE_CHECK_LEVEL: u32 = 8;
+/// The agent knows bundles of files, follows git repositories, and updates images.
+pub const DELIVERY_LEVEL: u32 = 11;
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde requires this signature
 fn is_zero(level: &u32) -> bool {

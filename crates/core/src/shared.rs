@@ -99,6 +99,13 @@ pub fn revision(project: &Project, service: &Service) -> String {
             }
         }
     }
+    for mount in &service.volumes {
+        if let Some(bundle) = mount.bundle.as_ref().filter(|bundle| bundle.is_changed) {
+            whole
+                .labels
+                .insert(format!("files {}", mount.target), bundle.digest.clone());
+        }
+    }
     if is_started_by_agent(project, service) {
         // The Engine's restart policy for the containers depends on it.
         let key = "started by".to_owned();

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::adoption::Adopted;
+use crate::origin::Commit;
 use crate::share::LocalTasks;
 
 /// Options of `up`.
@@ -52,6 +53,12 @@ pub struct UpOptions {
     /// Containers and networks of another program that the stack takes over as they are.
     #[serde(skip_serializing_if = "Adopted::is_empty")]
     pub adopt: Adopted,
+    /// The commit that the project comes from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit: Option<Box<Commit>>,
+    /// Whether the new images of the services are automatic updates.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_update: bool,
     /// Ids of containers to replace even if they match the desired state, with the reason.
     #[serde(skip)]
     pub replace: BTreeMap<String, String>,

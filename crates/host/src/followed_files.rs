@@ -243,6 +243,7 @@ impl Engine {
         let service = service.ok_or_else(|| Error::Local("no such service".to_owned()))?;
         let others = BTreeMap::new();
         let spec = ContainerSpec {
+            bundle_paths: Default::default(),
             project,
             service,
             number: 1,

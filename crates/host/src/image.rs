@@ -9,6 +9,7 @@ use bollard::query_parameters::{
 };
 use futures_util::StreamExt;
 use wharfie_core::builds::is_keep_name;
+use wharfie_core::names::split_image;
 
 use crate::compiled_here;
 use crate::registry::{self, Login};
@@ -23,6 +24,17 @@ pub struct RemovedImages {
     pub deleted: Vec<String>,
     /// Freed disk space in bytes, if the Engine reports it.
     pub freed: u64,
+}
+
+/// Result of [`Engine::remove_own_image`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OwnImageRemoval {
+    /// The image is gone.
+    Removed(RemovedImages),
+    /// Somebody has given it another name, so it stays.
+    HasOtherNames,
+    /// A container uses it.
+    InUse,
 }
 
 /// Whether a text can be the name or id of an image. It becomes part of a URL path and must not
@@ -83,6 +95,63 @@ impl Engine {
         }
         removed.untagged.retain(|name| !is_keep_name(name));
         Ok(removed)
+    }
+
+    /// Removes an image with all of its names, if it has only `own_names` and its keep name, and no container.
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or refuses.
+    #[compiled_here]
+    pub async fn remove_own_image(
+        &self,
+        id: &str,
+        own_names: &BTreeSet<String>,
+    ) -> Result<OwnImageRemoval, Error> {
+        let mut removed = RemovedImages::default();
+        let Some(image) = self.inspect_image(id).await? else {
+            return Ok(OwnImageRemoval::Removed(removed));
+        };
+        let is_own = |tag: &String| {
+            own_names
+                .iter()
+                .any(|name| !name.contains('@') && split_image(name) == split_image(tag))
+        };
+        let (kept, tags): (Vec<_>, Vec<_>) = image
+            .repo_tags
+            .unwrap_or_default()
+            .into_iter()
+            .partition(|tag| is_keep_name(tag));
+        if !tags.iter().all(is_own) {
+            return Ok(OwnImageRemoval::HasOtherNames);
+        }
+        // The Engine refuses only the last name of an image in use, and by then the others would be gone.
+        if self
+            .all_containers(false)
+            .await?
+            .iter()
+            .any(|c| c.image_id == id)
+        {
+            return Ok(OwnImageRemoval::InUse);
+        }
+        let digests = image
+            .repo_digests
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|name| !is_keep_name(name));
+        for name in tags
+            .into_iter()
+            .chain(digests)
+            .chain(kept)
+            .chain([id.to_owned()])
+        {
+            match self.remove_name(&name, false, &name).await {
+                Ok(more) => removed.add(more),
+                // It went with the name before it.
+                Err(e) if e.is_not_found() => {}
+                Err(e) => return Err(e),
+            }
+        }
+        Ok(OwnImageRemoval::Removed(removed))
     }
 
     /// Removes one name or id. Errors call the image `called`.

@@ -10,6 +10,7 @@ mod attachments;
 mod boot;
 pub mod build;
 mod builds;
+pub mod bundle;
 pub mod client_config;
 mod connect;
 mod container;
@@ -69,19 +70,20 @@ pub use container::RunningContainer;
 pub use dial::{BoxedStream, Bytestream, Dialer, Dialling};
 pub use error::Error;
 pub use execute::{
-    ContainerDrainer, ContainerStarter, CreatedContainer, Event, ExecuteContext, NetworkAssigner,
-    Progress, RemoteContainerLookup, RemovalHook,
+    BundlePaths, ContainerDrainer, ContainerStarter, CreatedContainer, Event, ExecuteContext,
+    NetworkAssigner, Progress, RemoteContainerLookup, RemovalHook,
 };
 pub use followed_files::{
     ContentSource, FollowedFile, PreparedFiles, StoredContents, StoredFile, TokenIssuer,
 };
-pub use image::RemovedImages;
+pub use image::{OwnImageRemoval, RemovedImages};
 pub use listing::{ImageDetails, VolumeDetails};
 pub use network::LocalNetwork;
 pub use observe::{ProjectSummary, Scope, summaries};
 pub use port_owner::owner as port_owner;
 pub use process::ProcessState;
 pub use push::CommitOptions;
+pub use registry::RegistryAccess;
 pub use remote::{Address, Tls, ssh_arguments};
 pub use session::{ExecOptions, OneOff, Resizer, Session};
 pub use stats::Usage;

@@ -22,6 +22,7 @@ impl Engine {
     ) -> Value {
         use std::collections::BTreeMap;
         let spec = crate::translate::ContainerSpec {
+            bundle_paths: Default::default(),
             project,
             service,
             number: 1,

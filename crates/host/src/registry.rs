@@ -13,8 +13,8 @@ use http::HeaderValue;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
 
-use crate::Error;
 use crate::client_config::config_file;
+use crate::{Engine, Error, compiled_here};
 
 /// Key of Docker Hub in `config.json`.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -60,6 +60,87 @@ impl Login {
                 ..plain
             }
         }
+    }
+}
+
+/// How to reach the registry of an image as the Engine would.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub struct RegistryAccess {
+    /// The server, with its port if it has one.
+    pub server: String,
+    /// The image's repository there.
+    pub repository: String,
+    /// User and password from `docker login`. An identity token is left out.
+    pub login: Option<(String, String)>,
+    /// Whether the Engine may reach it without TLS (`insecure-registries`).
+    pub is_insecure: bool,
+}
+
+impl Engine {
+    /// How to reach the registry of an image.
+    ///
+    /// # Errors
+    /// The Engine does not answer, the name is none of an image, or the login cannot be read.
+    #[compiled_here]
+    pub async fn registry_access(&self, image: &str) -> Result<RegistryAccess, Error> {
+        if !crate::image::can_be_image(image) {
+            return Err(Error::Local(format!("{image:?} is not an image name")));
+        }
+        let (key, name) = (of_image(image), wharfie_core::names::repository(image));
+        let login = credentials(key)
+            .await?
+            .filter(|login| !login.token)
+            .map(Login::basic);
+        if key == DOCKER_HUB {
+            let name = name.strip_prefix("registry-1.docker.io/").unwrap_or(name);
+            let repository = if name.contains('/') {
+                name.to_owned()
+            } else {
+                format!("library/{name}")
+            };
+            return Ok(RegistryAccess {
+                server: "registry-1.docker.io".to_owned(),
+                repository,
+                login,
+                is_insecure: false,
+            });
+        }
+        let info = self.docker.info().await;
+        let config = info
+            .map_err(|e| Error::from_engine("cannot read the Engine's configuration", e))?
+            .registry_config
+            .unwrap_or_default();
+        let named = config
+            .index_configs
+            .unwrap_or_default()
+            .remove(key)
+            .and_then(|index| index.secure);
+        let ranges = config.insecure_registry_cidrs.unwrap_or_default();
+        let ranges: Vec<ipnet::IpNet> = ranges
+            .iter()
+            .filter_map(|range| range.parse().ok())
+            .collect();
+        let with_port = if key.contains(':') {
+            key.to_owned()
+        } else {
+            format!("{key}:443")
+        };
+        let mut addresses = tokio::net::lookup_host(with_port)
+            .await
+            .into_iter()
+            .flatten();
+        Ok(RegistryAccess {
+            server: key.to_owned(),
+            repository: name
+                .split_once('/')
+                .map_or(name, |(_, path)| path)
+                .to_owned(),
+            login,
+            is_insecure: named.map_or_else(
+                || addresses.any(|at| ranges.iter().any(|range| range.contains(&at.ip()))),
+                |secure| !secure,
+            ),
+        })
     }
 }
 

@@ -317,6 +317,7 @@ impl Engine {
             Some((name.clone(), given))
         });
         let request = ContainerSpec {
+            bundle_paths: Default::default(),
             given: given.collect(),
             project: one_off.project,
             service: one_off.service,

@@ -46,6 +46,7 @@ fn body(service: &Value, api: ApiVersion) -> Value {
     let project = project(service);
     let others = others();
     let wanted = ContainerSpec {
+        bundle_paths: Default::default(),
         given: BTreeMap::new(),
         project: &project,
         service: &project.services["a"],
@@ -1067,6 +1068,7 @@ fn anonymous_volumes_are_taken_over() {
     let project = project(&json!({"image": "i", "volumes": [{"type": "volume", "target": "/t"}]}));
     let inherited = [("/t", "one"), ("/from/image", "two")];
     let wanted = ContainerSpec {
+        bundle_paths: Default::default(),
         given: BTreeMap::new(),
         project: &project,
         service: &project.services["a"],
@@ -1136,6 +1138,7 @@ fn networks_across_nodes_get_addresses_and_a_resolver_from_wharfie() {
         ..NetworkAssignment::default()
     };
     let wanted = ContainerSpec {
+        bundle_paths: Default::default(),
         given: [("demo_front".to_owned(), given)].into(),
         project: &project,
         service: &project.services["a"],

@@ -22,6 +22,7 @@ use super::session::{Connection, Transport};
 use crate::accept::accept_next;
 use crate::context::now;
 use crate::error::AgentError;
+use crate::kinds::REPOSITORY;
 
 /// Pause before a listener that could not be opened is tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
@@ -64,6 +65,7 @@ impl std::fmt::Display for Place {
 pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
     let mut directory = manager.context.access.directory.subscribe();
     let mut settings = manager.context.settings.subscribe();
+    let mut repositories = manager.context.cache.objects.changes(&REPOSITORY);
     let mut open: BTreeMap<Place, JoinHandle<()>> = BTreeMap::new();
     loop {
         let desired = manager.desired_listeners();
@@ -105,6 +107,7 @@ pub(crate) async fn listen(manager: Arc<AccessManager>, apis: Apis) {
             () = tokio::time::sleep(Duration::from_millis(sessions_left.unwrap_or(0))), if sessions_left.is_some() => {}
             _ = directory.changed() => {}
             _ = settings.changed() => {}
+            _ = repositories.changed() => {}
             () = tokio::time::sleep(RETRY_PAUSE), if must_retry => {}
         }
     }
@@ -160,7 +163,7 @@ impl AccessManager {
             .join("docker.sock")
     }
 
-    /// Ports stay closed while nobody could log in.
+    /// Ports stay closed while nobody could log in, or send a webhook.
     fn desired_listeners(&self) -> BTreeSet<Place> {
         let directory = self.context.access.directory();
         let mut all: BTreeSet<Place> = directory
@@ -189,7 +192,12 @@ impl AccessManager {
             self.context.access.directory(),
             self.context.settings.borrow().api.listen?,
         );
-        if directory.has_logins() {
+        let repositories = self.context.cache.objects.of(&REPOSITORY);
+        if directory.has_logins()
+            || repositories
+                .values()
+                .any(|repository| repository.settings.webhook)
+        {
             return Some(listen);
         }
         directory

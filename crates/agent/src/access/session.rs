@@ -9,7 +9,7 @@ use std::time::Duration;
 use axum::Router;
 use axum::http::header::{AUTHORIZATION, HOST};
 use axum::http::uri::Authority;
-use axum::http::{HeaderMap, StatusCode, Uri};
+use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Redirect, Response};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture};
@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tracing::debug;
 use wharfie_access::Caller;
 use wharfie_access::directory::{CredentialKind, Login, Proof};
+use wharfie_api::routes;
 use wharfie_dashboard::Peer;
 use wharfie_host::BoxedStream;
 
@@ -87,6 +88,13 @@ async fn redirect_to_https(headers: HeaderMap, uri: Uri) -> Response {
     }
 }
 
+/// Whether a request is a webhook, which may come without TLS: git servers do not trust the cluster's authority, and a
+/// webhook can only trigger a poll.
+fn is_webhook(method: &Method, path: &str) -> bool {
+    let name = path.split('/').nth(3).unwrap_or_default();
+    method == Method::POST && path == routes::GIT_WEBHOOK.at([name]).target()
+}
+
 /// An accepted connection.
 pub(super) struct Connection {
     pub(super) stream: BoxedStream,
@@ -120,10 +128,8 @@ impl AccessManager {
             revoked: revoked(Arc::clone(&self.context), logins).boxed().fuse(),
             _guard: guard,
         };
-        let api = TowerToHyperService::new(match transport {
-            Transport::Private => api,
-            _ => Router::new().fallback(redirect_to_https),
-        });
+        let api = TowerToHyperService::new(api);
+        let redirect = TowerToHyperService::new(Router::new().fallback(redirect_to_https));
         let dashboard = dashboard
             .filter(|_| transport != Transport::Exposed)
             .map(TowerToHyperService::new);
@@ -170,7 +176,10 @@ impl AccessManager {
                 None => {}
             }
             last_login.send_replace(proof.zip(login));
-            page.unwrap_or(&api).call(request)
+            let has_api = transport == Transport::Private
+                || is_webhook(request.method(), request.uri().path());
+            page.unwrap_or(if has_api { &api } else { &redirect })
+                .call(request)
         });
         let mut http = hyper::server::conn::http1::Builder::new();
         http.timer(TokioTimer::new())

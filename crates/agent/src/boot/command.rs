@@ -44,11 +44,16 @@ pub(super) fn down(settings: &Settings, stack: &str) -> Command {
 
 fn wharfie(settings: &Settings, stack: &str) -> Command {
     let socket = std::path::absolute(&settings.socket).unwrap_or_default();
-    // This is the running program, even if its file was replaced.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("wharfie").env_clear().envs(environment());
+    let mut command = own_program();
     command.arg("--socket").arg(socket);
     command.args(["--ansi", "never", "--progress", "quiet", "-p", stack]);
+    command
+}
+
+/// A command of the running program, even if its file was replaced.
+pub(crate) fn own_program() -> Command {
+    let mut command = Command::new("/proc/self/exe");
+    command.arg0("wharfie").env_clear().envs(environment());
     command.stdin(Stdio::null()).kill_on_drop(true);
     command
 }

@@ -11,6 +11,8 @@ mod records;
 mod scan;
 mod watcher;
 
+pub(crate) use command::own_program;
+
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

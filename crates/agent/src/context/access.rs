@@ -201,7 +201,7 @@ impl Context {
 
     /// Whether a stack of this name has left anything that its next owner would get: a history, secrets, containers or
     /// volumes.
-    async fn is_name_used(&self, stack: &str) -> Result<bool, AgentError> {
+    pub(crate) async fn is_name_used(&self, stack: &str) -> Result<bool, AgentError> {
         if !confine::is_plain_name(stack) || stack.contains('.') {
             return Err(AgentError::invalid("it is not the name of a stack"));
         }

@@ -328,10 +328,19 @@ impl Context {
         others.filter(is_older).map(|n| n.name).collect()
     }
 
-    /// Refuses a setting of the proxy while a node runs a version that would skip it. For one that `is_new`, all nodes must
-    /// have told their version.
+    /// Refuses a setting of the proxy while a node runs a version that would skip it.
     pub(crate) fn check_front_door(&self, setting: &str, is_new: bool) -> Result<(), AgentError> {
-        match &self.below_level(ingress::FRONT_DOOR_LEVEL, is_new)[..] {
+        self.check_level(ingress::FRONT_DOOR_LEVEL, setting, is_new)
+    }
+
+    /// Refuses a setting while a node lacks its feature level. For one that `is_new`, all nodes must have told their version.
+    pub(crate) fn check_level(
+        &self,
+        level: u32,
+        setting: &str,
+        is_new: bool,
+    ) -> Result<(), AgentError> {
+        match &self.below_level(level, is_new)[..] {
             [] => Ok(()),
             older => Err(AgentError::failed(format!(
                 "the version of wharfie on {} is unknown, or too old for {setting}",

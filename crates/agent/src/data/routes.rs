@@ -13,6 +13,7 @@ use wharfie_api::data::{
 };
 use wharfie_api::routes::{self, OnNode};
 use wharfie_core::data::lease;
+use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{self, DATA_LEVEL, DataSet};
 
 use super::{DataManager, Progress};
@@ -176,7 +177,12 @@ async fn take_snapshot(
 ) -> Response {
     stream(manager, async move |manager, progress| {
         let set = manager.own_set(&stack, &body.volume)?;
-        Ok(vec![manager.take_snapshot(&set, &progress).await?])
+        let cause = if body.is_for_update {
+            Cause::Update
+        } else {
+            Cause::Manual
+        };
+        Ok(vec![manager.take_snapshot(&set, cause, &progress).await?])
     })
 }
 

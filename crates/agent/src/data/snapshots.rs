@@ -65,6 +65,7 @@ impl DataManager {
     pub(super) async fn take_snapshot(
         &self,
         set: &DataSet,
+        cause: Cause,
         progress: &Progress,
     ) -> Result<SnapshotInfo, AgentError> {
         let (store, work) = (self.store().await?, self.work_directory().await?);
@@ -72,7 +73,7 @@ impl DataManager {
         let (mirror, captured) = self
             .capture_with_hooks(set, directory.clone(), Priority::Normal, progress)
             .await?;
-        let mut snapshot = new_snapshot(&set.stack, &set.members, &set.protection, Cause::Manual);
+        let mut snapshot = new_snapshot(&set.stack, &set.members, &set.protection, cause);
         snapshot.taken = captured.taken;
         let own_store = store.clone();
         let added = on_thread(Priority::Normal, move || {

@@ -20,18 +20,36 @@ use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::STACK;
 
-/// Interval of the search for images that no version needs. An image is released if two searches in a row find it, so
-/// that a store which is still being filled loses nothing.
+/// Interval of the search for images that no version needs, while no stack changes. An image is released if two searches
+/// in a row find it, so that a store which is still being filled loses nothing.
 const RELEASE_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Keeps and releases images as long as the agent runs.
+/// Releases images as long as the agent runs. After a change of a stack it searches at the interval of `resync`.
+pub(crate) async fn release_images(manager: Arc<ImageManager>) {
+    let mut revisions = manager.context.notify.revisions.subscribe();
+    let (mut surplus, mut has_progress) = (BTreeSet::new(), false);
+    loop {
+        if !has_progress {
+            let _ = tokio::time::timeout(RELEASE_INTERVAL, revisions.changed()).await;
+        }
+        let pause = Duration::from_millis(manager.context.settings.borrow().resync);
+        tokio::time::sleep(pause).await;
+        revisions.mark_unchanged();
+        let earlier = std::mem::take(&mut surplus);
+        match manager.surplus(&manager.report().images).await {
+            Ok(found) => surplus = found,
+            Err(failure) => warn!("cannot look for unused images: {}", failure.text()),
+        }
+        manager.release(&surplus & &earlier).await;
+        has_progress = surplus != earlier;
+    }
+}
+
+/// Keeps images as long as the agent runs.
 pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
     let mut revisions = manager.context.notify.revisions.subscribe();
     let mut reports = manager.context.nodes.report();
-    let start = tokio::time::Instant::now() + RELEASE_INTERVAL;
-    let mut searches = tokio::time::interval_at(start, RELEASE_INTERVAL);
-    searches.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut surplus = BTreeSet::new();
+
     // Whether only revisions have changed since all images were protected.
     let mut is_current = false;
     loop {
@@ -60,14 +78,7 @@ pub(crate) async fn keep_images(manager: Arc<ImageManager>) {
                 is_current = protected.is_ok() && manager.report().images == report.images;
             }
             true = new_images => {}
-            _ = searches.tick() => {
-                let earlier = std::mem::take(&mut surplus);
-                match manager.surplus(&report.images).await {
-                    Ok(found) => surplus = found,
-                    Err(failure) => warn!("cannot look for unused images: {}", failure.text()),
-                }
-                manager.release(&surplus & &earlier).await;
-            }
+            else => std::future::pending().await,
         }
     }
 }
@@ -131,13 +142,19 @@ impl ImageManager {
         Ok(needed.await?.surplus(images))
     }
 
-    /// Removes keep names. The Engine deletes an image that has no other name, and refuses while a container uses it.
+    /// Removes keep names, and with them the images that Wharfie has brought here. The Engine also deletes any other image
+    /// that has no name left, and refuses while a container uses it.
     pub(super) async fn release(&self, names: BTreeSet<String>) -> RemovedImages {
         let mut removed = RemovedImages::default();
         let Ok(engine) = self.context.engine() else {
             return removed;
         };
-        for name in names {
+        let staying = self
+            .remove_own(&names, &self.needed_now(), &mut removed)
+            .await;
+        let staying =
+            staying.inspect_err(|failure| warn!("cannot remove unused images: {}", failure.text()));
+        for name in staying.map(|staying| &names - &staying).unwrap_or_default() {
             match engine.remove_image(&name, false).await {
                 Ok(more) => removed.add(more),
                 Err(e) => debug!("{e}"),

@@ -2,7 +2,9 @@
 
 mod identify;
 mod keep;
+mod own;
 mod provide;
+mod spare;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,7 +32,8 @@ use crate::handler::Serve;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::nodes::{ConnectionHandler, Nodes};
 
-pub(crate) use keep::keep_images;
+pub(crate) use keep::{keep_images, release_images};
+pub(crate) use spare::keep_spares;
 
 /// Name of the service that provides image layers.
 pub(crate) const LAYER_SERVICE: &str = "layers";
@@ -158,6 +161,7 @@ pub(crate) fn routes(manager: &Arc<ImageManager>) -> Router {
     Router::new()
         .serve(routes::IMAGE_FETCH, fetch)
         .serve(routes::IMAGE_REFRESH, refresh)
+        .serve(routes::IMAGE_CLAIM, claim)
         .serve(routes::IMAGE_RM, remove)
         .serve(routes::IMAGE_PRUNE, prune)
         .with_state(Arc::clone(manager))
@@ -196,6 +200,7 @@ async fn fetch_with_progress(
 ) -> Result<Fetching, AgentError> {
     let transfer = manager.transfer()?;
     let sources = sources(&manager.context.nodes, request)?;
+    let is_new = transfer.engine.image(&request.image).await?.is_none();
     let mut noted = 0;
     let mut on_status = |status: &Status| {
         for note in status.notes.iter().skip(noted) {
@@ -213,6 +218,9 @@ async fn fetch_with_progress(
         .fetcher
         .fetch(&request.image, sources, &mut on_status);
     let fetched = fetched.await?;
+    if is_new {
+        manager.claim(&request.image, &request.image).await;
+    }
     Ok(Fetching::Done {
         id: fetched.id,
         from: fetched.from,
@@ -247,6 +255,22 @@ async fn refresh(
         Ok(()) => Json(()).into_response(),
         Err(failure) => error_response(StatusCode::CONFLICT, failure),
     }
+}
+
+/// Notes images that a command has just built or pulled.
+async fn claim(
+    State(manager): State<Arc<ImageManager>>,
+    Query(target): Query<OnNode>,
+    request: Request,
+) -> Response {
+    let names: Vec<String> = match read_or_forward(&manager.context, target, request).await {
+        Ok(names) => names,
+        Err(answer) => return answer,
+    };
+    for name in &names {
+        manager.claim(name, name).await;
+    }
+    Json(()).into_response()
 }
 
 /// Removes an image.

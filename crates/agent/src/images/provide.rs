@@ -96,6 +96,26 @@ impl ImageManager {
         }
     }
 
+    /// Copies a build that no task here runs. The name stays as it is.
+    pub(super) async fn provide_spare(
+        &self,
+        name: &str,
+        build: &ImageBuild,
+        service: &Service,
+    ) -> Result<(), AgentError> {
+        let (engine, mut reasons) = (self.context.engine()?, Vec::new());
+        let wanted = Wanted {
+            name,
+            build,
+            service,
+            is_current: false,
+        };
+        let image = self.fetch_build(&engine, wanted, &mut reasons).await?;
+        let image = image.ok_or_else(|| unavailable(name, build, &reasons))?;
+        self.claim(&image.id, name).await;
+        Ok(engine.keep_image(&image.id, &image.fingerprint).await?)
+    }
+
     async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), AgentError> {
         let Wanted { name, build, .. } = wanted;
         let engine = self.context.engine().map_err(AgentError::from)?;
@@ -117,6 +137,7 @@ impl ImageManager {
         let Some(image) = image else {
             return Err(unavailable(name, build, &reasons));
         };
+        self.claim(&image.id, name).await;
         engine.keep_image(&image.id, &image.fingerprint).await?;
         if wanted.is_current && builds::is_tag(name, build) {
             engine.tag(&image.id, name).await?;
@@ -192,7 +213,21 @@ impl ImageManager {
 
     /// Makes sure that some image has the name.
     async fn provide_by_name(&self, engine: &Engine, wanted: Wanted<'_>) -> Result<(), AgentError> {
-        let Wanted { name, service, .. } = wanted;
+        let Wanted {
+            name,
+            service,
+            build,
+            ..
+        } = wanted;
+        // The digest of an update names the images for all platforms.
+        if wanted.is_current && !build.updated_from.is_empty() && !build.repo_digest.is_empty() {
+            if engine.image(&build.repo_digest).await?.is_none() {
+                engine
+                    .pull(&build.repo_digest, &service.platform, &mut |_| {})
+                    .await?;
+            }
+            return Ok(engine.tag(&build.repo_digest, name).await?);
+        }
         if engine.image(name).await?.is_some() {
             return Ok(());
         }

@@ -28,6 +28,7 @@ use crate::kinds::{LEDGER, stack_of};
 use crate::stacks::StackManager;
 
 pub(crate) use figures::JobFigures;
+pub(crate) use notify::notify;
 pub(crate) use routes::routes;
 
 /// Longest sleep while there are jobs. Timers do not notice that the clock was set.

@@ -124,6 +124,13 @@ impl JobManager {
     }
 }
 
+/// Notifies the receivers of a service, or those of its stack if `service` is empty.
+pub(crate) fn notify(context: &Context, stack: &str, service: &str, notice: &Notice) {
+    for receiver in alarm::receivers(&context.cache.desired(stack).project, service) {
+        send(context, receiver, vec![notice.clone()]);
+    }
+}
+
 /// Delivers notifications in their order, in the background.
 pub(super) fn send(context: &Context, receiver: Receiver, notices: Vec<Notice>) {
     let (node, time) = (context.nodes.me().name, format_instant(now()));

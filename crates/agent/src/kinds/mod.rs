@@ -10,11 +10,13 @@ use wharfie_core::assignment::{self, Assignment};
 use wharfie_core::boot::files::{self, ClusterFile};
 use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
+use wharfie_core::git::{Deployment, PollFindings, Repository};
 use wharfie_core::ingress::sleep::{self, Sleep};
 use wharfie_core::jobs::{self, Ledger};
 use wharfie_core::network::{self, Network, Slice, Vip, slice_of_name, vip_of_name};
 use wharfie_core::rollout::Rollout;
 use wharfie_core::secrets::Kind;
+use wharfie_core::updates::UpdateState;
 use wharfie_core::{Stack, ingress};
 
 use Backup::{All, Nothing, Only, Unlisted};
@@ -92,6 +94,26 @@ kinds! {
     /// The desired state of each stack.
     STACK: Stack = "stack",
         { history: Configured, backup: All, owner: NodeIn("home"), conflict: Warn, cache: Uncached, wakes: |name| Wakes::Stack(name.to_owned()) };
+    /// Followed repositories, by the name of their stack.
+    REPOSITORY: Repository = "git", {
+        history: Versions(1), backup: All, owner: Cluster, conflict: Warn, cache: Snapshot,
+        wakes: |_| Wakes::Nobody
+    };
+    /// The last deployment of a commit, by stack.
+    DEPLOYMENT: Deployment = "git-deployment", {
+        history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
+        wakes: |_| Wakes::Nobody
+    };
+    /// What polls have found wrong, by repository.
+    POLL: PollFindings = "git-poll", {
+        history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
+        wakes: |_| Wakes::Nobody
+    };
+    /// What the registry has for a service, by `stack/service`.
+    UPDATE: UpdateState = "image-update", {
+        history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
+        wakes: |_| Wakes::Nobody
+    };
     /// The desired state of each node, by its id.
     NODE: DesiredNode = "node",
         { history: Configured, backup: Nothing, owner: ClusterUntilJoin, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };

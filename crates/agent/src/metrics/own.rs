@@ -5,7 +5,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use wharfie_api::UpdateInfo;
 use wharfie_api::data::DataSetInfo;
+use wharfie_api::git::{FollowedStack, GitState};
 use wharfie_core::desired::service_of;
 use wharfie_core::presence::Partition;
 use wharfie_core::report::Report;
@@ -62,6 +64,21 @@ const VOLUME_METRICS: [Column<DataSetInfo>; 4] = [
     ("wharfie_volume_standby_copies", "Complete copies on nodes that answer.", |v| Some(v.copies.iter().filter(|c| c.reachable).count().into())),
     ("wharfie_volume_backup_age_seconds", "Age of the last backup.", |v| v.backup_age_ms.map(Value::milliseconds)),
     ("wharfie_volume_problems", "Problems with its copies and backups.", |v| Some(v.problems.len().into())),
+];
+
+#[rustfmt::skip]
+const GIT_METRICS: [Column<FollowedStack>; 4] = [
+    ("wharfie_git_deploy_failed", "1 if the last commit has failed.", |g| Some((g.state == GitState::Failed).into())),
+    ("wharfie_git_deploy_timestamp_seconds", "When the last deployment began or ended.", |g| g.since.map(Value::milliseconds)),
+    ("wharfie_git_poll_failed", "1 if the repository cannot be polled.", |g| Some(g.poll_error.is_some().into())),
+    ("wharfie_git_paused", "1 if the repository is paused, or its last commit was undone.", |g| Some((g.is_paused || g.state == GitState::Held).into())),
+];
+
+#[rustfmt::skip]
+const UPDATE_METRICS: [Column<UpdateInfo>; 3] = [
+    ("wharfie_image_update_available", "1 if the registry has another image.", |u| Some(u.available.is_some().into())),
+    ("wharfie_image_update_failed", "1 if the last check or update has failed.", |u| Some((u.error.is_some() || u.failure.is_some()).into())),
+    ("wharfie_image_update_check_timestamp_seconds", "When the registry was last asked.", |u| u.checked.map(Value::milliseconds)),
 ];
 
 /// The report of a node, unless it is outdated.
@@ -189,6 +206,7 @@ impl MetricsManager {
         let rows = rows.map(|j| ([("stack", &*j.stack), ("job_name", &*j.name)], j));
         write_table(text, &JOB_METRICS, rows);
         self.write_volumes(text, view);
+        self.write_delivery(text, view);
         write_counters(text, "wharfie_dns", self.stacks.networks.dns_counters());
         write_counters(text, "wharfie_zone", self.zone.counters());
         self.write_store(text);
@@ -283,6 +301,21 @@ impl MetricsManager {
                 );
             }
         }
+    }
+
+    fn write_delivery(&self, text: &mut Text, view: &View) {
+        let followed = crate::git::followed_stacks(&self.context);
+        let rows = followed.iter().filter(|stack| view.sees_stack(&stack.name));
+        write_table(text, &GIT_METRICS, rows.map(|g| ([("stack", &*g.name)], g)));
+        let updates = crate::updates::all_updates(&self.context);
+        let rows = updates
+            .iter()
+            .filter(|update| view.sees_stack(&update.stack));
+        write_table(
+            text,
+            &UPDATE_METRICS,
+            rows.map(|u| ([("stack", &*u.stack), ("service", &*u.service)], u)),
+        );
     }
 
     fn write_store(&self, text: &mut Text) {

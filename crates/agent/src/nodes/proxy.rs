@@ -16,12 +16,13 @@ use wharfie_access::{Caller, Principal, Role};
 use wharfie_api::nodes::{AGENT, ENGINE, NODE_RESPONSE_TIMEOUT, PROTOCOL};
 use wharfie_api::routes::{Opaque, Route};
 use wharfie_api::{Fault, Node};
+use wharfie_client::{Client, Remote};
 use wharfie_host::http1;
 use wharfie_host::{BoxedStream, Dialer, Engine};
 
 use crate::error::{AgentError, engine_fault};
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, with_extensions};
-use crate::nodes::{ConnectionHandler, Nodes};
+use crate::nodes::{ConnectionHandler, Nodes, PIPE_BYTES};
 
 /// Header of a forwarded request, with the name of the node that forwarded it. Such a request is not
 /// forwarded again.
@@ -77,6 +78,25 @@ pub(crate) async fn serve_as(
     if let Err(e) = connection.await {
         tracing::debug!("a peer's connection ended: {e}");
     }
+}
+
+/// A client of the agent's own API that acts as a user, within this process.
+pub(crate) fn client_as(api: &Router, caller: &Caller) -> Client {
+    let (api, caller) = (api.clone(), caller.clone());
+    let dialer = Dialer::new(move || {
+        let (client, server) = tokio::io::duplex(PIPE_BYTES);
+        tokio::spawn(serve_as(
+            Box::new(server),
+            api.clone(),
+            (caller.clone(), Origin::User),
+        ));
+        Box::pin(async { Ok(Box::new(client) as BoxedStream) })
+    });
+    Client::remote(Remote {
+        url: "this node".to_owned(),
+        dialer,
+        token: None,
+    })
 }
 
 /// Copies in both directions until both have ended.

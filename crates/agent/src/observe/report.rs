@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::ingress::FRONT_DOOR_LEVEL;
+use wharfie_core::report::DELIVERY_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
@@ -325,7 +325,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: FRONT_DOOR_LEVEL,
+        level: DELIVERY_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

@@ -107,6 +107,17 @@ impl Rest {
                     .map_err(of_stack(stack))
             }
             Need::Change => may_change(stack),
+            Need::Create if call.route.changes => self
+                .context
+                .claim_stack(who, stack)
+                .await
+                .map_err(of_stack(stack)),
+            Need::Create => self
+                .context
+                .may_create_in_stack(who, stack)
+                .await
+                .map(drop)
+                .map_err(of_stack(stack)),
             Need::Data => {
                 may_change(stack)?;
                 let entry = self.context.cache.stack(stack).unwrap_or_default();

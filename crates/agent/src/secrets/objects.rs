@@ -9,9 +9,9 @@ use wharfie_api::secrets::{
 };
 use wharfie_cluster::{Record, now_millis};
 use wharfie_compose::model::SealedContent;
-use wharfie_core::ingress::certificates::purpose;
+use wharfie_core::ingress::certificates;
 use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
-use wharfie_core::{data, protection};
+use wharfie_core::{data, git, protection};
 
 use super::SecretManager;
 use crate::context::with_replica;
@@ -21,6 +21,13 @@ use crate::kinds::{SecretObject, of_secrets};
 /// Reads an object from its record. `None` if it was removed.
 pub(super) fn read_object(record: Record) -> Option<SecretObject> {
     serde_json::from_value(record.value?).ok()
+}
+
+/// What Wharfie itself uses a secret for.
+fn purpose(secret: &str) -> Option<&'static str> {
+    certificates::purpose(secret).or(secret
+        .starts_with(git::CREDENTIALS)
+        .then_some("a git repository"))
 }
 
 fn missing(kind: Kind, name: &str) -> AgentError {
@@ -100,6 +107,33 @@ impl SecretManager {
         self.write_object(kind, name, Some(&object), command)
             .await?;
         Ok(PutReply { changed: true })
+    }
+
+    /// Copies a secret or config to another name. Returns false if there is none to copy.
+    pub(crate) async fn copy(
+        self: &std::sync::Arc<Self>,
+        kind: Kind,
+        from: &str,
+        to: &str,
+    ) -> Result<bool, AgentError> {
+        let Some(object) = self.object(kind, from) else {
+            return Ok(false);
+        };
+        let plain = match self.open(&scope(kind, from), &object.content) {
+            Some(plain) => plain,
+            None => self
+                .open_with_help(&scope(kind, from), &object.content)
+                .await
+                .map_err(AgentError::failed)?,
+        };
+        let change = self.object(kind, to).is_some();
+        let request = PutSecret {
+            name: to.to_owned(),
+            content: STANDARD.encode(&*plain),
+            change,
+            labels: object.labels,
+        };
+        self.put(kind, request).await.map(|_| true)
     }
 
     /// Creates or changes a secret that the agent itself needs. Without a content it is removed.
@@ -191,14 +225,22 @@ impl SecretManager {
 
     /// Removes the objects for the files of a stack that was taken down.
     pub(crate) async fn release_files(&self, stack: &str) -> Result<(), AgentError> {
+        self.release(stack, |object| object.file.is_some()).await
+    }
+
+    /// Removes those secrets and configs of a stack that pass a test.
+    pub(crate) async fn release(
+        &self,
+        stack: &str,
+        is_released: fn(SecretObject) -> bool,
+    ) -> Result<(), AgentError> {
         let prefix = secrets::own_name(stack, "");
         for key in self.context.replica.keys() {
             let Some(kind) = Kind::named(&key.kind).filter(|_| key.name.starts_with(&prefix))
             else {
                 continue;
             };
-            let object = self.object(kind, &key.name);
-            if object.is_some_and(|object| object.file.is_some()) {
+            if self.object(kind, &key.name).is_some_and(is_released) {
                 let word = "down".to_owned();
                 self.write_object(kind, &key.name, None, word).await?;
             }

@@ -10,7 +10,7 @@ use wharfie_access::{Caller, confine};
 use wharfie_api::routes::OnNode;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::model::Project;
-use wharfie_core::{Operation, Plan};
+use wharfie_core::{Operation, Plan, identity, secrets};
 
 use super::SecretManager;
 use crate::error::AgentError;
@@ -54,7 +54,7 @@ pub(super) async fn prepare(
 }
 
 impl SecretManager {
-    /// Stores the contents that a service gets from the agent in memory. Returns the paths of the files.
+    /// Stores the contents that a service gets from the agent in memory. Returns their paths, and those of its bundles.
     async fn prepare_files(
         self: &Arc<Self>,
         wanted: FilesForContainer,
@@ -67,6 +67,19 @@ impl SecretManager {
             )));
         }
         let project = Project::from(wanted.project);
+        let service = project.any_service(&wanted.service);
+        let service = service
+            .ok_or_else(|| AgentError::invalid(format!("no such service: {}", wanted.service)))?;
+        let as_file = |(target, source)| PreparedFile { target, source };
+        let bundles = crate::bundles::paths(&self.context, &project, service)
+            .await?
+            .into_iter()
+            .map(as_file);
+        if secrets::used(&project, service).next().is_none()
+            && identity::of(&project, service).is_none()
+        {
+            return Ok(bundles.collect());
+        }
         let mut plan = Plan::default();
         let create = Operation::CreateContainer {
             service: wanted.service.clone(),
@@ -87,9 +100,6 @@ impl SecretManager {
             tokio::time::sleep(CREATION_TIMEOUT).await;
             drop(kept);
         });
-        let files = files.into_iter();
-        Ok(files
-            .map(|(target, source)| PreparedFile { target, source })
-            .collect())
+        Ok(files.into_iter().map(as_file).chain(bundles).collect())
     }
 }

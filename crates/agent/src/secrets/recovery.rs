@@ -19,6 +19,7 @@ use super::keys::RECOVERY_KEY_NAME;
 use super::keys::{recovery_name, unlock};
 use super::objects::read_object;
 use super::share::unreadable;
+use crate::bundles::{self, SavedBundle};
 use crate::context::{Puts, with_replica};
 use crate::error::AgentError;
 use crate::kinds::{
@@ -37,6 +38,9 @@ const KEY_PREFIX: &str = "wharfie-recovery-key-";
 #[derive(Default, Serialize, Deserialize)]
 struct BackupContent {
     objects: Vec<BackupObject>,
+    /// The files that its stacks mount. Older versions skip them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    bundles: Vec<SavedBundle>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -396,8 +400,12 @@ impl SecretManager {
                 value: r.value?,
             })
         });
+        let objects: Vec<BackupObject> = objects.filter(is_included).collect();
+        let stacks = objects.iter().filter(|object| object.kind == STACK.name);
+        let stacks = stacks.map(|object| object.name.clone()).collect();
         let backup = BackupContent {
-            objects: objects.filter(is_included).collect(),
+            bundles: bundles::save(&self.context, stacks).await,
+            objects,
         };
         let failed = || AgentError::internal("the backup cannot be encrypted");
         let bytes = serde_json::to_vec(&backup).map_err(|_| failed())?;
@@ -437,6 +445,7 @@ impl SecretManager {
             ))
             .help("`--replace` overwrites them"));
         }
+        bundles::restore(&self.context, backup.bundles).await?;
         let mut restored = Restored::default();
         let (mut puts, mut ties) = (Puts::new(), Puts::new());
         let mut contents = Vec::new();

@@ -16,7 +16,7 @@ use wharfie_core::assignment::Assignments;
 use wharfie_core::data::{self, BACKUP_ENVIRONMENT, BACKUP_PASSWORD};
 use wharfie_core::ingress::CERTIFICATE;
 use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
-use wharfie_core::{ClusterSnapshot, Stack};
+use wharfie_core::{ClusterSnapshot, Stack, git};
 
 use super::SecretManager;
 use super::keys::recovery_name;
@@ -54,7 +54,9 @@ impl SecretManager {
     pub(super) fn readers_of(&self, of: &str) -> BTreeSet<String> {
         let snapshot = self.context.snapshot();
         let mut readers = BTreeSet::new();
-        if of.starts_with(&scope(Kind::Secret, CERTIFICATE)) && !of.contains('/') {
+        // Any node may serve a certificate, or come to poll a repository.
+        let is_for_all = |prefix: &&str| of.starts_with(&scope(Kind::Secret, prefix));
+        if [CERTIFICATE, git::CREDENTIALS].iter().any(is_for_all) && !of.contains('/') {
             let members = self.context.nodes.remaining();
             readers.extend(members.into_iter().map(|m| m.id));
         }

@@ -13,6 +13,7 @@ use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, labels, names,
 use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
+use crate::bundles;
 use crate::context::NetworkObjects;
 use crate::error::{AgentError, engine_fault};
 use crate::executors::blocking;
@@ -244,6 +245,10 @@ impl StackManager {
             }
             None => BTreeMap::new(),
         };
+        let bundles = match project {
+            Some(project) => bundles::provide(&self.context, project, plan).await,
+            None => BTreeMap::new(),
+        };
         let elsewhere = self.containers_elsewhere(stack);
         if plan.makes_containers() {
             self.networks.wait_for_used_addresses().await;
@@ -274,6 +279,7 @@ impl StackManager {
             tokens: Some(&tokens),
             start: Some(&start),
             missing_builds,
+            bundles,
         };
         let mut traced = TracedPlan::begin(&self.context.tracer, stack, plan, progress);
         let done = engine.execute(&context, plan, &traced).await;

@@ -10,7 +10,7 @@ use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
 use wharfie_core::intent::Change;
 use wharfie_core::volumes::held_services;
-use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds};
+use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds, git, updates};
 
 use super::StackManager;
 use super::apply::{extent, observe};
@@ -51,7 +51,16 @@ impl StackManager {
         let mut project = intent
             .project()
             .or_else(|| before.map(|stack| stack.project.clone()));
-        if let (Intent::Up { project: sent, .. }, Some(project)) = (&mut intent, &mut project) {
+        let origin = git::origin_after(before.and_then(|stack| stack.origin.as_ref()), &intent);
+        let origin = origin.map_err(|conflict| one(conflict.into()))?;
+        if let (
+            Intent::Up {
+                project: sent,
+                options,
+            },
+            Some(project),
+        ) = (&mut intent, &mut project)
+        {
             let before = before.map(|stack| &stack.project);
             let found = self
                 .images
@@ -59,6 +68,9 @@ impl StackManager {
             let found = found.await;
             project.builds =
                 builds::resolve(before, project, &found, self.context.all_know_builds());
+            if let Some(before) = before {
+                updates::mark_builds(project, before, options);
+            }
             sent.set_builds(project.builds.clone());
         }
         if let Intent::Restore { stack } = &intent {
@@ -101,6 +113,7 @@ impl StackManager {
             let ledger = |job: &str| self.stored_ledger(job);
             wharfie_core::jobs::update_versions(stack, before, &intent, ledger, now());
             stack.images = builds::ids_by_name(&stack.project);
+            stack.origin.clone_from(&origin);
             stack.spread |= spread && !self.context.is_alone();
         };
         let of = (project.as_ref(), &all);

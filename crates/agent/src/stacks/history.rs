@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use wharfie_api::git::CommitInfo;
 use wharfie_api::{Fault, OfVersion, Version, What};
 use wharfie_cluster::Record;
 use wharfie_core::desired::changes;
@@ -140,6 +141,9 @@ impl StackManager {
                 services: stack.as_ref().map(|s| s.active.iter().cloned().collect()),
                 changes: changes(before, stack.as_ref()),
                 lost: version.lost,
+                commit: stack
+                    .as_ref()
+                    .and_then(|stack| deployed_commit(&version.record.note, stack, before)),
             }
         });
         Ok(versions.collect())
@@ -160,6 +164,13 @@ impl StackManager {
         });
         Ok(read.collect())
     }
+}
+
+/// The commit that a version has deployed or restored.
+fn deployed_commit(note: &str, stack: &Stack, before: Option<&Stack>) -> Option<CommitInfo> {
+    let running = stack.origin.as_ref()?.running.as_ref()?;
+    let is_new = before.is_none_or(|before| before.origin != stack.origin);
+    (is_new || note == "undo").then(|| running.into())
 }
 
 /// The version that `undo` restores by default: the last one before the current one that ran well. Versions that a

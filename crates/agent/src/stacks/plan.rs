@@ -40,6 +40,11 @@ pub(super) async fn plan(
         Err(answer) => return answer,
     };
     if let What::Intent(intent) = &mut asked.what
+        && let Err(failure) = manager.continue_from_stack(&name, intent)
+    {
+        return Json(refused(vec![failure.into()])).into_response();
+    }
+    if let What::Intent(intent) = &mut asked.what
         && let Err(faults) = manager.secrets.protect_intent(intent, false).await
     {
         return Json(refused(faults)).into_response();

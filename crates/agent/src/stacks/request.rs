@@ -10,16 +10,18 @@ use axum::response::Response;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use wharfie_api::{Fault, Message, Request, What};
-use wharfie_core::Intent;
-use wharfie_core::desired::setting_changes;
+use wharfie_compose::model::Project;
+use wharfie_core::desired::{Definition, setting_changes};
+use wharfie_core::{Intent, updates};
 
 use super::StackManager;
 use super::carry_out::Done;
 use super::status::Coordinator;
+use crate::bundles;
 use crate::context::now;
 use crate::error::AgentError;
 use crate::forward::forward_counted;
-use crate::handler::{ActiveRequest, IfRevision, error_response, read_json, stream_lines};
+use crate::handler::{ActiveRequest, IfRevision, Origin, error_response, read_json, stream_lines};
 
 /// Converts a single failure into a list of faults.
 pub(super) fn one(failure: AgentError) -> Vec<Fault> {
@@ -51,9 +53,10 @@ pub(super) async fn act(
     if let Err(failure) = supported.and_then(|()| manager.secrets.identity.check_support(&asked)) {
         return error_response(StatusCode::CONFLICT, failure);
     }
+    let is_from_this_host = parts.extensions.get() == Some(&Origin::Socket);
     let active_request = ActiveRequest::new(&manager.context.active_requests);
     if let What::Intent(intent) = &mut asked.what
-        && let Err(failures) = manager.admit(&name, intent).await
+        && let Err(failures) = manager.admit(&name, intent, is_from_this_host).await
     {
         return stream_lines(|tell, _| async move {
             let _ = tell.send(Message::Failed { failures });
@@ -94,11 +97,48 @@ pub(super) async fn read(
 impl StackManager {
     /// Checks an intent against the limits, before anything is stored. Then encrypts its secrets and configs, since their
     /// contents leave this node only encrypted.
-    async fn admit(&self, name: &str, intent: &mut Intent) -> Result<(), Vec<Fault>> {
+    async fn admit(
+        &self,
+        name: &str,
+        intent: &mut Intent,
+        is_from_this_host: bool,
+    ) -> Result<(), Vec<Fault>> {
         let before = self.context.cache.stack(name).map(|entry| entry.stack);
         let checked = intent.check_task_limits(before.as_deref());
         checked.map_err(|refusal| vec![Fault::from(refusal)])?;
-        self.secrets.protect_intent(intent, true).await.map(drop)
+        let project = self.continue_from_stack(name, intent).map_err(one)?;
+        self.secrets.protect_intent(intent, true).await?;
+        if let (Some(project), Intent::Up { options, .. }, true) =
+            (project, intent, is_from_this_host)
+        {
+            bundles::mark_live(&self.context, &project, options)
+                .await
+                .map_err(one)?;
+        }
+        Ok(())
+    }
+
+    /// Adds to an `up` what follows from the stack as it is: which of its files have changed, and the versions that
+    /// updates have moved it to. Returns its project.
+    pub(super) fn continue_from_stack(
+        &self,
+        name: &str,
+        intent: &mut Intent,
+    ) -> Result<Option<Project>, AgentError> {
+        let Intent::Up {
+            project: sent,
+            options,
+        } = intent
+        else {
+            return Ok(None);
+        };
+        let mut project = Project::from(std::mem::take(&mut **sent));
+        bundles::admit(&self.context, &mut project)?;
+        if !options.is_update {
+            updates::keep_updated_names(&mut project, &self.context.cache.desired(name).project);
+        }
+        **sent = Definition::from(&project);
+        Ok(Some(project))
     }
 
     /// Carries out a request, and reports its progress. When `cancel` becomes true, no new step starts. The new desired

@@ -22,7 +22,9 @@ pub enum Need {
     Change,
     /// The same, if the stack has no volumes but its own, and mounts no path of the host.
     Data,
-    /// As `Change`, or any operator for an unused name. The project in the body must be confined.
+    /// As `Change`, or any operator for an unused name.
+    Create,
+    /// As `Create`. The project in the body must be confined.
     Deploy(Payload),
     /// Operators who own the stack, if the version that a rollback would restore is confined.
     Rollout,

@@ -24,15 +24,19 @@ use wharfie_core::network::CleanupReport;
 #[cfg(test)]
 use super::round_trips::MessageType;
 use super::route::count_params;
-use super::spec::Need::{Change, Connect, Deploy, Login, NodeService, Operator, Secrets, See};
+use super::spec::Need::{
+    Change, Connect, Create, Deploy, Login, NodeService, Operator, Secrets, See,
+};
 use super::{
     Answer, Filter, Lines, Method, Need, NoBody, NoQuery, OnNode, Opaque, Payload, Route,
     RouteSpec, Upgrade, Versioned,
 };
 use crate::access::*;
+use crate::bundles::*;
 use crate::data::*;
 use crate::director::{DirectorSettings, DirectorTable, SetDirector};
 use crate::dns::*;
+use crate::git::*;
 use crate::ingress::{
     AllowHost, CertifiedName, CheckRoutes, ConnectTo, ExplainUrl, ImportedCertificate,
     IngressStatus, LabelNote, RouteFinding, SetIngress,
@@ -174,6 +178,11 @@ routes! {
         /// The desired state, with the values of variables
         STACK_DEFINITION: Get "/v1/stacks/{name}/definition" [OfVersion] -> json(Stack as Object)
             = "stack definition" .needs(Change);
+        /// Which of these bundles of files a node lacks
+        BUNDLE_CHECK: Post "/v1/stacks/{name}/bundles" (Vec<String>) -> json(BundleCheck) = "bundle check"
+            .needs(Create).read_only();
+        /// Uploads a part of a bundle
+        BUNDLE_PUT: Put "/v1/stacks/{name}/bundles/{digest}" (BundlePart) -> json(()) = "bundle put" .needs(Create);
         /// Progress of rollouts
         ROLLOUT_STATUS: Get "/v1/stacks/{name}/rollout" -> list(Rollout) = "rollout status" .needs(See);
         /// Pauses, resumes or undoes rollouts
@@ -201,6 +210,26 @@ routes! {
         TEMPLATE_RM: Delete "/v1/templates/{name}" -> json(()) = "template rm" .versioned(Versioned::Template);
     }
 
+    "Git and updates" {
+        /// Stacks that follow a repository, and their previews
+        GIT_LS: Get "/v1/git" -> list(FollowedStack) = "git ls" .filtered(Filter::ByName);
+        /// Follows a repository, or replaces its settings
+        GIT_ADD: Put "/v1/git/{name}" (AddRepository) -> json(AddedRepository) = "git add" .needs(Create);
+        /// Pauses or resumes following, or deploys the head again
+        GIT_CHANGE: Post "/v1/git/{name}" (GitChange) -> json(()) = "git change" .needs(Change);
+        /// Stops following; the stack stays, and its previews are removed
+        GIT_RM: Delete "/v1/git/{name}" -> json(()) = "git rm" .needs(Change);
+        /// Polls now; returns the commit at the head of the branch
+        GIT_SYNC: Post "/v1/git/{name}/sync" (()) -> json(String) = "git sync" .needs(Change);
+        /// The end of the output of a stack's last deployment
+        GIT_LOGS: Get "/v1/git/{name}/log" -> json(String) = "git logs" .needs(Change);
+        /// Triggers a poll; takes the signed webhooks of GitHub, GitLab and Gitea
+        GIT_WEBHOOK: Post "/v1/git/{name}/webhook" -> accepted() = "git webhook" .needs(Need::Public).read_only();
+        /// Services whose images are kept current, and what their registries have
+        UPDATE_LS: Get "/v1/updates" -> list(UpdateInfo) = "image outdated" .filtered(Filter::ByStack);
+        /// Asks the registries of a stack now, and deploys nothing
+        UPDATE_CHECK: Post "/v1/stacks/{name}/updates" (()) -> json(()) = "image check" .needs(Change);
+    }
     "Secrets, images and volumes" {
         /// Names of all objects of the kind `secret` or `config`
         SECRET_LS: Get "/v1/secrets/{kind}" -> list(SecretInfo) = "secret ls" .filtered(Filter::Secrets);
@@ -226,6 +255,8 @@ routes! {
         IMAGE_FETCH: Post "/v1/images/fetch" [OnNode] (FetchImage) -> lines(Fetching) = "image fetch" .needs(Need::Fetch);
         /// Makes a node report its images now
         IMAGE_REFRESH: Post "/v1/images/look" [OnNode] (()) -> json(()) = "image refresh" .needs(Operator).read_only();
+        /// Tells a node that Wharfie has built or pulled these images there, and may remove them later
+        IMAGE_CLAIM: Post "/v1/images/claim" [OnNode] (Vec<String>) -> json(()) = "image claim" .needs(Operator).read_only();
         /// Removes an image from a node
         IMAGE_RM: Post "/v1/images/remove" [OnNode] (RemoveImage) -> json(ImagesRemoved) = "image rm";
         /// Removes unused images from a node
@@ -413,6 +444,12 @@ routes! {
     "Between nodes" {
         /// Performs a node's part of a change
         STACK_SHARE: Post "/v1/stacks/{name}/share" -> private() = "node request" .needs(Need::Node);
+        /// The archive of a bundle
+        BUNDLE_READ: Get "/v1/stacks/{name}/bundles/{digest}" -> private() = "node request" .needs(Need::Node);
+        /// Fetches a bundle
+        BUNDLE_COPY: Post "/v1/stacks/{name}/bundles/{digest}" -> private() = "node request" .needs(Need::Node);
+        /// Polls a repository soon
+        GIT_TRIGGER: Post "/v1/git/{name}/trigger" -> private() = "node request" .needs(Need::Node);
         /// Encrypts the key of a content for more nodes
         SECRET_SHARE: Post "/v1/secrets/share" -> private() = "node request" .needs(Need::Node);
         /// Compares a content that the caller cannot decrypt

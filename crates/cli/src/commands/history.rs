@@ -64,6 +64,10 @@ fn changes(version: &Version) -> String {
         true => "none".to_owned(),
         false => version.changes.join(", "),
     };
+    let changes = match &version.commit {
+        Some(commit) => format!("commit {commit}: {changes}"),
+        None => changes,
+    };
     match version.lost {
         true => format!("(lost to a concurrent change) {changes}"),
         false => changes,

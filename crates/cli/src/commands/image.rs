@@ -49,6 +49,11 @@ enum What {
     /// Removes unused images without a name from all nodes
     #[command(after_help = "Example:\n  wharfie image prune --all")]
     Prune(Prune),
+    /// Lists the services with `x-wharfie.updates`, and the new images that their registries have
+    #[command(
+        after_help = "Examples:\n  wharfie image outdated\n  wharfie image outdated --check      ask the registries now"
+    )]
+    Outdated(super::image_outdated::Outdated),
 }
 
 #[derive(Debug, Args)]
@@ -112,6 +117,7 @@ impl Image {
         let work = async {
             match &self.what {
                 What::Ls(ls) => ls.run(&nodes),
+                What::Outdated(outdated) => outdated.run(&agent).await,
                 What::Push(push) => push.run(context, &agent, &nodes).await,
                 What::Pull(pull) => pull.run(context, &agent).await,
                 What::Rm(rm) => rm.run(context, &agent, &nodes).await,

@@ -28,8 +28,10 @@ pub(crate) mod exec;
 pub(crate) mod export;
 pub(crate) mod forward;
 pub(crate) mod freeze;
+pub(crate) mod git;
 pub(crate) mod history;
 pub(crate) mod image;
+mod image_outdated;
 pub(crate) mod images;
 mod images_of_others;
 pub(crate) mod import;
@@ -145,6 +147,8 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Events(c) => c.run(&context).await,
         Command::History(c) => c.run(&context).await,
         Command::Undo(c) => c.run(&context).await,
+        Command::Git(c) => c.run(&context).await,
+        Command::GitDeploy(c) => c.run(&context).await,
         Command::Template(c) => c.run(&context).await,
         Command::Token(c) => c.run(&context).await,
         Command::Dashboard(c) => c.run(&context).await,

@@ -45,7 +45,10 @@ impl Plan {
             Control::connect_for(context, &loaded.project.name, self.up.shape.on.as_deref())
                 .await?;
         control.confirm_owner(&loaded.project, true).await?;
-        control.protect(&mut loaded).await?;
+        let travel = control.complete(&mut loaded, false).await?;
+        if control.several() || control.agent().is_remote() {
+            travel.travelling.iter().for_each(|line| say(line));
+        }
         let options = self.up.up_options(&self.services);
         let mut seen = control
             .observe_for_up(&loaded.project, &BTreeSet::new())

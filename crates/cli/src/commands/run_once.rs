@@ -89,6 +89,12 @@ impl Run {
         context::check_services(&loaded.project, &named)?;
         super::secret_commands::run(&mut loaded)?;
         super::providers::up(context, &mut loaded, &named, self.no_deps).await?;
+        let control = Control::connect_for(context, &loaded.project.name, None).await?;
+        control.confirm_owner(&loaded.project, false).await?;
+
+        control
+            .attach_bundles(&mut loaded.project, !context.dry_run())
+            .await?;
         let Some(service) = loaded.project.any_service(&self.service) else {
             return Err(Failure::usage(format!("no such service: {}", self.service)));
         };
@@ -108,9 +114,14 @@ impl Run {
                 chance >> 16
             )
         });
-        let control = Control::connect_for(context, &loaded.project.name, None).await?;
-        control.confirm_owner(&loaded.project, false).await?;
         let control = control.use_node_with_data(&project, &service).await?;
+        if control.has_project_files() {
+            // Edits show at once, as in the stack's containers on this host.
+            service
+                .volumes
+                .iter_mut()
+                .for_each(|mount| mount.bundle = None);
+        }
         control.find_external(&mut loaded).await?;
         let mut interrupts = Interrupts::listen()?;
         let seen = tokio::select! {
@@ -130,7 +141,16 @@ impl Run {
             volumes: project.volumes,
             ..loaded.project.clone()
         };
-        let files = control.files_for(&loaded.project, &self.service, &name);
+        let mut mounted = loaded.project.clone();
+        if let Some(own) = mounted.services.get_mut(&self.service) {
+            own.volumes = service
+                .volumes
+                .iter()
+                .filter(|mount| mount.bundle.is_some())
+                .cloned()
+                .collect();
+        }
+        let files = control.files_for(&mounted, &self.service, &name);
         let wanted = OneOff {
             files: files.await?,
             project: &project,

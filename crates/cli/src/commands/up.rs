@@ -127,7 +127,7 @@ impl Up {
         let control = control.replicated(place.replicated);
         control.confirm_owner(&loaded.project, self.yes).await?;
         let mut loaded = loaded.clone();
-        control.protect(&mut loaded).await?;
+        control.complete(&mut loaded, true).await?;
         let progress = context.progress();
         let mut interrupts = Interrupts::listen()?;
         let ready = tokio::select! {
@@ -236,16 +236,27 @@ pub(crate) async fn act(
         .confirm_owner(&loaded.project, place.is_confirmed)
         .await?;
     let mut loaded = loaded.clone();
-    control.protect(&mut loaded).await?;
-    let loaded = &loaded;
+    control.complete(&mut loaded, true).await?;
+    act_on_completed(context, &control, &loaded, options, execution, limit).await
+}
+
+/// The same for a project that has its bundles and its encrypted secrets.
+pub(super) async fn act_on_completed(
+    context: &Context,
+    control: &Control,
+    loaded: &Loaded,
+    options: &UpOptions,
+    execution: &Execution,
+    limit: Option<u32>,
+) -> Result<(), Failure> {
     let progress = context.progress();
     let mut interrupts = Interrupts::listen()?;
     let work = async {
-        let ready = shape::prepare(&control, loaded, options, execution, &progress).await?;
+        let ready = shape::prepare(control, loaded, options, execution, &progress).await?;
         if !control.dry_run() {
             show_unchanged(&ready, &loaded.project, &options.services, &progress);
         }
-        let work = bring_up(&control, loaded, options, &ready, &progress);
+        let work = bring_up(control, loaded, options, &ready, &progress);
         let began = Instant::now();
         let done = within(limit, work).await;
         control
@@ -320,6 +331,15 @@ async fn bring_up(
                     "the placement constraints of {name} have no effect on a single host; they apply once another node joins"
                 ));
             }
+        }
+    }
+    if options.commit.is_none() && options.services.is_empty() {
+        let followed = control.read(routes::GIT_LS).await.unwrap_or_default();
+        if let Some(followed) = followed.iter().find(|f| f.name == *name && !f.is_paused) {
+            crate::output::warn(&format!(
+                "stack {name} follows {}, and its next commit replaces this version",
+                followed.url
+            ));
         }
     }
     if !options.no_start {

@@ -243,6 +243,7 @@ async fn backups(
         .find(|node| node.id == set.node && node.may_answer())
         .map_or("", |node| &node.id);
     let of = OfDataSet {
+        is_for_update: false,
         volume: volume.to_owned(),
     };
     follow(
@@ -268,7 +269,16 @@ async fn copy(
         return output::line(&format!("{planned} {subject}"));
     }
     let route = on(route, &set.stack, &set.node);
-    let made = follow(context, route, &OfDataSet { volume }, (&subject, verb)).await?;
+    let made = follow(
+        context,
+        route,
+        &OfDataSet {
+            volume,
+            is_for_update: false,
+        },
+        (&subject, verb),
+    )
+    .await?;
     Ok(output::lines(made.iter().map(|copy| &copy.id))?)
 }
 
@@ -491,7 +501,10 @@ impl Promote {
         follow(
             context,
             route,
-            &OfDataSet { volume },
+            &OfDataSet {
+                volume,
+                is_for_update: false,
+            },
             (&format!("{subject} on {}", to.name), "Promoting"),
         )
         .await

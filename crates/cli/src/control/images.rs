@@ -7,7 +7,7 @@ use wharfie_client::failure::Failure;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::builds::{self, Candidates, Choice};
 use wharfie_core::report::Report;
-use wharfie_core::{Image, Observed, names};
+use wharfie_core::{Image, Observed, Plan, names};
 
 use super::Control;
 use crate::output::warn;
@@ -88,6 +88,35 @@ impl Control {
         let me = places.nodes().iter().find(|n| n.me)?;
         let own = places.own().filter(|_| !self.is_home(me))?;
         own.image(name).await.ok().flatten()
+    }
+
+    /// The ids that the images of a plan have on the selected Engine, by name.
+    pub(super) async fn image_ids(&self, plan: &Plan) -> BTreeMap<String, String> {
+        let mut ids = BTreeMap::new();
+        for name in plan.image_names().into_iter().filter(|_| !self.direct) {
+            let image = self.engine.image(&name).await.ok().flatten();
+            ids.extend(image.map(|image| (name, image.id)));
+        }
+        ids
+    }
+
+    /// Tells the agent which images a plan has brought. It removes them once no version of a stack needs them.
+    pub(super) async fn claim_new_images(&self, plan: &Plan, before: &BTreeMap<String, String>) {
+        let after = self.image_ids(plan).await.into_iter();
+        let names: Vec<String> = after
+            .filter(|(name, id)| before.get(name) != Some(id))
+            .map(|(name, _)| name)
+            .collect();
+        if !names.is_empty() {
+            // There may be no agent, or an older one. The images then stay.
+            let _ = self
+                .agent
+                .send(
+                    routes::IMAGE_CLAIM.on(self.on.as_deref().unwrap_or_default()),
+                    &names,
+                )
+                .await;
+        }
     }
 
     /// Tells the nodes about images that were just pulled or built. Engines do not send events for all of them.

@@ -2,6 +2,7 @@
 //! on one container, use the Engines of the nodes.
 
 mod background;
+mod bundles;
 mod connect;
 mod container;
 mod direct;
@@ -586,13 +587,15 @@ impl Control {
             tokens: None,
             start: None,
             missing_builds: BTreeMap::new(),
+            bundles: BTreeMap::new(),
         };
         let reporter = Reporter::new(plan.clone(), execution, progress);
-        let outcome = self.engine.execute(&context, plan, &reporter);
-        progress
-            .during(outcome)
-            .await
-            .map_err(|errors| Failure::all(errors.into_iter().map(Failure::from)))?;
+        let before = self.image_ids(plan).await;
+        let outcome = progress
+            .during(self.engine.execute(&context, plan, &reporter))
+            .await;
+        self.claim_new_images(plan, &before).await;
+        outcome.map_err(|errors| Failure::all(errors.into_iter().map(Failure::from)))?;
         if plan.prepares_images() {
             self.tell_of_images().await;
         }

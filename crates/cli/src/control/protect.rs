@@ -57,8 +57,8 @@ impl Control {
         Ok(())
     }
 
-    /// Has the agent prepare the external secrets and configs and the identity token of a service for a container: paths
-    /// in the container, and on its host.
+    /// Has the agent prepare the external secrets and configs, the identity token and the bundles of a service for a
+    /// container: paths in the container, and on its host.
     pub(crate) async fn files_for(
         &self,
         project: &Project,
@@ -69,7 +69,9 @@ impl Control {
         let definition = project.any_service(service);
         let mut used = definition.into_iter().flat_map(|s| used(&project, s));
         let identity = definition.and_then(|s| wharfie_core::identity::of(&project, s));
-        if identity.is_none() && !used.any(|(_, _, object)| object.external) {
+        let has_bundles =
+            definition.is_some_and(|s| s.volumes.iter().any(|mount| mount.bundle.is_some()));
+        if identity.is_none() && !has_bundles && !used.any(|(_, _, object)| object.external) {
             return Ok(Vec::new());
         }
         drop(used);

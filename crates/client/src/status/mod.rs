@@ -1,5 +1,6 @@
 //! The state of a cluster in a few lines, for `wharfie status` and the dashboard.
 
+mod delivery;
 mod stacks;
 
 use std::collections::BTreeSet;
@@ -9,14 +10,15 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_api::counted;
 use wharfie_api::data::{DataSetInfo, WhichDataSets};
+use wharfie_api::git::FollowedStack;
 use wharfie_api::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding};
 use wharfie_api::routes;
 use wharfie_api::routes::Route;
-use wharfie_api::{Node, NodeState, StackInfo};
+use wharfie_api::{Node, NodeState, StackInfo, UpdateInfo};
 use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::desired::service_of;
 use wharfie_core::outcome::ContainerOutcome;
-use wharfie_core::report::{NetworkFault, ROUTE_CHECK_LEVEL};
+use wharfie_core::report::{DELIVERY_LEVEL, NetworkFault, ROUTE_CHECK_LEVEL};
 
 use crate::Client;
 use crate::failure::Failure;
@@ -36,6 +38,10 @@ pub struct Status {
     pub routes: Vec<IngressLine>,
     /// The volumes and paths with standby copies or backups.
     pub data_sets: Vec<DataSetInfo>,
+    /// The stacks that follow a repository.
+    pub followed: Vec<FollowedStack>,
+    /// The services whose images are kept current.
+    pub updates: Vec<UpdateInfo>,
     overwritten: Vec<String>,
     job_alarms: Vec<String>,
     agent_notes: Vec<String>,
@@ -115,6 +121,8 @@ impl Status {
             },
             stacks: agent.call(routes::STACK_LS).await?,
             data_sets: get_if_known(agent, data_sets, level >= Some(DATA_LEVEL)).await?,
+            followed: get_if_known(agent, routes::GIT_LS, level >= Some(DELIVERY_LEVEL)).await?,
+            updates: get_if_known(agent, routes::UPDATE_LS, level >= Some(DELIVERY_LEVEL)).await?,
             overwritten: agent.call(routes::LOST_LS).await?,
             job_alarms: get_if_known(agent, routes::JOB_ALARMS, is_current).await?,
             agent_notes: agent.info().await?.map(|i| i.notes).unwrap_or_default(),
@@ -235,6 +243,7 @@ impl Status {
             }
         }
         all.extend(self.stack_problems(now));
+        all.extend(self.delivery_problems());
         all.extend(self.boot().problems.into_iter().map(|text| Problem {
             subject: Subject::Cluster,
             text,
@@ -278,6 +287,7 @@ impl Status {
             ))
         }));
         notes.extend(self.paused_rollouts());
+        notes.extend(self.delivery_notes());
         notes.extend(self.boot().notes);
         notes.extend(self.agent_notes.iter().cloned());
         notes

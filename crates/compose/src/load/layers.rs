@@ -77,6 +77,12 @@ impl Loader<'_> {
     pub(super) fn interpolate(&mut self, node: &mut Node, environment: &Environment) {
         match &mut node.value {
             Value::Str(text) if text.contains('$') => {
+                let mut used = Vec::new();
+                template::variables_of(text, &mut used);
+                let values = used
+                    .into_iter()
+                    .filter_map(|v| Some((v.name.clone(), environment.get(&v.name)?.clone())));
+                self.sources.variables.extend(values);
                 let mut scope = Scope {
                     environment,
                     warnings: &mut self.warnings,

@@ -5,6 +5,7 @@ mod extends;
 mod include;
 mod layers;
 mod loader;
+mod written;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

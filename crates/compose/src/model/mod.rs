@@ -5,6 +5,7 @@
 //! JSON, and with it the same configuration hash.
 
 mod build;
+mod bundle;
 mod deploy;
 mod network;
 mod scalar;
@@ -17,6 +18,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::Value;
 
 pub use build::*;
+pub use bundle::*;
 pub use deploy::*;
 pub use network::*;
 pub use scalar::*;
@@ -83,6 +85,21 @@ pub struct Project {
     /// from the computed revision to the one that their containers have.
     #[serde(skip)]
     pub revisions: BTreeMap<String, String>,
+    /// The files as they were written, if they are to be kept with the stack.
+    #[serde(skip)]
+    pub source: Option<std::sync::Arc<ProjectSource>>,
+}
+
+/// The files of a project as they were written, with all that is needed to load them again.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ProjectSource {
+    /// Absolute paths of the Compose files, later ones over earlier ones.
+    pub files: Vec<String>,
+    /// The texts of these files and of those that they name, by absolute path.
+    pub texts: BTreeMap<String, String>,
+    /// Values of the variables that the files refer to. Contents of secrets are not among them.
+    pub variables: BTreeMap<String, String>,
 }
 
 /// The image that a service's image name currently refers to. Each build or pull may change it.
@@ -108,6 +125,9 @@ pub struct ImageBuild {
     /// When `up` selected it, in seconds since 1970.
     #[serde(default)]
     pub since: i64,
+    /// Set if an automatic update selected it: the image name in the Compose file.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub updated_from: String,
 }
 
 impl Serialize for Project {

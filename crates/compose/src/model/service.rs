@@ -730,6 +730,13 @@ pub struct Mount {
     /// Options of an image mount.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<ImageOptions>,
+    /// The copy of the source that nodes mount. To older versions it is an `x-*` attribute, which they keep.
+    #[serde(
+        default,
+        rename = "x-wharfie-bundle",
+        skip_serializing_if = "Option::is_none"
+    )]
+    pub bundle: Option<super::Bundle>,
     /// `x-*` attributes.
     #[serde(flatten)]
     pub extensions: Extensions,

@@ -44,6 +44,12 @@ impl Needed {
         self.keys.extend(named.map(|image| image.id.clone()));
     }
 
+    /// Whether a version names the build with a fingerprint.
+    #[must_use]
+    pub fn has(&self, fingerprint: &str) -> bool {
+        self.keys.contains(fingerprint)
+    }
+
     fn contains(&self, image: &ReportedImage) -> bool {
         self.keys.contains(&image.fingerprint) || self.keys.contains(&image.id)
     }

@@ -2,6 +2,7 @@
 
 mod choose;
 mod keep;
+mod spare;
 
 use std::collections::BTreeMap;
 
@@ -9,6 +10,7 @@ use wharfie_compose::model::{ImageBuild, Project, Service};
 
 pub use choose::{Candidates, Choice, choose};
 pub use keep::Needed;
+pub use spare::needs_spare_here;
 
 use crate::image_identity::{digits, is_build};
 pub use crate::image_identity::{fingerprint, is_keep_name, keep_name, runs_on};
@@ -32,6 +34,7 @@ pub fn build_of(name: &str, image: &Image, now: i64) -> ImageBuild {
         repo_digest: repo_digest.cloned().unwrap_or_default(),
         created: image.created,
         since: now,
+        updated_from: String::new(),
     }
 }
 

@@ -118,7 +118,9 @@ fn check_failover(project: &Project, service: &Service, set: &DataSet) -> Result
         let path = std::path::Path::new(&mount.source);
         let is_of_project =
             project.working_dir.is_absolute() && path.starts_with(&project.working_dir);
-        mount.kind == MountKind::Bind && (is_of_project || !mount.read_only && is_data_path(path))
+        mount.kind == MountKind::Bind
+            && mount.bundle.is_none()
+            && (is_of_project || !mount.read_only && is_data_path(path))
     };
     if let Some(mount) = service
         .volumes

@@ -21,6 +21,8 @@ pub enum Cause {
     Moved,
     /// A standby copy whose volume is no longer copied.
     Standby,
+    /// An automatic update was about to replace the image of a service.
+    Update,
 }
 
 impl Cause {
@@ -33,6 +35,7 @@ impl Cause {
             Self::Unreplicated => "unreplicated",
             Self::Moved => "moved",
             Self::Standby => "standby",
+            Self::Update => "update",
         }
     }
 }

@@ -70,7 +70,7 @@ pub fn members_of(project: &Project, service: &Service) -> Vec<String> {
     let binds = service
         .volumes
         .iter()
-        .filter(|m| m.kind == MountKind::Bind && data.host_path.is_some());
+        .filter(|m| m.kind == MountKind::Bind && m.bundle.is_none() && data.host_path.is_some());
     let volumes = data.volumes.iter().map(|(name, _)| name.clone());
     volumes.chain(binds.map(|m| m.source.clone())).collect()
 }

@@ -26,6 +26,7 @@ fn describe_image_change(old: &Stack, new: &Stack, service: &str) -> Option<Stri
         [Some(old), Some(new)] if new.since < old.since => {
             Some(format!("image {name} restored to an earlier build"))
         }
+        [_, Some(new)] if !new.updated_from.is_empty() => Some(format!("image {name} updated")),
         _ => Some(format!("image {name} rebuilt")),
     }
 }
@@ -67,6 +68,20 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
         if new.active.contains(service_of(task)) {
             changes.push(format!("{task} started"));
         }
+    }
+    let texts = |stack: &Stack| {
+        stack
+            .project
+            .source
+            .as_ref()
+            .map(|source| source.texts.clone())
+    };
+    if changes.is_empty()
+        && texts(old)
+            .zip(texts(new))
+            .is_some_and(|(old, new)| old != new)
+    {
+        changes.push("compose file edited".to_owned());
     }
     changes
 }
@@ -141,7 +156,14 @@ fn attributes(old: &Stack, new: &Stack, service: &str) -> Vec<String> {
         service.depends_on.clear();
         service.scale = None;
         service.deploy.get_or_insert_default().replicas = None;
-        json!(service)
+        let bundles = service
+            .volumes
+            .iter_mut()
+            .filter_map(|mount| mount.bundle.take());
+        let digests: Vec<String> = bundles.map(|bundle| bundle.digest).collect();
+        let mut attributes = json!(service);
+        attributes["files"] = json!(digests);
+        attributes
     });
     differing_keys(&old, &new).map(str::to_owned).collect()
 }

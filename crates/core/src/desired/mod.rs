@@ -4,17 +4,19 @@ mod changes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::job::is_job;
 use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
-use wharfie_compose::model::{ImageBuild, Mapping, Project, Service};
+use wharfie_compose::model::{ImageBuild, Mapping, Project, ProjectSource, Service};
 use wharfie_time::Millis;
 
 pub use changes::{changes, setting_changes};
 
 use crate::adoption::Adopted;
 use crate::observed::Observed;
+use crate::origin::Origin;
 use crate::refusal::Refusal;
 use crate::select::selection;
 use crate::shared;
@@ -44,6 +46,8 @@ pub struct Definition {
     proxies: BTreeMap<String, String>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     revisions: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    source: Option<ProjectSource>,
 }
 
 impl Definition {
@@ -70,6 +74,7 @@ impl From<&Project> for Definition {
             builds: project.builds.clone(),
             proxies: project.proxies.clone(),
             revisions: project.revisions.clone(),
+            source: project.source.as_deref().cloned(),
             ipam_options: project
                 .networks
                 .iter()
@@ -104,6 +109,7 @@ impl From<Definition> for Project {
         project.builds = definition.builds;
         project.proxies = definition.proxies;
         project.revisions = definition.revisions;
+        project.source = definition.source.map(Arc::new);
         project
     }
 }
@@ -156,6 +162,9 @@ pub struct Stack {
     /// Containers and networks that `wharfie import` has taken over.
     #[serde(default, skip_serializing_if = "Adopted::is_empty")]
     pub adopted: Adopted,
+    /// The commit that it runs, if it follows a git repository or has followed one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub origin: Option<Origin>,
 }
 
 /// Key of a task within its stack: `service/number`.

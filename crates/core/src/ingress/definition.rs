@@ -522,6 +522,17 @@ pub fn range(text: &str) -> Option<IpNet> {
     range.map(|r| r.trunc())
 }
 
+/// The host names in the routes of a project.
+#[must_use]
+pub fn hosts(project: &Project) -> std::collections::BTreeSet<&str> {
+    let routes = project.services.values().flat_map(entries);
+    routes
+        .filter_map(|route| route["host"].as_array())
+        .flatten()
+        .filter_map(Value::as_str)
+        .collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -132,6 +132,7 @@ pub fn first_step(
         no_recreate: options.no_recreate,
         scale: options.scale.clone(),
         timeout: options.timeout,
+        commit: options.commit.clone(),
         ..UpOptions::default()
     };
     let mut project = project.clone();

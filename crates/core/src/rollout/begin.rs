@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use wharfie_time::Millis;
 
+use super::policy::is_automatic_update;
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
 use crate::pod;
@@ -11,8 +12,9 @@ use crate::rollout_state::{Rollout, Version};
 use crate::versions::{extract_service, revision};
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and
-/// that has an `update_config`. Other services change at once. Call this on every change of a
-/// stack, before its tasks are placed again. A second call with the same versions changes nothing.
+/// that has an `update_config`, or whose image is updated automatically. Other services change at
+/// once. Call this on every change of a stack, before its tasks are placed again. A second call
+/// with the same versions changes nothing.
 ///
 /// If a service changes again during its rollout, each task keeps its version until it gets the
 /// newest one, so no task returns to an older version on the way. Deploying the previous version
@@ -55,7 +57,14 @@ fn start_rollout(
         return None;
     }
     let definition = after.project.any_service(service)?;
-    definition.deploy.as_ref()?.update_config.as_ref()?;
+    let config = definition
+        .deploy
+        .as_ref()
+        .and_then(|deploy| deploy.update_config.as_ref());
+    if config.is_none() && !before.is_some_and(|before| is_automatic_update(before, after, service))
+    {
+        return None;
+    }
 
     let counted = |stack: Option<&Stack>| stack.map_or(0, |s| s.count(service));
     // New tasks replace nothing that runs, so they come first and start at the new revision.

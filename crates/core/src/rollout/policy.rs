@@ -5,6 +5,7 @@ use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
 use wharfie_time::Millis;
 
 use crate::desired::Stack;
+use crate::pod;
 use crate::rollout_state::Rollout;
 
 /// How long a task's node may be away before the rollout stops waiting for the task.
@@ -42,6 +43,20 @@ pub(super) struct UpdatePolicy {
     pub(super) action: FailureAction,
 }
 
+/// Whether an automatic update has changed the image of a service, or of one of its sidecars, between two versions.
+pub(super) fn is_automatic_update(before: &Stack, after: &Stack, service: &str) -> bool {
+    let sidecars = pod::sidecars(&after.project, service).map(|(name, _)| name);
+    sidecars.chain([service]).any(|name| {
+        let (old, new) = (
+            before.project.builds.get(name),
+            after.project.builds.get(name),
+        );
+        new.is_some_and(|new| {
+            !new.updated_from.is_empty() && old.is_none_or(|old| old.id != new.id)
+        })
+    })
+}
+
 impl UpdatePolicy {
     /// The policy of a rollout. For a rollback, this is the `rollback_config` of the definition
     /// that it leaves, since that is where the author of a failing update writes it; or else that
@@ -52,7 +67,15 @@ impl UpdatePolicy {
         }
         let desired = deploy(stack, service);
         if rollout.back.is_none() {
-            return Self::from(desired.and_then(|d| d.update_config.as_ref()));
+            let policy = Self::from(desired.and_then(|d| d.update_config.as_ref()));
+            return match rollout.before.first() {
+                // Nobody watches such an update.
+                Some(former) if is_automatic_update(&former.stack, stack, service) => Self {
+                    action: FailureAction::Rollback,
+                    ..policy
+                },
+                _ => policy,
+            };
         }
         let left = rollout.before.last();
         let left = left.and_then(|v| deploy(&v.stack, service));

@@ -51,6 +51,7 @@ impl LocalData {
                     let external = volume.is_some_and(|v| v.external);
                     data.volumes.push((name.clone(), external));
                 }
+                MountKind::Bind if mount.bundle.is_some() => {}
                 MountKind::Bind if is_own(project, &mount.source, mount.read_only) => {
                     data.host_path.get_or_insert_with(|| mount.source.clone());
                 }

@@ -2,6 +2,7 @@
 //! the form in that answer comes back.
 
 mod drain;
+mod git;
 mod inspect;
 pub(crate) mod plan;
 pub(crate) mod progress;
@@ -43,6 +44,7 @@ pub(crate) async fn perform(name: &str, view: View) -> Result<Response, Failure>
         "undrain" => drain::undrain(&view).await?,
         "rollout" => change_rollout(&view).await?,
         "job" => change_job(&view).await?,
+        "git" => git::perform(&view).await?,
         "job-output" => inspect::job_output(&view).await?,
         "inspect" => inspect::container(&view).await?,
         "trace" => inspect::trace(&view).await?,

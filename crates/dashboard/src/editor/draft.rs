@@ -7,7 +7,7 @@ use wharfie_api::routes;
 use wharfie_api::{Node, Request, What};
 use wharfie_client::failure::Failure;
 use wharfie_client::status::Status;
-use wharfie_compose::model::{Project, SealedContent, StoredContent};
+use wharfie_compose::model::{Project, SealedContent, Service, StoredContent};
 use wharfie_compose::{Fault, Faults, Loaded};
 use wharfie_core::desired::Definition;
 use wharfie_core::reconcile::{self, UpOptions};
@@ -32,6 +32,8 @@ pub(super) struct Draft {
     notices: Vec<String>,
     /// The revision that the editor was opened with; 0 for a new stack.
     revision: u64,
+    /// The numbers of tasks from `scale`, for the services whose number the text leaves as it was.
+    scale: BTreeMap<String, u32>,
 }
 
 fn invalid(faults: impl IntoIterator<Item = Fault>) -> Result<(), Failure> {
@@ -107,17 +109,24 @@ async fn current(view: &View, status: &Status, revision: u64) -> Result<Option<S
     }
 }
 
+/// Whether the editor was opened with the file as it was written.
+fn is_written(form: &Params) -> bool {
+    !form.get("file").is_empty()
+}
+
 /// Loads the file of a form, and plans it as if nothing ran yet. This plan has all images and all attributes.
 fn load(
     form: &Params,
     status: &Status,
     before: Option<&Stack>,
 ) -> Result<(Loaded, Observed, Plan), Failure> {
+    let written = before.filter(|_| is_written(form));
     let loaded = source::load(
         form.get("stack"),
         form.get("source"),
         form.get("variables"),
         before,
+        written.and_then(|stack| stack.project.source.as_deref()),
     )?;
     let project = &loaded.project;
     let seen = assume_cluster(project, &status.nodes);
@@ -168,11 +177,27 @@ impl Draft {
             .as_ref()
             .map(|stack| stack.images.clone())
             .unwrap_or_default();
+        let scaled = before
+            .iter()
+            .filter(|_| is_written(&view.params))
+            .flat_map(|stack| {
+                let in_file =
+                    |name: &String| stack.project.any_service(name).map(Service::replicas);
+                stack
+                    .scale
+                    .iter()
+                    .map(move |(name, count)| (name.clone(), in_file(name), *count))
+            });
+        let scaled: Vec<_> = scaled.collect();
         let (params, cluster) = (Arc::clone(&view.params), Arc::clone(&status));
         let loading = tokio::task::spawn_blocking(move || load(&params, &cluster, before.as_ref()));
         let (loaded, seen, plan) = loading
             .await
             .map_err(|e| Failure::failed(format!("the file cannot be loaded: {e}")))??;
+        let scale = scaled.into_iter().filter(|(name, in_file, _)| {
+            loaded.project.any_service(name).map(Service::replicas) == *in_file
+        });
+        let scale = scale.map(|(name, _, count)| (name, count)).collect();
         let me = status
             .nodes
             .iter()
@@ -209,12 +234,14 @@ impl Draft {
             loaded,
             engine,
             revision,
+            scale,
         })
     }
 
     fn request(&self) -> Request {
         let options = UpOptions {
             remove_orphans: true,
+            scale: self.scale.clone(),
             ..UpOptions::default()
         };
         let intent = Intent::Up {

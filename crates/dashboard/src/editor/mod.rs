@@ -72,7 +72,7 @@ fn form(name: &Markup, revision: u64, text: &str) -> Markup {
                     small #keys-hint { "Tab indents. To leave the text, press Escape and then Tab." }
                     details {
                         summary { "Variables" }
-                        label { "Lines of a " code { ".env" } " file. They are not stored."
+                        label { "Lines of a " code { ".env" } " file. The stack keeps the values that its file uses, so enter only those that change."
                             textarea name="variables" rows="4" spellcheck="false" autocapitalize="none" placeholder="NAME=value" {}
                         }
                     }
@@ -106,12 +106,21 @@ pub(crate) async fn open(view: &View) -> Result<Update, Failure> {
         .api
         .call(routes::STACK_INSPECT.at([view.params.get("stack")]))
         .await?;
-    let text = source::export(&version(view, "").await?);
-    Ok(Update::Patch(form(
-        &hidden([("stack", info.name.as_str())]),
-        info.revision,
-        &text,
-    )))
+    let stack = version(view, "").await?;
+    let follows = stack.origin.is_some();
+    let opened = tokio::task::spawn_blocking(move || match source::as_written(&stack) {
+        Some((file, text)) => (file, text.to_owned()),
+        None => (String::new(), source::export(&stack)),
+    });
+    let (file, text) = opened
+        .await
+        .map_err(|e| Failure::failed(format!("the file cannot be loaded: {e}")))?;
+    let head = html! {
+        (hidden([("stack", info.name.as_str()), ("file", &file)]))
+        @if file.is_empty() { p.muted { "This text is generated from the stack, which has no file as it was written, or no longer matches it." } }
+        @if follows { p.muted { "The stack comes from a git repository. The next commit replaces your changes." } }
+    };
+    Ok(Update::Patch(form(&head, info.revision, &text)))
 }
 
 /// The faults or the plan of the text in the form.
@@ -125,19 +134,21 @@ pub(crate) async fn check(view: &View) -> Result<Update, Failure> {
         ),
         Err(Failure::Invalid(faults)) => verdict(
             &counted(faults.0.len(), "error"),
-            &list_faults(&faults),
+            &list_faults(&faults, view.params.get("file")),
             false,
         ),
         Err(failure) => verdict("Cannot be deployed", &ui::failure(&failure), false),
     }))
 }
 
-fn list_faults(faults: &Faults) -> Markup {
+/// `file` is the name of the text in the editor, unless that is generated.
+fn list_faults(faults: &Faults, file: &str) -> Markup {
+    let file = std::path::Path::new(if file.is_empty() { source::FILE } else { file });
     html! {
         ul.faults {
             @for fault in faults.0.iter().take(MAX_FAULTS) {
                 li.notice.bad {
-                    @match fault.location.as_ref().filter(|at| at.file.ends_with(source::FILE)) {
+                    @match fault.location.as_ref().filter(|at| at.file == file) {
                         Some(at) => p { button.link type="button" data-line=(at.line) data-column=(at.column) { "Line " (at.line) } ": " (sentence(&fault.message)) }
                         None => p { (sentence(&fault.to_string())) }
                     }

@@ -1,17 +1,22 @@
 //! From the desired state of a stack to a compose file, and back. Nothing here reads a file of the node.
 
-use std::path::PathBuf;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use wharfie_compose::model::{FileObject, Network, Project};
+use wharfie_compose::model::{FileObject, Network, Project, ProjectSource};
 use wharfie_compose::{Faults, FileSystem, LoadOptions, Loaded, output};
 use wharfie_core::jobs::before_rollout;
 use wharfie_core::secrets::Kind;
-use wharfie_core::{Stack, extension, pre_start};
+use wharfie_core::{Stack, bundles, extension, pre_start, updates};
 
 use crate::actions::MAX_REPLICAS;
 
 /// Name of the file in messages.
 pub(super) const FILE: &str = "compose.yaml";
+/// Name of the typed variables in messages.
+const TYPED_VARIABLES: &str = "variables";
+
 /// The directory of a new stack is below this one. Relative paths of bind mounts start there.
 const NEW_STACKS_DIR: &str = "/opt/stacks";
 
@@ -20,6 +25,7 @@ pub(super) fn export(stack: &Stack) -> String {
     let mut project = stack.project.clone();
     before_rollout::collapse(&mut project);
     pre_start::collapse(&mut project);
+    bundles::remove(&mut project);
     project.services.append(&mut project.disabled_services);
     for (name, service) in &mut project.services {
         if let Some(count) = stack.scale.get(name).map(|count| i64::from(*count)) {
@@ -51,6 +57,38 @@ pub(super) fn export(stack: &Stack) -> String {
     output::to_yaml(&project)
 }
 
+/// The first compose file of a stack as it was written, and its name. `None` if the stack has none, or no longer matches it.
+pub(super) fn as_written(stack: &Stack) -> Option<(String, &str)> {
+    let (project, source) = (&stack.project, stack.project.source.as_ref()?);
+    let path = source.files.first()?;
+    let text = source.texts.get(path)?;
+    let mut again = load(&project.name, text, "", Some(stack), Some(source))
+        .ok()?
+        .project;
+    updates::keep_updated_names(&mut again, project);
+    let is_same = export(&Stack {
+        project: again,
+        ..stack.clone()
+    }) == export(stack);
+    let name = Path::new(path)
+        .strip_prefix(&project.working_dir)
+        .unwrap_or(Path::new(path));
+    is_same.then(|| (name.display().to_string(), text.as_str()))
+}
+
+/// The variables that a stack has kept, without those that the user has typed.
+fn kept_variables(source: &ProjectSource, typed: &str) -> BTreeMap<String, String> {
+    let lines = typed
+        .lines()
+        .map(|line| line.trim().trim_start_matches("export "));
+    let names: Vec<&str> = lines
+        .filter_map(|line| Some(line.split(['=', ':']).next()?.trim()))
+        .collect();
+    let mut kept = source.variables.clone();
+    kept.retain(|name, _| !names.contains(&name.as_str()));
+    kept
+}
+
 /// Removes the names that the loader would fill in, and the default network if it has no settings.
 fn drop_default_names(project: &mut Project) {
     let networks = project
@@ -76,12 +114,14 @@ fn drop_default_names(project: &mut Project) {
         .retain(|key, network| key != "default" || *network != Network::default());
 }
 
-/// Loads a compose file with its `.env`, as the next state of a stack.
+/// Loads a compose file with its `.env`, as the next state of a stack. With a `source`, the text takes the place of its
+/// first file, and its other files and its variables apply.
 pub(super) fn load(
     name: &str,
     text: &str,
     variables: &str,
     before: Option<&Stack>,
+    source: Option<&ProjectSource>,
 ) -> Result<Loaded, Faults> {
     // A service of a profile stays active after an `up` without that profile.
     let services = before
@@ -92,25 +132,52 @@ pub(super) fn load(
         .map(|project| project.working_dir.clone())
         .filter(|directory| directory.is_absolute());
     let directory = directory.unwrap_or_else(|| PathBuf::from(NEW_STACKS_DIR).join(name));
-    let texts = [(FILE, text), (".env", variables)]
-        .map(|(file, text)| (directory.join(file), text.to_owned()));
+    let mut source = source.cloned().unwrap_or_default();
+    if source.files.is_empty() {
+        source
+            .files
+            .push(directory.join(FILE).display().to_string());
+    }
+    let environment = kept_variables(&source, variables);
+    // Not `.env`, which a service may have as its `env_file`.
+    let typed = directory.join(TYPED_VARIABLES);
+    let mut texts: BTreeMap<PathBuf, String> = source
+        .texts
+        .into_iter()
+        .map(|(path, text)| (path.into(), text))
+        .collect();
+    texts.extend([
+        (PathBuf::from(&source.files[0]), text.to_owned()),
+        (typed.clone(), variables.to_owned()),
+    ]);
+    texts
+        .entry(directory.join(".env"))
+        .or_insert_with(|| variables.to_owned());
+    let file_system = FileSystem::Memory(texts);
     let mut loaded = wharfie_compose::load(&LoadOptions {
-        files: vec![FILE.to_owned()],
+        files: source.files,
+        project_directory: Some(directory.clone()),
+        env_files: vec![typed],
+        environment,
         project_name: Some(name.to_owned()),
         profiles: before
             .map(|project| project.profiles.clone())
             .unwrap_or_default(),
         services,
         working_dir: directory,
-        file_system: FileSystem::Memory(texts.into()),
+        file_system: file_system.clone(),
         ..LoadOptions::default()
     })?;
+    loaded.project.source = loaded.source(&file_system).map(Arc::new);
     if let Some(before) = before {
         inherit(&mut loaded.project, before);
     }
     let mut faults = Faults::default();
     if let Err((path, why)) = pre_start::expand(&mut loaded.project) {
         faults.push(loaded.fault_at(&path, format!("{path}: {why}")));
+    }
+    if let Some(before) = before {
+        bundles::inherit(&mut loaded.project, before);
     }
     let replicas = loaded
         .project
@@ -196,6 +263,15 @@ mod tests {
 
     use super::*;
 
+    fn load_text(
+        name: &str,
+        text: &str,
+        variables: &str,
+        before: Option<&Stack>,
+    ) -> Result<Loaded, Faults> {
+        load(name, text, variables, before, None)
+    }
+
     const SHOP: &str = "services:
   web:
     image: busybox
@@ -238,7 +314,7 @@ configs: {page: {content: 'costs $$5'}}
 
     #[test]
     fn an_unedited_file_changes_no_service() {
-        let first = load("shop", SHOP, "GREETING=hello\nKEY=very-secret", None).unwrap();
+        let first = load_text("shop", SHOP, "GREETING=hello\nKEY=very-secret", None).unwrap();
         let before = stored(first.project, &[("db", 5), ("plain", 3)]);
         let text = export(&before);
         for hidden in [
@@ -250,7 +326,10 @@ configs: {page: {content: 'costs $$5'}}
         ] {
             assert!(!text.contains(hidden), "{hidden} in {text}");
         }
-        let after = stored(load("shop", &text, "", Some(&before)).unwrap().project, &[]);
+        let after = stored(
+            load_text("shop", &text, "", Some(&before)).unwrap().project,
+            &[],
+        );
         assert_eq!(
             wharfie_core::desired::changes(Some(&before), Some(&after)),
             [""; 0],
@@ -264,7 +343,7 @@ configs: {page: {content: 'costs $$5'}}
             shared::revision(&stack.project, &stack.project.disabled_services["tool"])
         };
         assert_eq!(revision(&after), revision(&before));
-        let changed = load("shop", &text, "KEY=another", Some(&before))
+        let changed = load_text("shop", &text, "KEY=another", Some(&before))
             .unwrap()
             .project;
         assert_eq!(
@@ -278,10 +357,10 @@ configs: {page: {content: 'costs $$5'}}
 
     #[test]
     fn a_running_service_of_a_profile_can_be_edited() {
-        let mut before = stored(load("shop", SHOP, "", None).unwrap().project, &[]);
+        let mut before = stored(load_text("shop", SHOP, "", None).unwrap().project, &[]);
         before.active.insert("tool".to_owned());
         assert!(
-            load("shop", SHOP, "", Some(&before))
+            load_text("shop", SHOP, "", Some(&before))
                 .unwrap()
                 .project
                 .services
@@ -291,7 +370,7 @@ configs: {page: {content: 'costs $$5'}}
 
     #[test]
     fn a_huge_number_of_tasks_is_refused_before_it_is_planned() {
-        let faults = load(
+        let faults = load_text(
             "shop",
             "services:\n  a: {image: x}\n  b: {image: x, scale: 20000}",
             "",
@@ -338,7 +417,7 @@ configs: {page: {content: 'costs $$5'}}
                 format!("COMPOSE_ENV_FILES={variables}\nCOMPOSE_FILE={services}"),
             ),
         ] {
-            let faults = load("shop", &text, &dotenv, None)
+            let faults = load_text("shop", &text, &dotenv, None)
                 .map(|loaded| loaded.project)
                 .unwrap_err()
                 .to_string();

@@ -118,6 +118,7 @@ pub(super) async fn images(view: &View, status: &Status) -> Rendered {
         ]
     });
     let body = html! {
+        (super::delivery::updates(status))
         (search(&view.params, "Name of an image"))
         (table(["Image", "Build", "Size", "Nodes"], rows, if_empty))
         (pages)

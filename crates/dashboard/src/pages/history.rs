@@ -27,6 +27,7 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
             time(version.time),
             code(&version.command),
             html! {
+                @if let Some(commit) = &version.commit { div { "commit " (text(&commit.to_string())) } }
                 @for change in version.changes.iter().take(MAX_CHANGES) { div { (text(change)) } }
                 @if version.changes.len() > MAX_CHANGES { div.muted { "and " (version.changes.len() - MAX_CHANGES) " more" } }
             },

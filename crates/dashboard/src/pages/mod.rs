@@ -3,6 +3,7 @@
 mod access;
 mod ambassadors;
 mod data;
+mod delivery;
 mod history;
 mod jobs;
 mod names;
@@ -63,7 +64,7 @@ macro_rules! route {
     };
 }
 
-pub(crate) static ROUTES: [Route; 23] = [
+pub(crate) static ROUTES: [Route; 24] = [
     route!("", "Overview", "", Rendered, overview::page),
     route!("stacks", "Stacks", "stacks", Rendered, stacks::list),
     route!("stack", "Stack", "stacks", Rendered, stacks::stack),
@@ -88,6 +89,7 @@ pub(crate) static ROUTES: [Route; 23] = [
     route!("routes", "Routes", "routes", Rendered, names::routes),
     route!("jobs", "Jobs", "jobs", Rendered, jobs::list),
     route!("job", "Job", "jobs", Rendered, jobs::job),
+    route!("git", "Git", "git", Rendered, delivery::git),
     route!("volumes", "Volumes", "volumes", Rendered, data::volumes),
     route!("images", "Images", "images", Rendered, data::images),
     route!("secrets", "Secrets", "secrets", Rendered, access::secrets),

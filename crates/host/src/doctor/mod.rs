@@ -7,6 +7,7 @@ mod clock;
 mod engine;
 mod firewall;
 mod kernel;
+mod logs;
 mod netlink;
 mod paths;
 mod ports;
@@ -127,6 +128,13 @@ pub async fn examine(settings: &Settings) -> Vec<Finding> {
     findings.extend(clock::judge(&clock::probe()));
     let data_root = engine.as_ref().ok().map(|e| e.data_root.as_path());
     findings.extend(space::judge(&space::probe(&state_dir, data_root)));
+    if engine.is_ok() {
+        findings.extend(
+            logs::probe(settings.engine.as_deref())
+                .await
+                .map(logs::judge),
+        );
+    }
     findings.push(restic::judge(restic::probe().as_deref()));
     findings
 }

@@ -137,6 +137,19 @@ impl Executor<'_> {
         self.recreate(service, (number, name), &id, how, note).await
     }
 
+    fn bundle_paths(&self, service: &Service) -> Result<BTreeMap<String, String>, Error> {
+        match self.context.bundles.get(&service.name) {
+            Some(paths) => paths.clone().map_err(Error::Local),
+            None if service.volumes.iter().all(|mount| mount.bundle.is_none()) => {
+                Ok(BTreeMap::new())
+            }
+            None => Err(Error::Local(format!(
+                "the files of {} are kept by an agent, and are not available here",
+                service.name
+            ))),
+        }
+    }
+
     /// Creates a container under the name `initial_name`; `name` is its final name. Warnings of the
     /// Engine, such as ignored settings, become notes of the step.
     pub(super) async fn create(
@@ -175,6 +188,7 @@ impl Executor<'_> {
             inherited,
             socket: self.engine.socket(),
             contents: self.context.contents,
+            bundle_paths: self.bundle_paths(service)?,
             linked_ports: self.engine.linked_ports(project, service).await,
         };
         let mut request = translate::request(&spec, name, self.engine.api);

@@ -64,7 +64,12 @@ pub struct ExecuteContext<'a> {
     pub start: Option<&'a ContainerStarter>,
     /// Why the agent could not provide the builds of some services, by service.
     pub missing_builds: BTreeMap<String, String>,
+    /// The bundles that the agent has provided.
+    pub bundles: BundlePaths,
 }
+
+/// The paths on this host for the bundles of services, by service and target; or why one is not available.
+pub type BundlePaths = BTreeMap<String, Result<BTreeMap<String, String>, String>>;
 
 /// Stops new connections to a container, given by id or name, and waits until it may be stopped.
 pub type ContainerDrainer = dyn Fn(&str) -> BoxFuture<'static, ()> + Send + Sync;

@@ -52,6 +52,8 @@ pub struct ContainerSpec<'a> {
     pub given: BTreeMap<String, NetworkAssignment>,
     /// Contents that the agent keeps.
     pub contents: Option<&'a StoredContents>,
+    /// The paths on this host for the mounts that have a bundle, by target. Those without a path are left out.
+    pub bundle_paths: BTreeMap<String, String>,
     /// Ports of the services in `links`.
     pub linked_ports: LinkedPorts,
 }

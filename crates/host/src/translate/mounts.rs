@@ -97,6 +97,18 @@ pub(super) fn mounts(spec: &ContainerSpec, api: ApiVersion) -> Mounts {
 
 fn volume(spec: &ContainerSpec, mount: &model::Mount, api: ApiVersion, out: &mut Mounts) {
     match mount.kind {
+        MountKind::Bind if mount.bundle.is_some() => {
+            if let Some(source) = spec.bundle_paths.get(&mount.target).cloned() {
+                bind(
+                    &model::Mount {
+                        source,
+                        ..mount.clone()
+                    },
+                    api,
+                    out,
+                );
+            }
+        }
         MountKind::Bind => bind(mount, api, out),
         MountKind::Volume => {
             let options = mount.volume.clone().unwrap_or_default();

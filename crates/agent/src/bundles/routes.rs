@@ -1,0 +1,102 @@
+//! Uploads of bundles, and their way between nodes.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use futures_util::future::join_all;
+use tracing::warn;
+use wharfie_api::bundles::{BundleCheck, BundlePart};
+use wharfie_api::routes;
+use wharfie_core::bundles::{self, COPIES};
+use wharfie_core::report::DELIVERY_LEVEL;
+
+use super::{fetch, is_new, keepers, with_store};
+use crate::context::Context;
+use crate::handler::{Serve, error_response, reply};
+use crate::json::Json;
+
+/// How long an upload waits for its copies. They go on afterwards.
+const COPY_WAIT: Duration = Duration::from_secs(10);
+
+type OfBundle = Path<(String, String)>;
+
+pub(crate) fn routes(context: &Arc<Context>) -> Router {
+    Router::new()
+        .serve(routes::BUNDLE_CHECK, check)
+        .serve(routes::BUNDLE_PUT, put)
+        .serve(routes::BUNDLE_READ, read)
+        .serve(routes::BUNDLE_COPY, copy)
+        .with_state(Arc::clone(context))
+}
+
+async fn check(
+    State(context): State<Arc<Context>>,
+    Path(stack): Path<String>,
+    Json(digests): Json<Vec<String>>,
+) -> Response {
+    let missing = with_store(&context, &stack, |store| {
+        Ok(digests
+            .into_iter()
+            .filter(|digest| !store.touch(digest))
+            .collect())
+    });
+    reply(missing.await.map(|missing| BundleCheck {
+        missing,
+        older_nodes: context.below_level(DELIVERY_LEVEL, is_new(&context, &stack)),
+        deployed: bundles::of(&context.cache.desired(&stack).project),
+    }))
+}
+
+async fn put(
+    State(context): State<Arc<Context>>,
+    Path((stack, digest)): OfBundle,
+    Json(part): Json<BundlePart>,
+) -> Response {
+    let (is_last, uploaded) = (part.is_last, digest.clone());
+    let stored = with_store(&context, &stack, move |store| {
+        let data = STANDARD
+            .decode(&part.data)
+            .map_err(|e| std::io::Error::new(std::io::ErrorKind::InvalidInput, e))?;
+        store.add_part(&uploaded, part.offset, &data, part.is_last)
+    });
+    let stored = stored.await;
+    if stored.is_ok() && is_last {
+        // This host may be lost right after `up`.
+        let _ = tokio::time::timeout(COPY_WAIT, tokio::spawn(spread(context, stack, digest))).await;
+    }
+    reply(stored)
+}
+
+async fn spread(context: Arc<Context>, stack: String, digest: String) {
+    let keepers = keepers(&context, &stack, COPIES);
+    let others = keepers.iter().filter(|node| !node.me);
+    let copies = others.map(|node| {
+        context
+            .nodes
+            .ask::<()>(node, routes::BUNDLE_COPY.at([&stack, &digest]), &())
+    });
+    for failure in join_all(copies).await.into_iter().filter_map(Result::err) {
+        warn!(
+            stack,
+            "a spare copy of its files has to wait: {}",
+            failure.text()
+        );
+    }
+}
+
+async fn read(State(context): State<Arc<Context>>, Path((stack, digest)): OfBundle) -> Response {
+    match with_store(&context, &stack, move |store| store.read(&digest)).await {
+        Ok(archive) => archive.into_response(),
+        Err(failure) => error_response(StatusCode::NOT_FOUND, failure),
+    }
+}
+
+async fn copy(State(context): State<Arc<Context>>, Path((stack, digest)): OfBundle) -> Response {
+    reply(fetch(&context, &stack, &digest).await)
+}

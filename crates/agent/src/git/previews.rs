@@ -1,0 +1,157 @@
+//! Creates and removes the stacks of previews.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tracing::info;
+use wharfie_access::directory::{Directory, OWNER};
+use wharfie_api::{Request, What};
+use wharfie_core::Intent;
+use wharfie_core::git::{Deployment, Heads, Preview, choose_previews};
+use wharfie_core::reconcile::DownOptions;
+use wharfie_core::secrets::{Kind, own_name};
+
+use super::GitManager;
+use super::poll::Polled;
+use crate::error::AgentError;
+use crate::kinds::DEPLOYMENT;
+use crate::nodes::proxy::client_as;
+
+impl GitManager {
+    /// The previews of a repository, by stack.
+    pub(super) fn previews(&self, name: &str) -> BTreeMap<String, Deployment> {
+        let all = self.context.cache.objects.of(&DEPLOYMENT);
+        let own = all
+            .iter()
+            .filter(|(stack, deployment)| deployment.commit.repository == name && *stack != name);
+        own.map(|(stack, deployment)| (stack.clone(), deployment.clone()))
+            .collect()
+    }
+
+    /// Makes the previews follow the branches. Returns why some branches have none, or cannot lose theirs.
+    pub(super) async fn follow_previews(
+        self: &Arc<Self>,
+        polled: &Arc<Polled>,
+        heads: &Heads,
+        main: &str,
+    ) -> Result<Vec<String>, AgentError> {
+        let (name, existing) = (&polled.name, self.previews(&polled.name));
+        let branches: BTreeSet<&str> = existing
+            .values()
+            .map(|deployment| deployment.branch.as_str())
+            .collect();
+        let (chosen, mut notes) =
+            choose_previews(&polled.repository.settings.previews, heads, main, &branches);
+        for (stack, deployment) in existing
+            .iter()
+            .filter(|(_, d)| !chosen.contains(&d.branch.as_str()))
+        {
+            if !self.is_busy(&self.context.snapshot(), stack, deployment)
+                && let Err(failure) = self.remove_preview(name, stack).await
+            {
+                notes.push(format!(
+                    "preview {stack} is not removed yet: {}",
+                    failure.text()
+                ));
+            }
+        }
+        for branch in chosen {
+            let preview = Preview::of(name, branch);
+            let stack = preview.stack();
+            let is_own = existing.get(&stack).map_or_else(
+                || self.is_free(name, &stack),
+                |known| known.branch == branch,
+            );
+            match heads.commits.get(branch).filter(|_| is_own) {
+                Some(head) => self.advance(polled, branch, head, Some(preview)).await?,
+                None => notes.push(format!(
+                    "branch {branch} has no preview, because the name {stack} is taken"
+                )),
+            }
+        }
+        Ok(notes)
+    }
+
+    /// Whether a new preview may take the name of a stack. After a restore it finds its own stack there.
+    fn is_free(&self, name: &str, stack: &str) -> bool {
+        let owners = self.context.access.owners();
+        let is_foreign = |entry: wharfie_core::snapshot::StackEntry| {
+            entry
+                .stack
+                .origin
+                .as_ref()
+                .is_none_or(|origin| origin.latest.repository != name)
+        };
+        self.deployment(stack).is_none()
+            && self.repository(stack).is_err()
+            && !self.context.cache.stack(stack).is_some_and(is_foreign)
+            && owners
+                .0
+                .get(stack)
+                .is_none_or(|owner| owners.0.get(name) == Some(owner))
+    }
+
+    /// Gives a preview the owner of its main stack, and copies of the listed secrets and configs.
+    pub(super) async fn prepare_preview(
+        &self,
+        polled: &Polled,
+        stack: &str,
+    ) -> Result<(), AgentError> {
+        let name = &polled.name;
+        let share_owner = |directory: &Directory| {
+            let (main, own) = (directory.owners.0.get(name), directory.owners.0.get(stack));
+            Ok(Vec::from_iter((main != own).then(|| {
+                (
+                    format!("{OWNER}{stack}"),
+                    main.and_then(|main| serde_json::to_value(main).ok()),
+                )
+            })))
+        };
+        self.context.change_access("preview", share_owner).await?;
+        // The secrets that all stacks share are for admins.
+        let is_admin = self.caller(name)?.principal.is_admin();
+        for secret in &polled.repository.settings.previews.secrets {
+            let mut is_copied = false;
+            for kind in Kind::ALL {
+                let to = own_name(stack, secret);
+                is_copied |= self
+                    .secrets
+                    .copy(kind, &own_name(name, secret), &to)
+                    .await?
+                    || is_admin && self.secrets.copy(kind, secret, &to).await?;
+            }
+            if !is_copied {
+                return Err(AgentError::invalid(format!(
+                    "there is no secret or config {name}/{secret} for its previews"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes a preview with its own volumes and secrets. Those of the main stack are external to it, and stay.
+    pub(super) async fn remove_preview(&self, name: &str, stack: &str) -> Result<(), AgentError> {
+        if self.context.cache.stack(stack).is_some() {
+            let options = DownOptions {
+                volumes: true,
+                remove_orphans: true,
+                ..DownOptions::default()
+            };
+            let request = Request::new(What::Intent(Box::new(Intent::Down {
+                project: None,
+                options,
+            })));
+            let client = client_as(&self.api(), &self.caller(name)?);
+            client
+                .change_stack(stack, &request, drop)
+                .await
+                .map_err(AgentError::all)?;
+        }
+        self.secrets.release(stack, |_| true).await?;
+        // Its owner stays on record: the history has its variables, and its images are still there.
+        info!(stack, "the preview is removed");
+        self.context
+            .put_everywhere(DEPLOYMENT.delete(stack), "git")
+            .await
+    }
+}

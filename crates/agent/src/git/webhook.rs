@@ -1,0 +1,113 @@
+//! Webhooks of GitHub, GitLab and Gitea. They only trigger a poll: nothing in their bodies is read.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, Request, State};
+use axum::http::header::CONTENT_LENGTH;
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use futures_util::StreamExt;
+use ring::hmac;
+
+use super::GitManager;
+use crate::error::AgentError;
+use crate::handler::error_response;
+
+/// GitHub sends no larger payloads.
+const MAX_BODY_BYTES: u64 = 25 << 20;
+
+/// How a sender shows that it knows the secret.
+#[derive(Debug, PartialEq, Eq)]
+enum Proof {
+    /// HMAC-SHA256 of the body, from GitHub, Gitea and Forgejo.
+    Signature(Vec<u8>),
+    /// The secret itself, from GitLab.
+    Token(Vec<u8>),
+}
+
+fn proof(headers: &HeaderMap) -> Option<Proof> {
+    let text = |name: &str| headers.get(name)?.to_str().ok();
+    let signature = text("x-hub-signature-256")
+        .and_then(|value| value.strip_prefix("sha256="))
+        .or_else(|| text("x-gitea-signature"));
+    let Some(digits) = signature else {
+        return text("x-gitlab-token").map(|token| Proof::Token(token.into()));
+    };
+    let byte = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    digits
+        .as_bytes()
+        .chunks(2)
+        .map(byte)
+        .collect::<Option<_>>()
+        .map(Proof::Signature)
+}
+
+/// The same for an unknown name, so that nobody learns which stacks exist.
+fn refusal() -> Response {
+    let failure =
+        AgentError::not_permitted("the webhook has no valid signature, or this stack accepts none")
+            .help("`wharfie git add --webhook` prints the address and the secret");
+    error_response(StatusCode::UNAUTHORIZED, failure)
+}
+
+fn too_large() -> Response {
+    let failure = AgentError::invalid(format!(
+        "a webhook may have at most {} MiB",
+        MAX_BODY_BYTES >> 20
+    ));
+    error_response(StatusCode::PAYLOAD_TOO_LARGE, failure)
+}
+
+pub(super) async fn receive(
+    State(manager): State<Arc<GitManager>>,
+    Path(name): Path<String>,
+    request: Request,
+) -> Response {
+    let announced = request
+        .headers()
+        .get(CONTENT_LENGTH)
+        .and_then(|value| value.to_str().ok()?.parse::<u64>().ok());
+    if announced > Some(MAX_BODY_BYTES) {
+        return too_large();
+    }
+    let (proof, is_accepted) = (
+        proof(request.headers()),
+        manager
+            .repository(&name)
+            .is_ok_and(|repository| repository.settings.webhook),
+    );
+    let secret = match is_accepted && proof.is_some() {
+        true => manager
+            .credentials(&name)
+            .await
+            .map(|credentials| credentials.webhook_secret)
+            .unwrap_or_default(),
+        false => String::new(),
+    };
+    // The body is read in any case: a sender that is still writing would miss the answer.
+    let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let (mut signed, mut bytes, mut chunks) = (
+        hmac::Context::with_key(&key),
+        0,
+        request.into_body().into_data_stream(),
+    );
+    while let Some(Ok(chunk)) = chunks.next().await {
+        bytes += chunk.len() as u64;
+        if bytes > MAX_BODY_BYTES {
+            return too_large();
+        }
+        signed.update(&chunk);
+    }
+    // `verify` compares in constant time.
+    let is_same = |a: &[u8], b: &[u8]| hmac::verify(&key, a, hmac::sign(&key, b).as_ref()).is_ok();
+    let is_valid = match proof.filter(|_| !secret.is_empty()) {
+        Some(Proof::Signature(signature)) => is_same(&signature, signed.sign().as_ref()),
+        Some(Proof::Token(token)) => is_same(&token, secret.as_bytes()),
+        None => false,
+    };
+    if !is_valid {
+        return refusal();
+    }
+    manager.request_poll(&name).await;
+    StatusCode::ACCEPTED.into_response()
+}

@@ -1,0 +1,348 @@
+//! Asks a registry for digests and tags (OCI distribution specification, and Docker's token authentication). Manifests
+//! are asked for with `HEAD`, which does not count as a pull at Docker Hub.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::header::{ACCEPT, AUTHORIZATION, LINK, USER_AGENT, WWW_AUTHENTICATE};
+use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use bytes::Bytes;
+use http_body_util::Empty;
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject;
+use serde::Deserialize;
+use tokio_rustls::TlsConnector;
+use wharfie_compose::model::is_sha256;
+use wharfie_core::heal::Millis;
+use wharfie_host::RegistryAccess;
+
+use crate::context::now;
+use crate::http_client::{self, AnyError};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_BODY_BYTES: usize = 8 << 20;
+const MAX_PAGES: usize = 500;
+const MAX_TAGS: usize = 100_000;
+
+/// Pause after status 429 without `Retry-After`, and the longest one.
+const DEFAULT_PAUSE_MS: Millis = 3_600_000;
+const MAX_PAUSE_MS: Millis = 24 * 3_600_000;
+
+/// All kinds of manifests that an Engine pulls. With fewer, a registry may answer with another digest.
+const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
+    application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
+
+/// Why a registry gave no answer.
+#[derive(Debug, Clone)]
+pub(super) struct RegistryError {
+    pub(super) text: String,
+    /// It wants no request before this time.
+    pub(super) not_before: Option<Millis>,
+}
+
+impl From<String> for RegistryError {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            not_before: None,
+        }
+    }
+}
+
+/// A client for one repository.
+pub(super) struct Registry {
+    access: RegistryAccess,
+    tls: Result<TlsConnector, String>,
+    scheme: &'static str,
+    authorization: Option<String>,
+}
+
+/// The roots of the system, and those that the Engine has for a registry.
+fn connector(server: &str) -> Result<TlsConnector, String> {
+    let files = std::fs::read_dir(format!("/etc/docker/certs.d/{server}"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let files = files
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|ending| ending == "crt"));
+    let own = files
+        .filter_map(|path| CertificateDer::pem_file_iter(path).ok())
+        .flatten()
+        .flatten();
+    http_client::connector(
+        own.chain(rustls_native_certs::load_native_certs().certs)
+            .collect(),
+    )
+}
+
+/// The parameters of a challenge such as `Bearer realm="https://auth.example.org/token",service="example"`.
+fn parameters(challenge: &str) -> BTreeMap<String, &str> {
+    let (mut all, mut rest) = (
+        BTreeMap::new(),
+        challenge.split_once(' ').map_or("", |(_, rest)| rest),
+    );
+    while let Some((name, after)) = rest.split_once('=') {
+        let quoted = after
+            .strip_prefix('"')
+            .and_then(|quoted| quoted.split_once('"'));
+        let (value, next) = quoted
+            .or_else(|| after.split_once(','))
+            .unwrap_or((after, ""));
+        all.insert(name.trim_matches([',', ' ']).to_ascii_lowercase(), value);
+        rest = next;
+    }
+    all
+}
+
+/// The query of the next page, from `Link: </v2/NAME/tags/list?n=100&last=x>; rel="next"`.
+fn next_page(headers: &HeaderMap) -> Option<String> {
+    let link = headers.get(LINK)?.to_str().ok()?;
+    let (target, _) = link
+        .split_once('>')
+        .filter(|(_, relation)| relation.contains("next"))?;
+    Some(target.split_once('?')?.1.to_owned())
+}
+
+impl Registry {
+    pub(super) async fn new(access: RegistryAccess) -> Self {
+        let server = access.server.clone();
+        let tls = tokio::task::spawn_blocking(move || connector(&server)).await;
+        Self {
+            tls: tls.unwrap_or_else(|e| Err(e.to_string())),
+            scheme: "https",
+            authorization: None,
+            access,
+        }
+    }
+
+    async fn send(
+        &self,
+        method: &Method,
+        url: &str,
+        authorization: Option<&str>,
+    ) -> Result<Response<Bytes>, RegistryError> {
+        let exchange = async {
+            let tls = url
+                .starts_with("https:")
+                .then(|| self.tls.clone())
+                .transpose()?;
+            let mut request = Request::builder()
+                .method(method)
+                .uri(url)
+                .header(USER_AGENT, concat!("wharfie/", env!("CARGO_PKG_VERSION")));
+            request = request.header(
+                ACCEPT,
+                if method == Method::HEAD {
+                    MANIFEST_TYPES
+                } else {
+                    "application/json"
+                },
+            );
+            if let Some(authorization) = authorization {
+                request = request.header(AUTHORIZATION, authorization);
+            }
+            let (head, body) = http_client::send(tls, request.body(Empty::<Bytes>::new())?)
+                .await?
+                .into_parts();
+            Ok::<_, AnyError>(Response::from_parts(
+                head,
+                axum::body::to_bytes(Body::new(body), MAX_BODY_BYTES).await?,
+            ))
+        };
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange)
+            .await
+            .unwrap_or_else(|late| Err(late.into()));
+        let response = response
+            .map_err(|why| format!("registry {} cannot be reached: {why}", self.access.server))?;
+        let asked_for = http_client::retry_at(response.headers(), now());
+        if response.status() == StatusCode::TOO_MANY_REQUESTS
+            || response.status().is_server_error() && asked_for.is_some()
+        {
+            let not_before = asked_for
+                .unwrap_or(now() + DEFAULT_PAUSE_MS)
+                .min(now() + MAX_PAUSE_MS);
+            let until = wharfie_compose::job::format_instant(not_before / 1000 * 1000);
+            let text = format!(
+                "registry {} answers {}, and is not asked again before {until}",
+                self.access.server,
+                response.status()
+            );
+            return Err(RegistryError {
+                text,
+                not_before: Some(not_before),
+            });
+        }
+        Ok(response)
+    }
+
+    /// Answers a challenge. Returns the value of the header `Authorization`.
+    async fn log_in(&self, challenge: &str) -> Result<Option<String>, RegistryError> {
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
+        struct Token {
+            token: String,
+            access_token: String,
+        }
+        let basic = self.access.login.as_ref().map(|(user, password)| {
+            format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
+        });
+        if !challenge
+            .get(..7)
+            .is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "))
+        {
+            return Ok(basic);
+        }
+        let parameters = parameters(challenge);
+        let realm = parameters.get("realm").copied().unwrap_or_default();
+        let is_allowed = realm.starts_with("https://")
+            || self.access.is_insecure && realm.starts_with("http://");
+        if !is_allowed {
+            return Err(format!(
+                "registry {} asks for a login without TLS",
+                self.access.server
+            )
+            .into());
+        }
+        let scope = format!("repository:{}:pull", self.access.repository);
+        let query = parameters
+            .get("service")
+            .map(|service| ("service", *service))
+            .into_iter()
+            .chain([("scope", scope.as_str())]);
+        let query = serde_urlencoded::to_string(Vec::from_iter(query)).unwrap_or_default();
+        let url = format!(
+            "{realm}{}{query}",
+            if realm.contains('?') { '&' } else { '?' }
+        );
+        let response = self.send(&Method::GET, &url, basic.as_deref()).await?;
+        let Token {
+            token,
+            access_token,
+        } = serde_json::from_slice(response.body()).unwrap_or_default();
+        Ok([token, access_token]
+            .into_iter()
+            .find(|token| !token.is_empty())
+            .map(|token| format!("Bearer {token}")))
+    }
+
+    /// Sends a request for a path below the repository, and logs in if the registry asks for that.
+    async fn ask(&mut self, method: Method, path: &str) -> Result<Response<Bytes>, RegistryError> {
+        let url = |of: &Self| {
+            format!(
+                "{}://{}/v2/{}/{path}",
+                of.scheme, of.access.server, of.access.repository
+            )
+        };
+        let mut response = match self
+            .send(&method, &url(self), self.authorization.as_deref())
+            .await
+        {
+            Err(error)
+                if self.access.is_insecure
+                    && self.scheme == "https"
+                    && error.not_before.is_none() =>
+            {
+                self.scheme = "http";
+                self.send(&method, &url(self), None).await?
+            }
+            sent => sent?,
+        };
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let challenge = response
+                .headers()
+                .get(WWW_AUTHENTICATE)
+                .and_then(|value| value.to_str().ok());
+            self.authorization = self.log_in(challenge.unwrap_or_default()).await?;
+            if self.authorization.is_some() {
+                response = self
+                    .send(&method, &url(self), self.authorization.as_deref())
+                    .await?;
+            }
+        }
+        let RegistryAccess {
+            server, repository, ..
+        } = &self.access;
+        match response.status() {
+            status if status.is_success() => Ok(response),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                Err(format!("registry {server} refuses access to {repository}: run `docker login {server}` as root on the nodes").into())
+            }
+            status => Err(format!("registry {server} answers {status} for {repository}/{path}").into()),
+        }
+    }
+
+    /// The digest that a tag has now. The Engine verifies it when it pulls.
+    pub(super) async fn digest(&mut self, tag: &str) -> Result<String, RegistryError> {
+        let response = self.ask(Method::HEAD, &format!("manifests/{tag}")).await?;
+        let digest = response
+            .headers()
+            .get("docker-content-digest")
+            .and_then(|value| value.to_str().ok());
+        let digest = digest.filter(|digest| digest.strip_prefix("sha256:").is_some_and(is_sha256));
+        Ok(digest
+            .ok_or_else(|| {
+                format!(
+                    "registry {} names no valid digest for tag {tag}",
+                    self.access.server
+                )
+            })?
+            .to_owned())
+    }
+
+    /// All tags of the repository.
+    pub(super) async fn tags(&mut self) -> Result<Vec<String>, RegistryError> {
+        #[derive(Deserialize)]
+        struct Page {
+            tags: Option<Vec<String>>,
+        }
+        let (mut tags, mut query) = (Vec::new(), "n=1000".to_owned());
+        for _ in 0..MAX_PAGES {
+            let response = self.ask(Method::GET, &format!("tags/list?{query}")).await?;
+            let page: Page = serde_json::from_slice(response.body()).map_err(|e| {
+                format!(
+                    "the tags of registry {} cannot be read: {e}",
+                    self.access.server
+                )
+            })?;
+            tags.extend(page.tags.unwrap_or_default());
+            match next_page(response.headers()) {
+                Some(_) if tags.len() > MAX_TAGS => break,
+                Some(next) => query = next,
+                None => return Ok(tags),
+            }
+        }
+        Err(format!(
+            "registry {} lists more than {MAX_TAGS} tags, or {MAX_PAGES} pages of them",
+            self.access.server
+        )
+        .into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn challenges_may_have_commas_in_their_values() {
+        let read = parameters(
+            r#"Bearer Realm="https://a/token?x=1", service=hub,scope="repository:a:pull,push""#,
+        );
+        let expected = [
+            ("realm", "https://a/token?x=1"),
+            ("service", "hub"),
+            ("scope", "repository:a:pull,push"),
+        ];
+        assert_eq!(
+            read,
+            expected
+                .map(|(name, value)| (name.to_owned(), value))
+                .into()
+        );
+        assert_eq!(parameters("Bearer"), BTreeMap::new());
+    }
+}

@@ -1,0 +1,158 @@
+//! Packs the files that a project mounts read-only, and uploads them to the agent.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use wharfie_api::bundles::{BundlePart, PART_BYTES};
+use wharfie_api::{bytes, counted, routes};
+use wharfie_client::failure::Failure;
+use wharfie_compose::model::Project;
+use wharfie_compose::{FileSystem, Loaded};
+use wharfie_core::bundles;
+use wharfie_host::bundle::{self, Packed};
+
+use super::Control;
+use crate::output::warn;
+
+/// What becomes of the paths that a project mounts read-only.
+#[derive(Debug, Default)]
+pub(crate) struct Travel {
+    /// A description of each path that travels.
+    pub(crate) travelling: Vec<String>,
+    /// Why the others do not, by path.
+    pub(crate) staying: BTreeMap<String, String>,
+}
+
+impl Travel {
+    pub(crate) fn warn(&self, project: &Project) {
+        for (path, why) in &self.staying {
+            warn(&format!(
+                "{} does not travel to other nodes, and ties its services to one: {why}",
+                shown(project, path)
+            ));
+        }
+    }
+}
+
+/// A path as a compose file has it.
+fn shown(project: &Project, path: &str) -> String {
+    let relative = Path::new(path).strip_prefix(&project.working_dir);
+    relative.map_or_else(
+        |_| path.to_owned(),
+        |relative| format!("./{}", relative.display()),
+    )
+}
+
+impl Control {
+    /// Adds to a loaded project what its stack is stored with: bundles, the source of its files, and encrypted secrets.
+    pub(crate) async fn complete(
+        &self,
+        loaded: &mut Loaded,
+        uploads: bool,
+    ) -> Result<Travel, Failure> {
+        let travel = self
+            .attach_bundles(&mut loaded.project, uploads && !self.dry_run)
+            .await?;
+        if self.several() || self.agent.is_remote() {
+            travel.warn(&loaded.project);
+        }
+        loaded.project.source = loaded.source(&FileSystem::Disk).map(Arc::new);
+        self.protect(loaded).await?;
+        Ok(travel)
+    }
+
+    /// Gives the mounts of a project their bundles, one at a time, so that only one is in memory.
+    pub(crate) async fn attach_bundles(
+        &self,
+        project: &mut Project,
+        uploads: bool,
+    ) -> Result<Travel, Failure> {
+        let (sources, mut travel, mut digests) = (
+            bundles::sources(project),
+            Travel::default(),
+            BTreeMap::new(),
+        );
+        let cluster = match self.direct || sources.is_empty() {
+            true => None,
+            false => self.agent.check_bundles(&project.name, &Vec::new()).await?,
+        };
+        for (source, writer) in sources {
+            let packed = match (&cluster, writer) {
+                (None, _) => Err("no agent of this version manages the stack".to_owned()),
+                (Some(cluster), _) if !cluster.older_nodes.is_empty() => Err(format!(
+                    "the version of wharfie on {} is unknown, or too old",
+                    cluster.older_nodes.join(" and ")
+                )),
+                (_, Some(service)) => Err(format!("service {service} writes there")),
+                _ => bundle::pack(Path::new(&source), &project.working_dir).map_err(|e| {
+                    match e.kind() {
+                        ErrorKind::NotFound if !Path::new(&source).exists() => {
+                            "it does not exist here".to_owned()
+                        }
+                        _ => e.to_string(),
+                    }
+                }),
+            };
+            match packed {
+                Ok(packed) => {
+                    if uploads {
+                        self.upload(&project.name, &packed).await?;
+                    }
+                    let (files, size) = (
+                        counted(packed.files, "file"),
+                        bytes::decimal(packed.archive.len() as u64),
+                    );
+                    travel.travelling.push(format!(
+                        "{} travels with the stack ({files}, {size})",
+                        shown(project, &source)
+                    ));
+                    digests.insert(source, packed.digest);
+                }
+                Err(why) => drop(travel.staying.insert(source, why)),
+            }
+        }
+        bundles::attach(project, &digests, !self.agent.is_remote());
+        bundles::compare(project, &cluster.unwrap_or_default().deployed);
+        Ok(travel)
+    }
+
+    async fn upload(&self, stack: &str, packed: &Packed) -> Result<(), Failure> {
+        let check = self
+            .agent
+            .send(
+                routes::BUNDLE_CHECK.at([stack]),
+                &vec![packed.digest.clone()],
+            )
+            .await?;
+        let parts = packed
+            .archive
+            .chunks(PART_BYTES)
+            .enumerate()
+            .filter(|_| !check.missing.is_empty());
+        for (index, data) in parts {
+            let offset = index * PART_BYTES;
+            let part = BundlePart {
+                offset: offset as u64,
+                data: STANDARD.encode(data),
+                is_last: offset + data.len() == packed.archive.len(),
+            };
+            self.agent
+                .send(routes::BUNDLE_PUT.at([stack, &packed.digest]), &part)
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Whether the selected Engine runs on the machine that has the project's files.
+    pub(crate) fn has_project_files(&self) -> bool {
+        !self.agent.is_remote()
+            && self
+                .nodes()
+                .iter()
+                .all(|node| node.me || !self.is_home(node))
+    }
+}

@@ -1,0 +1,45 @@
+//! The commit that a stack comes from, as it is stored.
+
+use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
+
+/// A commit that is to be deployed.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Commit {
+    /// The name under which its repository is followed.
+    pub repository: String,
+    /// Its id.
+    pub id: String,
+    /// The first line of its message.
+    pub subject: String,
+    /// When it was first seen at the head of its branch. This orders the commits of a stack, also after a force push,
+    /// and it grows even if clocks disagree.
+    pub seen: Millis,
+}
+
+/// What a stack has got from its repository.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Origin {
+    /// The last commit that was deployed.
+    pub latest: Commit,
+    /// The commit that the stack runs: an earlier one after `undo`, and none after an `up` by hand.
+    pub running: Option<Commit>,
+}
+
+impl Origin {
+    /// Whether a user has replaced the last commit. It is then not deployed again.
+    #[must_use]
+    pub fn is_overridden(&self) -> bool {
+        self.running
+            .as_ref()
+            .is_none_or(|running| running.id != self.latest.id)
+    }
+}
+
+/// The first digits of a commit's id, as people write it.
+#[must_use]
+pub fn short_id(id: &str) -> &str {
+    id.get(..8).unwrap_or(id)
+}

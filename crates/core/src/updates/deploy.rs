@@ -1,0 +1,90 @@
+//! The request for an update, and what keeps a later `up` from going back to the image in the file.
+
+use wharfie_compose::model::Project;
+
+use super::policy::Policy;
+use crate::desired::Definition;
+use crate::jobs::before_rollout;
+use crate::reconcile::UpOptions;
+use crate::{Intent, Stack, names, pre_start};
+
+/// Gives a service another image name, with its `pre_start` steps that had the same one. Returns their names.
+fn rename_image(project: &mut Project, service: &str, image: &str) -> Vec<String> {
+    let former = project.services.get(service).map(|s| s.image.clone());
+    let services = project.services.values_mut();
+    let concerned = services.filter(|s| {
+        (s.name == service || pre_start::step_of(s) == Some(service))
+            && Some(&s.image) == former.as_ref()
+    });
+    let renamed = concerned.map(|s| {
+        image.clone_into(&mut s.image);
+        s.name.clone()
+    });
+    renamed.collect()
+}
+
+/// The change that moves one service of a stack to an image name. The request says which build the name stands for.
+#[must_use]
+pub fn request(stack: &Stack, service: &str, image: &str) -> Intent {
+    let mut project = stack.project.clone();
+    // The agent derives these jobs again, so that a migration runs with the new image.
+    before_rollout::collapse(&mut project);
+    let options = UpOptions {
+        services: rename_image(&mut project, service, image),
+        no_deps: true,
+        scale: stack.scale.clone(),
+        is_update: true,
+        ..UpOptions::default()
+    };
+    Intent::Up {
+        project: Box::new(Definition::from(&project)),
+        options,
+    }
+}
+
+/// Keeps the higher versions that updates have deployed, as long as the file names the same image as then and its range
+/// includes them. A database may not survive going back.
+pub fn keep_updated_names(project: &mut Project, before: &Project) {
+    for (name, build) in &before.builds {
+        let (Some(old), Some(new)) = (before.any_service(name), project.services.get(name)) else {
+            continue;
+        };
+        if build.updated_from.is_empty() || build.updated_from != new.image {
+            continue;
+        }
+        let range = Policy::of(project, new).and_then(|policy| policy.versions);
+        if range.is_some_and(|range| range.contains(names::split_image(&old.image).1)) {
+            rename_image(project, name, &old.image);
+        }
+    }
+}
+
+/// Completes the builds of a project after [`crate::builds::resolve`]. An update marks its new builds. Any other `up`
+/// keeps an updated build in place of an older image that a node still has under the name.
+pub fn mark_builds(project: &mut Project, before: &Project, options: &UpOptions) {
+    for (name, old) in &before.builds {
+        let (Some(was), Some(service)) = (before.any_service(name), project.any_service(name))
+        else {
+            continue;
+        };
+        let is_kept_current = !old.updated_from.is_empty()
+            && was.image == service.image
+            && Policy::of(project, service).is_some();
+        let in_file = Some(&old.updated_from)
+            .filter(|image| !image.is_empty())
+            .unwrap_or(&was.image);
+        let Some(new) = project.builds.get_mut(name).filter(|new| new.id != old.id) else {
+            continue;
+        };
+        if options.is_update {
+            new.updated_from.clone_from(in_file);
+        } else if is_kept_current && new.created < old.created {
+            new.clone_from(old);
+        } else if is_kept_current {
+            // A user has pulled a newer image. The name must still not go back to the one in the file.
+            new.updated_from = Some(in_file.clone())
+                .filter(|image| *image != was.image)
+                .unwrap_or_default();
+        }
+    }
+}

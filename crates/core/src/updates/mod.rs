@@ -1,0 +1,127 @@
+//! Updates of images (`x-wharfie.updates`): when a registry is asked, which image is offered, and when it is deployed.
+
+mod deploy;
+mod policy;
+
+use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
+
+pub use deploy::{keep_updated_names, mark_builds, request};
+pub use policy::{Policy, policies};
+
+/// How long after its instant in the schedule an update may still begin. The schedule is also a maintenance window.
+const WINDOW_MS: Millis = 3_600_000;
+
+/// An image that a registry has for a service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Offer {
+    /// Its name. The tag differs from the service's if a range of versions has a higher one.
+    pub image: String,
+    /// Digest of its manifest (`sha256:…`).
+    pub digest: String,
+    /// When Wharfie first saw that digest. An image's own date can say anything.
+    pub seen: Millis,
+}
+
+/// What is known of the updates of one service.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct UpdateState {
+    /// The service's image name at the last check.
+    pub image: String,
+    /// When the registry was last asked.
+    pub checked: Millis,
+    /// The registry wants no request before this time.
+    pub not_before: Millis,
+    /// The registry's image, if the service does not run it.
+    pub offer: Option<Offer>,
+    /// A digest that differs from the running one, and has proved to stand for the same content.
+    pub same_content: String,
+    /// Whether that image was deployed. It is not deployed again after a rollback or an `undo`.
+    pub was_tried: bool,
+    /// Why its deployment has failed.
+    pub failure: Option<String>,
+    /// Whether a user has asked for a check since that failure. It is then no problem in `status` any more.
+    pub is_acknowledged: bool,
+    /// Why the last check has failed, or why its update could not begin.
+    pub error: Option<String>,
+}
+
+/// Why a registry is asked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Occasion {
+    /// The schedule says so. An update may follow.
+    Scheduled,
+    /// The service or its image name is new, its instant in the schedule was missed, or a user asks.
+    Unscheduled,
+}
+
+impl UpdateState {
+    /// When the next check is due, for a service with this image name.
+    #[must_use]
+    pub fn next_check(&self, policy: &Policy, image: &str) -> Millis {
+        let due = match self.image == image {
+            true => policy.schedule.after(self.checked).unwrap_or(Millis::MAX),
+            false => 0,
+        };
+        due.max(self.not_before)
+    }
+
+    /// The check that is due now, if there is one.
+    #[must_use]
+    pub fn due(&self, policy: &Policy, image: &str, now: Millis) -> Option<Occasion> {
+        let since = self.checked.max(now - WINDOW_MS);
+        let is_in_window =
+            self.image == image && policy.schedule.after(since).is_some_and(|at| at <= now);
+        let occasion = if is_in_window {
+            Occasion::Scheduled
+        } else {
+            Occasion::Unscheduled
+        };
+        (self.next_check(policy, image) <= now).then_some(occasion)
+    }
+
+    /// Notes the answer of a registry. `running` is the digest of the service's build. Returns whether the offer is new.
+    /// One that replaces another begins at an age of 0, so a withdrawn image is never deployed.
+    pub fn observe(&mut self, found: Offer, running: &str) -> bool {
+        let is_current = found.image == self.image
+            && [running, &self.same_content].contains(&found.digest.as_str());
+        let is_known = self
+            .offer
+            .as_ref()
+            .is_some_and(|old| (&old.image, &old.digest) == (&found.image, &found.digest));
+        self.error = None;
+        // An offer that was deployed stays known, in case it is undone.
+        if is_known && (self.was_tried || !is_current) {
+            self.failure = self.failure.take().filter(|_| !is_current);
+            return false;
+        }
+        self.offer = Some(found).filter(|_| !is_current);
+        (self.was_tried, self.failure, self.is_acknowledged) = (false, None, false);
+        self.offer.is_some()
+    }
+
+    /// The offer that is to be deployed after a scheduled check.
+    #[must_use]
+    pub fn deployable(&self, policy: &Policy, now: Millis) -> Option<&Offer> {
+        let offer = self
+            .offer
+            .as_ref()
+            .filter(|_| policy.is_automatic && !self.was_tried)?;
+        (now - offer.seen >= policy.min_age).then_some(offer)
+    }
+}
+
+/// The digest in `NAME@sha256:…`; empty if there is none.
+#[must_use]
+pub fn digest_of(reference: &str) -> &str {
+    reference.split_once('@').map_or("", |(_, digest)| digest)
+}
+
+/// An image name without its tag, as it is written.
+#[must_use]
+pub fn without_tag(image: &str) -> &str {
+    let split = image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/'));
+    split.map_or(image, |(repository, _)| repository)
+}

@@ -1,0 +1,104 @@
+//! Reads `x-wharfie.updates`, and Watchtower's labels.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+use wharfie_compose::VersionRange;
+use wharfie_compose::job::Schedule;
+use wharfie_compose::model::{Project, Service};
+use wharfie_compose::units::parse_duration;
+use wharfie_time::Millis;
+
+use crate::{builds, extension, names, pre_start};
+
+const DEFAULT_SCHEDULE: &str = "0 4 * * *";
+
+const WATCHTOWER: &str = "com.centurylinklabs.watchtower.";
+
+/// How the image of a service is kept current.
+#[derive(Debug, Clone)]
+pub struct Policy {
+    /// Whether new images are deployed. Otherwise they are only listed and notified.
+    pub is_automatic: bool,
+    /// When the registry is asked.
+    pub schedule: Schedule,
+    /// How long an image must have been known before it is deployed.
+    pub min_age: Millis,
+    /// The tags to move to. Without a range the tag stays.
+    pub versions: Option<VersionRange>,
+}
+
+/// The mode that Watchtower's labels ask for, if they are switched on and the service has any.
+fn mode_of_labels(project: &Project, service: &Service) -> Option<&'static str> {
+    extension::setting(project, service, "update-labels")?;
+    let labels = service
+        .labels
+        .iter()
+        .filter_map(|(key, value)| Some((key.strip_prefix(WATCHTOWER)?, value.as_str())));
+    let labels: BTreeMap<&str, &str> = labels.collect();
+    // Watchtower reads them with Go's `ParseBool`.
+    let flag = |key: &str| {
+        labels
+            .get(key)
+            .map(|value| matches!(*value, "1" | "t" | "T" | "true" | "TRUE" | "True"))
+    };
+    // Wharfie runs no hooks around an update, and the service may depend on them.
+    let has_hooks = labels.keys().any(|key| key.starts_with("lifecycle."));
+    let only_notifies = has_hooks || [flag("monitor-only"), flag("no-pull")].contains(&Some(true));
+    match flag("enable") {
+        Some(false) => Some("off"),
+        _ if only_notifies => Some("notify"),
+        Some(true) => Some("auto"),
+        None => None,
+    }
+}
+
+impl Policy {
+    /// The policy of a service. Each of its settings overrides the stack's. `None` if updates are off.
+    pub(super) fn of(project: &Project, service: &Service) -> Option<Self> {
+        let [own, default] = [&service.extensions, &project.extensions]
+            .map(|all| all.get(extension::KEY).and_then(|x| x.get("updates")));
+        let text =
+            |settings: Option<&Value>, key: &str| Some(settings?.get(key)?.as_str()?.to_owned());
+        let setting = |key: &str| text(own, key).or_else(|| text(default, key));
+        let mode = text(own, "mode")
+            .or_else(|| mode_of_labels(project, service).map(str::to_owned))
+            .or_else(|| setting("mode"));
+        let mode = mode
+            .or(own.map(|_| "notify".to_owned()))
+            .filter(|mode| mode != "off")?;
+        let min_age = setting("min-age").and_then(|text| parse_duration(&text).ok());
+        Some(Self {
+            is_automatic: mode == "auto",
+            schedule: Schedule::parse(
+                setting("schedule").as_deref().unwrap_or(DEFAULT_SCHEDULE),
+                "",
+            )
+            .ok()?,
+            min_age: min_age.unwrap_or(0) / 1_000_000,
+            versions: setting("versions").and_then(|text| VersionRange::parse(&text)),
+        })
+    }
+}
+
+/// The services whose images are kept current. Those that are built, pinned to a digest, or derived from another service
+/// are left out.
+#[must_use]
+pub fn policies(project: &Project) -> BTreeMap<&str, Policy> {
+    let services = project.services.values();
+    let built: BTreeSet<String> = services
+        .clone()
+        .filter(|s| s.build.is_some())
+        .map(|s| names::image(project, s))
+        .collect();
+    let comes_from_registry = |service: &&Service| {
+        let is_pinned = service.image.is_empty() || service.image.contains('@');
+        builds::may_pull(service)
+            && !is_pinned
+            && !built.contains(&service.image)
+            && pre_start::step_of(service).is_none()
+    };
+    let each = services.filter(comes_from_registry);
+    each.filter_map(|service| Some((service.name.as_str(), Policy::of(project, service)?)))
+        .collect()
+}

@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-boot test-nodes test-packages test-shop test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -68,6 +68,13 @@ test-shop: ## take examples/shop through deploys and failures on three hosts (SH
 	WHARFIE_WEED=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/weed \
 		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/shop/run $(SHOP)
 
+test-delivery: ## let examples/shop follow Gitea through pushes and faults, and update images from a registry (DELIVERY="--help" for options)
+	@scripts/prerequisites delivery
+	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
+	@scripts/peers gitea
+	WHARFIE_GITEA=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/gitea PYTHONPATH=tests/shop \
+		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/delivery/run $(DELIVERY)
+
 test-volumes: ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
 	@scripts/prerequisites volumes
 	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
@@ -120,6 +127,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-api
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
+		@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/delivery/bench
 	@scripts/prerequisites volumes
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --minutes 0 --files 0

@@ -240,10 +240,10 @@ class Lab:
         labs = f"WHARFIE_LAB_DIR={self.directory}/lab"
         return ["env", "-u", "WHARFIE_LAB_NAME", labs, str(self.programs / "wharfie-lab"), *arguments]
 
-    def start(self, engines: list[str]) -> None:
+    def start(self, engines: list[str], hosts: int = 3) -> None:
         self.memory.mkdir(mode=0o700)
         run(["cc", "-shared", "-fPIC", "-o", str(self.slow_flush), str(Path(__file__).with_name("slow_flush.c"))])
-        created = run(self.command("up", "3", "--client", "c1", *(f"--engine={engine}" for engine in engines)))
+        created = run(self.command("up", str(hosts), "--client", "c1", *(f"--engine={engine}" for engine in engines)))
         rows = [line.split() for line in created.splitlines()[1:]]
         self.hosts = {row[0]: Host(self, *row) for row in rows if row[0] != "c1"}
         for host in self.hosts.values():

@@ -21,6 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from lab import Host, eventually, expect, run
+from repository import Repository
 from shop import NO_DATABASE, Shop
 from storage import PASSWORD, Storage
 
@@ -216,6 +217,26 @@ def bad_deploy(shop: Shop) -> None:
         previous = shop.lab.hosts["h3"].wharfie("logs", "--previous", "web")
         expect("No module named 'reddis'" in previous, f"the output of the removed container is gone:\n{previous}")
     shop.edit("web/app.py", "import reddis\n", "import redis\n")
+
+
+@step
+def push_to_deploy(shop: Shop) -> None:
+    """The running shop begins to follow a repository, and later leaves it again. tests/delivery has the faults."""
+    h1, h2, h3 = shop.hosts()
+    repository = Repository(shop.lab, shop.lab.project)
+    version = "2" if 'VERSION = "2"' in (shop.lab.project / "web/app.py").read_text() else "1"
+    shop.edit("web/app.py", f'VERSION = "{version}"', 'VERSION = "pushed"')
+    repository.commit("Follow this repository")
+    with shop.untouched("db", "cache"):
+        h2.wharfie("git", "add", "shop", repository.serve())
+        versions = {request.order["version"] for request in shop.traffic.next_requests(6) if request.order}
+        expect(versions == {"pushed"}, f"the shop answers with version {versions}")
+        shop.edit("web/app.py", 'VERSION = "pushed"', f'VERSION = "{version}"')
+        commit = repository.commit("Go back")
+        h3.wharfie("git", "sync", "shop")
+        expect(commit[:8] in h1.wharfie("history"), "`history` does not name the commit")
+        h1.wharfie("git", "rm", "shop")
+    shop.version = version
 
 
 @step

@@ -853,6 +853,7 @@ static UPDATES: Object = closed(
                 "a schedule such as \"0 4 * * *\" or @daily",
             ),
         ),
+        f("snapshot", Bool),
         f(
             "versions",
             Matching(

@@ -150,6 +150,14 @@ pub fn compare(project: &mut Project, deployed: &Bundles) {
     }
 }
 
+/// The sources of the mounts that have a bundle in the stack, and none in the project.
+pub fn lost<'p>(project: &'p Project, deployed: &'p Bundles) -> impl Iterator<Item = &'p String> {
+    let lost = mounts(project).filter(|(service, mount)| {
+        mount.bundle.is_none() && deployed.contains_key(&mount_key(&service.name, mount))
+    });
+    lost.map(|(_, mount)| &mount.source)
+}
+
 /// Gives the mounts of a project that was loaded without its files the bundles that they had before.
 pub fn inherit(project: &mut Project, before: &Project) {
     let bundled = mounts(before)
@@ -167,6 +175,18 @@ pub fn inherit(project: &mut Project, before: &Project) {
     });
     let digests = digests.collect();
     attach(project, &digests, is_on_node);
+    // After `up SERVICE` or a rollback, two services have different bundles of one source.
+    let own: BTreeMap<String, &Mount> = mounts(before)
+        .map(|(service, mount)| (mount_key(&service.name, mount), mount))
+        .collect();
+    for (service, mount) in mounts_mut(project).filter(|(_, mount)| mount.bundle.is_some()) {
+        if let Some(old) = own
+            .get(&mount_key(service, mount))
+            .filter(|old| old.source == mount.source && old.bundle.is_some())
+        {
+            mount.bundle.clone_from(&old.bundle);
+        }
+    }
     compare(project, &of(before));
 }
 

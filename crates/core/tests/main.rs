@@ -5,6 +5,7 @@
 mod adoption;
 mod assignment;
 mod changes;
+mod delivery;
 mod desired;
 mod director;
 mod front_door;

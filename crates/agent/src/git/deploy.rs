@@ -98,8 +98,15 @@ impl Work {
 
     /// Why this node must not go on, if there is a reason.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
+        let repository = self.manager.repository(&self.polled.name);
         match () {
             () if !self.holds_claim() => Some("another node has taken over"),
+            () if repository.is_ok_and(|now| {
+                now.generation_of(self.preview.is_some()) != self.claim.generation
+            }) =>
+            {
+                Some("a user has asked for a new deployment")
+            }
             () if self.manager.context.snapshot().partition == Partition::Minority => {
                 Some("its node was cut off from the others")
             }
@@ -111,10 +118,22 @@ impl Work {
     pub(super) async fn carry_out(self: Arc<Self>, is_stored: bool) {
         let (manager, mut commit) = (&self.manager, self.claim.commit.clone());
         let attempt = async {
-            match is_stored {
-                true => self.watch_rollouts().await,
-                false => self.deploy(&mut commit).await.unwrap_or_else(Outcome::from),
-            }
+            let turns = if self.preview.is_some() {
+                &manager.preview_deployments
+            } else {
+                &manager.deployments
+            };
+            let _turn = turns.acquire().await;
+            let work = async {
+                match is_stored {
+                    true => self.watch_rollouts().await,
+                    false => self.deploy(&mut commit).await.unwrap_or_else(Outcome::from),
+                }
+            };
+            let late = |_| Outcome::of(Phase::Failed, "it has not finished within 4 hours");
+            tokio::time::timeout(ATTEMPT_TIMEOUT, work)
+                .await
+                .unwrap_or_else(late)
         };
         let obstacle = async {
             loop {
@@ -127,7 +146,7 @@ impl Work {
         let Outcome { phase, error, log } = tokio::select! {
             outcome = attempt => outcome,
             why = obstacle => Outcome::of(Phase::Interrupted, why),
-            () = tokio::time::sleep(ATTEMPT_TIMEOUT) => Outcome::of(Phase::Failed, "it has not finished within 4 hours"),
+
         };
         let _ = tokio::fs::remove_dir_all(manager.checkouts().join(&self.stack)).await;
         // What a node writes while it is cut off would overwrite what the others have done meanwhile.
@@ -178,7 +197,7 @@ impl Work {
     /// Adds the subject to the commit once that is known.
     async fn deploy(self: &Arc<Self>, commit: &mut Commit) -> Result<Outcome, AgentError> {
         let (manager, settings) = (&self.manager, &self.polled.repository.settings);
-        let _permit = manager.deployments.acquire().await;
+
         let nodes = self.working_nodes();
         let dir = manager.checkouts().join(&self.stack);
         let _ = tokio::fs::remove_dir_all(&dir).await;

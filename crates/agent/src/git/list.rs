@@ -2,8 +2,9 @@
 
 use wharfie_api::git::{FollowedStack, GitState};
 use wharfie_core::duty;
-use wharfie_core::git::Phase;
+use wharfie_core::git::{Phase, rollout_verdict};
 use wharfie_core::ingress::definition::hosts;
+use wharfie_core::origin::Commit;
 
 use crate::context::Context;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
@@ -38,7 +39,7 @@ pub(crate) fn followed_stacks(context: &Context) -> Vec<FollowedStack> {
             .filter(|_| is_main)
             .cloned()
             .unwrap_or_default();
-        let is_due = last.is_some_and(|last| last.generation != repository.generation)
+        let is_due = last.is_some_and(|last| last.generation != repository.generation_of(!is_main))
             && !repository.is_paused
             && findings.error.is_none();
         let state = match last.map(|last| last.phase) {
@@ -62,8 +63,11 @@ pub(crate) fn followed_stacks(context: &Context) -> Vec<FollowedStack> {
                 .map(|node| node.name.clone())
         };
         // A rollback leaves some services at the commit, and others before it.
-        let is_mixed = |id: &String| {
-            last.is_some_and(|last| last.phase == Phase::Failed && last.commit.id == *id)
+        let is_mixed = |commit: &Commit| {
+            last.is_some_and(|last| last.phase == Phase::Failed && last.commit.id == commit.id)
+                || entry.as_ref().is_some_and(|entry| {
+                    matches!(rollout_verdict(entry, commit.seen), Some(Err(_)))
+                })
         };
         Some(FollowedStack {
             name: stack.clone(),
@@ -77,7 +81,7 @@ pub(crate) fn followed_stacks(context: &Context) -> Vec<FollowedStack> {
             is_paused: repository.is_paused,
             running: origin
                 .and_then(|origin| origin.running.as_ref())
-                .filter(|commit| !is_mixed(&commit.id))
+                .filter(|commit| !is_mixed(commit))
                 .map(Into::into),
             last: last
                 .map(|last| &last.commit)

@@ -50,6 +50,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 const PARALLEL_POLLS: usize = 8;
 const PARALLEL_DEPLOYMENTS: usize = 3;
+/// Previews have their own turns, so that they do not hold up main stacks.
+const PARALLEL_PREVIEWS: usize = 2;
 
 pub(crate) struct GitManager {
     context: Arc<Context>,
@@ -60,6 +62,7 @@ pub(crate) struct GitManager {
     wake: Notify,
     polls: Semaphore,
     deployments: Semaphore,
+    preview_deployments: Semaphore,
     /// Held while settings are changed.
     changing: tokio::sync::Mutex<()>,
 }
@@ -93,6 +96,7 @@ impl GitManager {
             wake: Notify::new(),
             polls: Semaphore::new(PARALLEL_POLLS),
             deployments: Semaphore::new(PARALLEL_DEPLOYMENTS),
+            preview_deployments: Semaphore::new(PARALLEL_PREVIEWS),
             changing: tokio::sync::Mutex::default(),
         })
     }

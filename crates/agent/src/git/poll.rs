@@ -130,9 +130,10 @@ impl GitManager {
             self.context.cache.desired(&stack),
             self.context.snapshot(),
         );
+        let generation = polled.repository.generation_of(preview.is_some());
         let step = git::next_step(Situation {
             head,
-            generation: polled.repository.generation,
+            generation,
             last: last.as_ref(),
             is_busy: last
                 .as_ref()
@@ -176,7 +177,7 @@ impl GitManager {
         let claim = Deployment {
             commit,
             branch: branch.to_owned(),
-            generation: polled.repository.generation,
+            generation,
             attempts,
             node: self.context.nodes.id(),
             since: now(),

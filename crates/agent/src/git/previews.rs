@@ -7,7 +7,7 @@ use tracing::info;
 use wharfie_access::directory::{Directory, OWNER};
 use wharfie_api::{Request, What};
 use wharfie_core::Intent;
-use wharfie_core::git::{Deployment, Heads, Preview, choose_previews};
+use wharfie_core::git::{Deployment, Heads, Phase, Preview, choose_previews};
 use wharfie_core::reconcile::DownOptions;
 use wharfie_core::secrets::{Kind, own_name};
 
@@ -91,13 +91,8 @@ impl GitManager {
                 .is_none_or(|owner| owners.0.get(name) == Some(owner))
     }
 
-    /// Gives a preview the owner of its main stack, and copies of the listed secrets and configs.
-    pub(super) async fn prepare_preview(
-        &self,
-        polled: &Polled,
-        stack: &str,
-    ) -> Result<(), AgentError> {
-        let name = &polled.name;
+    /// Gives a preview the owner of its main stack.
+    async fn share_owner(&self, name: &str, stack: &str) -> Result<(), AgentError> {
         let share_owner = |directory: &Directory| {
             let (main, own) = (directory.owners.0.get(name), directory.owners.0.get(stack));
             Ok(Vec::from_iter((main != own).then(|| {
@@ -108,6 +103,17 @@ impl GitManager {
             })))
         };
         self.context.change_access("preview", share_owner).await?;
+        Ok(())
+    }
+
+    /// Gives a preview its owner, and copies of the listed secrets and configs.
+    pub(super) async fn prepare_preview(
+        &self,
+        polled: &Polled,
+        stack: &str,
+    ) -> Result<(), AgentError> {
+        let name = &polled.name;
+        self.share_owner(name, stack).await?;
         // The secrets that all stacks share are for admins.
         let is_admin = self.caller(name)?.principal.is_admin();
         for secret in &polled.repository.settings.previews.secrets {
@@ -131,22 +137,36 @@ impl GitManager {
 
     /// Removes a preview with its own volumes and secrets. Those of the main stack are external to it, and stay.
     pub(super) async fn remove_preview(&self, name: &str, stack: &str) -> Result<(), AgentError> {
-        if self.context.cache.stack(stack).is_some() {
-            let options = DownOptions {
-                volumes: true,
-                remove_orphans: true,
-                ..DownOptions::default()
-            };
-            let request = Request::new(What::Intent(Box::new(Intent::Down {
-                project: None,
-                options,
-            })));
-            let client = client_as(&self.api(), &self.caller(name)?);
-            client
-                .change_stack(stack, &request, drop)
-                .await
-                .map_err(AgentError::all)?;
+        if let Some(claim) = self
+            .deployment(stack)
+            .filter(|last| last.phase == Phase::Deploying)
+        {
+            // A build that ends now must not bring the stack up again.
+            self.record(
+                stack,
+                &Deployment {
+                    phase: Phase::Interrupted,
+                    ..claim
+                },
+            )
+            .await?;
         }
+        self.share_owner(name, stack).await?;
+        // Also without a stack: a user's `down` has left its volumes.
+        let options = DownOptions {
+            volumes: true,
+            remove_orphans: true,
+            ..DownOptions::default()
+        };
+        let request = Request::new(What::Intent(Box::new(Intent::Down {
+            project: None,
+            options,
+        })));
+        let client = client_as(&self.api(), &self.caller(name)?);
+        client
+            .change_stack(stack, &request, drop)
+            .await
+            .map_err(AgentError::all)?;
         self.secrets.release(stack, |_| true).await?;
         // Its owner stays on record: the history has its variables, and its images are still there.
         info!(stack, "the preview is removed");

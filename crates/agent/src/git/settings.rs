@@ -4,7 +4,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use wharfie_access::Principal;
 use wharfie_api::git::{AddRepository, AddedRepository, GitChange};
-use wharfie_core::git::{DEFAULT_MAX_BYTES, GitSettings, GitUrl, Repository, check_branch};
+use wharfie_core::git::{
+    DEFAULT_MAX_BYTES, GitSettings, GitUrl, Previews, Repository, check_branch,
+};
+use wharfie_core::heal::Millis;
 use wharfie_core::report::DELIVERY_LEVEL;
 
 use super::GitManager;
@@ -35,8 +38,8 @@ fn check_rights(
         ),
         // Its token could be used for another repository on the same server.
         (
-            "change the address that an admin has set",
-            before.is_some_and(|old| old.is_of_admin && old.settings.url != settings.url),
+            "replace the settings that an admin has made",
+            before.is_some_and(|old| old.is_of_admin),
         ),
     ];
     match for_admins
@@ -49,6 +52,10 @@ fn check_rights(
         ))),
         None => Ok(()),
     }
+}
+
+fn advance(generation: &mut Millis) {
+    *generation = now().max(*generation + 1);
 }
 
 fn check_token(token: &str, url: &GitUrl) -> Result<String, AgentError> {
@@ -98,6 +105,14 @@ impl GitManager {
                 other.commit.repository
             )));
         }
+        if settings.previews.branches.is_empty() && !self.previews(name).is_empty() {
+            return Err(AgentError::failed(format!(
+                "the previews of {name} would be removed with their volumes"
+            ))
+            .help(format!(
+                "repeat --previews, or remove them with `wharfie git rm {name}`"
+            )));
+        }
         let known = match &before {
             Some(_) => self.credentials(name).await?,
             None => Credentials::default(),
@@ -117,8 +132,16 @@ impl GitManager {
             preview_variables: preview_variables.unwrap_or_else(|| known.preview_variables.clone()),
             ..known.clone()
         };
+        if url.scheme.starts_with("http") && !url.user.is_empty() && credentials.token.is_empty() {
+            return Err(
+                AgentError::invalid("the address has a user, but there is no token").help(
+                    "all users can see the address: pass a token with --token-file, and not in it",
+                ),
+            );
+        }
         let is_ssh = url.scheme == "ssh";
-        if is_ssh && credentials.private_key.is_empty() {
+        let has_new_key = is_ssh && credentials.private_key.is_empty();
+        if has_new_key {
             (credentials.private_key, repository.deploy_key) =
                 generate_key(&self.context, name).await?;
         }
@@ -137,7 +160,7 @@ impl GitManager {
             && !host_keys.is_empty()
             && heads
                 .as_ref()
-                .is_err_and(|failure| !failure.what.contains("Host key"));
+                .is_err_and(|failure| has_new_key || failure.what.contains("Permission denied"));
         if !awaits_key {
             let heads = heads.map_err(|failure| AgentError {
                 what: format!("cannot read {}: {}", settings.url, failure.what),
@@ -153,18 +176,24 @@ impl GitManager {
             check_branch(&settings.branch)?;
         }
         let _changing = self.changing.lock().await;
-        let what_is_deployed = |s: &GitSettings| GitSettings {
+        let shared = |s: &GitSettings| GitSettings {
             every_ms: None,
+            max_bytes: None,
             webhook: false,
+            previews: Previews::default(),
             ..s.clone()
         };
-        let has_other_variables = (&credentials.variables, &credentials.preview_variables)
-            != (&known.variables, &known.preview_variables);
-        if has_other_variables
-            || what_is_deployed(&settings) != what_is_deployed(&repository.settings)
-            || who.is_admin() != repository.is_of_admin
+        let (old, new) = (&repository.settings.previews, &settings.previews);
+        let changes_all = shared(&settings) != shared(&repository.settings)
+            || who.is_admin() != repository.is_of_admin;
+        if changes_all
+            || credentials.preview_variables != known.preview_variables
+            || (&old.volumes, &old.secrets) != (&new.volumes, &new.secrets)
         {
-            repository.generation = now().max(repository.generation + 1);
+            advance(&mut repository.preview_generation);
+        }
+        if changes_all || credentials.variables != known.variables {
+            advance(&mut repository.generation);
         }
         let repository = Repository {
             settings,
@@ -214,7 +243,10 @@ impl GitManager {
                 .as_ref()
                 .is_some_and(|origin| origin.is_overridden());
         if change == GitChange::Redeploy || change == GitChange::Resume && is_held {
-            repository.generation = now().max(repository.generation + 1);
+            advance(&mut repository.generation);
+        }
+        if change == GitChange::Redeploy {
+            advance(&mut repository.preview_generation);
         }
         repository.is_paused = change == GitChange::Pause;
         self.context

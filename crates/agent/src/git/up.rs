@@ -1,6 +1,8 @@
 //! Runs the command that deploys a checkout. It reaches the agent, and through it the Engines, only by a socket of its
 //! own, at which it has the rights of the stack's owner.
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -31,6 +33,8 @@ use crate::nodes::proxy::serve_as;
 const MAX_LOG_BYTES: usize = 32 << 10;
 
 const MAX_ERROR_CHARS: usize = 600;
+/// Shorter values, such as `1`, occur in any text.
+const MIN_HIDDEN_BYTES: usize = 4;
 
 /// The exit code of a command that has lost an agent or an Engine, or lacks a right.
 const UNAVAILABLE: i32 = 4;
@@ -80,6 +84,20 @@ async fn tail(mut output: pipe::Receiver) -> String {
     String::from_utf8_lossy(&kept).into_owned()
 }
 
+/// Puts the names of variables in place of their values. Viewers see the error of a deployment.
+fn without_values(text: String, variables: &BTreeMap<String, String>) -> String {
+    let mut telling: Vec<_> = variables
+        .iter()
+        .filter(|(_, value)| value.len() >= MIN_HIDDEN_BYTES)
+        .collect();
+    telling.sort_by_key(|(_, value)| Reverse(value.len()));
+    telling.into_iter().fold(text, |text, (name, value)| {
+        let name = format!("${{{name}}}");
+        text.replace(value, &name)
+            .replace(&value.escape_debug().to_string(), &name)
+    })
+}
+
 impl Work {
     async fn check_is_current(&self) -> Result<(), AgentError> {
         let branch = &self.claim.branch;
@@ -126,6 +144,7 @@ impl Work {
         let order = DeployOrder {
             stack: self.stack.clone(),
             checkout,
+            checkouts: tokio::fs::canonicalize(self.manager.checkouts()).await?,
             socket: dir.0.join("sock"),
             failure_file: dir.0.join("failure"),
             settings: self.polled.repository.settings.clone(),
@@ -150,6 +169,10 @@ impl Work {
             command
                 .args(["--ansi", "never", "--progress", "plain", "git-deploy"])
                 .current_dir(&order.checkout);
+            if !self.manager.caller(&self.polled.name)?.principal.is_admin() {
+                // The node's logins to registries are for admins.
+                command.env("DOCKER_CONFIG", &dir.0);
+            }
             command
                 .stdin(Stdio::piped())
                 .stdout(writer.try_clone()?)
@@ -183,6 +206,7 @@ impl Work {
         let error = tokio::fs::read_to_string(&order.failure_file)
             .await
             .unwrap_or_else(|_| format!("its command has ended with {status}"));
+        let error = without_values(error, &order.variables);
         let error = wharfie_compose::printable(&error.lines().collect::<Vec<_>>().join(" "))
             .chars()
             .take(MAX_ERROR_CHARS)

@@ -1,6 +1,7 @@
 //! Webhooks of GitHub, GitLab and Gitea. They only trigger a poll: nothing in their bodies is read.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::http::header::CONTENT_LENGTH;
@@ -8,6 +9,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
 use ring::hmac;
+use tokio::time::{Instant, timeout_at};
 
 use super::GitManager;
 use crate::error::AgentError;
@@ -15,6 +17,8 @@ use crate::handler::error_response;
 
 /// GitHub sends no larger payloads.
 const MAX_BODY_BYTES: u64 = 25 << 20;
+/// Time for the body. Anybody can begin one.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How a sender shows that it knows the secret.
 #[derive(Debug, PartialEq, Eq)]
@@ -91,7 +95,8 @@ pub(super) async fn receive(
         0,
         request.into_body().into_data_stream(),
     );
-    while let Some(Ok(chunk)) = chunks.next().await {
+    let deadline = Instant::now() + BODY_TIMEOUT;
+    while let Ok(Some(Ok(chunk))) = timeout_at(deadline, chunks.next()).await {
         bytes += chunk.len() as u64;
         if bytes > MAX_BODY_BYTES {
             return too_large();

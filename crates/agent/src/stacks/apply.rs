@@ -246,7 +246,10 @@ impl StackManager {
             None => BTreeMap::new(),
         };
         let bundles = match project {
-            Some(project) => bundles::provide(&self.context, project, plan).await,
+            Some(project) => tokio::select! {
+                paths = bundles::provide(&self.context, project, plan) => paths,
+                Some(()) = cancelled(cancel.clone()) => BTreeMap::new(),
+            },
             None => BTreeMap::new(),
         };
         let elsewhere = self.containers_elsewhere(stack);
@@ -299,13 +302,13 @@ impl StackManager {
     ) -> BTreeMap<String, String> {
         let services: Vec<&str> = plan.created_services().into_iter().collect();
         self.images.keep_builds(project, &services, seen).await;
-        let cancelled = async { cancel?.wait_for(|c| *c).await.ok().map(drop) };
+
         tokio::select! {
             missing = self.images.provide_builds(project, &services, seen) => {
                 missing.into_iter().map(|(service, why)| (service, why.text())).collect()
             }
             // The plan starts no step then. The next transfer continues with the received data.
-            Some(()) = cancelled => BTreeMap::new(),
+            Some(()) = cancelled(cancel) => BTreeMap::new(),
         }
     }
 
@@ -325,6 +328,11 @@ impl StackManager {
             })
         }
     }
+}
+
+/// Waits until an execution is cancelled. `None` if it never will be.
+async fn cancelled(cancel: Option<watch::Receiver<bool>>) -> Option<()> {
+    cancel?.wait_for(|c| *c).await.ok().map(drop)
 }
 
 /// Whether a service has a container at its revision.

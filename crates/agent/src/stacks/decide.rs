@@ -18,7 +18,7 @@ use super::request::one;
 use super::worker::StackState;
 use crate::context::{Puts, now};
 use crate::error::{AgentError, engine_fault};
-use crate::kinds::INGRESS;
+use crate::kinds::{INGRESS, UPDATE};
 use crate::volume_ties::used_volumes;
 
 /// Result of [`StackManager::decide`].
@@ -70,6 +70,15 @@ impl StackManager {
                 builds::resolve(before, project, &found, self.context.all_know_builds());
             if let Some(before) = before {
                 updates::mark_builds(project, before, options);
+                if !options.is_update && options.pull.as_deref() != Some("always") {
+                    let states = self.context.cache.objects.of(&UPDATE);
+                    updates::keep_earlier_builds(project, before, |service| {
+                        let state = states
+                            .get(&format!("{name}/{service}"))
+                            .filter(|state| state.was_tried)?;
+                        Some(state.offer.as_ref()?.digest.as_str())
+                    });
+                }
             }
             sent.set_builds(project.builds.clone());
         }

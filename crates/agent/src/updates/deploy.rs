@@ -163,6 +163,14 @@ impl UpdateManager {
         self.context
             .check_level(DELIVERY_LEVEL, "automatic updates", false)?;
         let (project, engine) = (&service.stack.project, self.context.engine()?);
+        let takes_snapshot = service.policy.takes_snapshot;
+        if let Some(data) =
+            updates::uncovered_data(service.stack, service.service).filter(|_| takes_snapshot)
+        {
+            return Err(AgentError::failed(format!("no snapshot of {data} can be taken before the update")).help(
+                "for a path, give the service `x-wharfie.snapshots`; or do without: `updates: {snapshot: false}`",
+            ));
+        }
         let reference = format!("{}@{}", updates::without_tag(&offer.image), offer.digest);
         if engine.image(&reference).await?.is_none() {
             let platform = project
@@ -186,7 +194,11 @@ impl UpdateManager {
         {
             return Ok(None);
         }
-        let snapshots = self.take_snapshots(client, service).await?;
+        let snapshots = if takes_snapshot {
+            self.take_snapshots(client, service).await?
+        } else {
+            Vec::new()
+        };
         // The revision first: a stack that is newer than it can only make the request fail.
         let info: StackInfo = client
             .call(routes::STACK_INSPECT.at([&project.name]))

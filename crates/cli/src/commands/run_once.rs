@@ -91,6 +91,7 @@ impl Run {
         super::providers::up(context, &mut loaded, &named, self.no_deps).await?;
         let control = Control::connect_for(context, &loaded.project.name, None).await?;
         control.confirm_owner(&loaded.project, false).await?;
+        control.keep_updated_names(&mut loaded.project).await;
 
         control
             .attach_bundles(&mut loaded.project, !context.dry_run())

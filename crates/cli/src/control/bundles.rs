@@ -116,7 +116,16 @@ impl Control {
             }
         }
         bundles::attach(project, &digests, !self.agent.is_remote());
-        bundles::compare(project, &cluster.unwrap_or_default().deployed);
+        let deployed = cluster.unwrap_or_default().deployed;
+        // The nodes would mount an empty directory in place of the files.
+        if let Some((path, why)) = bundles::lost(project, &deployed)
+            .find_map(|path| travel.staying.get_key_value(path))
+            .filter(|_| self.agent.is_remote())
+        {
+            return Err(Failure::failed(format!("{} has travelled with the stack so far, and now cannot: {why}", shown(project, path)))
+                .help("if the nodes have that path themselves, give its services `x-wharfie: {files: stay}`"));
+        }
+        bundles::compare(project, &deployed);
         Ok(travel)
     }
 

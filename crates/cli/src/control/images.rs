@@ -119,6 +119,21 @@ impl Control {
         }
     }
 
+    /// Gives services the higher versions that updates have deployed, so that a one-off container suits their data.
+    pub(crate) async fn keep_updated_names(&self, project: &mut Project) {
+        if self.direct {
+            return;
+        }
+        // A stack that does not exist has had no updates.
+        if let Ok(stack) = self
+            .agent
+            .call(routes::STACK_DEFINITION.at([&project.name]))
+            .await
+        {
+            wharfie_core::updates::keep_updated_names(project, &stack.project);
+        }
+    }
+
     /// Tells the nodes about images that were just pulled or built. Engines do not send events for all of them.
     pub(super) async fn tell_of_images(&self) {
         let home = self

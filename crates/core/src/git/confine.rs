@@ -7,7 +7,7 @@ use serde_json::Value;
 use wharfie_compose::model::{Build, Extensions, MountKind, Project};
 
 use crate::extension::{self, content_command};
-use crate::secrets::Kind;
+use crate::secrets::{self, Kind};
 
 /// An attribute that a repository may not use.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -71,7 +71,8 @@ fn of_build(path: &str, build: &Build) -> Vec<Objection> {
     let is_local_cache = |caches: &[String]| {
         caches
             .iter()
-            .any(|cache| cache.contains("local") && cache.contains('='))
+            .flat_map(|cache| cache.split(','))
+            .any(|field| field.to_ascii_lowercase().contains("type=local"))
     };
     let refused = [
         ("ssh", !build.ssh.is_empty(), "would use keys of a node"),
@@ -88,6 +89,11 @@ fn of_build(path: &str, build: &Build) -> Vec<Objection> {
     ];
     let privileged = [
         ("privileged", build.privileged),
+        // With the node's logins it could replace any image in a registry.
+        (
+            "cache_to",
+            build.cache_to.iter().any(|cache| cache != "type=inline"),
+        ),
         ("entitlements", !build.entitlements.is_empty()),
         (
             "network",
@@ -108,10 +114,10 @@ fn of_build(path: &str, build: &Build) -> Vec<Objection> {
         .collect()
 }
 
-/// The attributes that would run programs on a node, or keep data in a checkout.
+/// The attributes that would run programs on a node, or keep data below the directory of all checkouts.
 #[must_use]
-pub fn objections(project: &Project, checkout: &Path) -> Vec<Objection> {
-    let in_checkout = |path: &String| Path::new(path).starts_with(checkout);
+pub fn objections(project: &Project, checkouts: &Path) -> Vec<Objection> {
+    let in_checkout = |path: &String| Path::new(path).starts_with(checkouts);
     let mut all = of_settings("", &project.extensions);
     for (name, service) in project.services.iter().chain(&project.disabled_services) {
         let path = format!("services.{name}");
@@ -143,6 +149,22 @@ pub fn objections(project: &Project, checkout: &Path) -> Vec<Objection> {
         }
     }
     for kind in Kind::ALL {
+        for (key, object) in kind
+            .objects(project)
+            .iter()
+            .filter(|(_, object)| object.external)
+        {
+            let is_foreign = object
+                .name
+                .split_once('/')
+                .is_some_and(|(stack, _)| stack != project.name);
+            if is_foreign || secrets::is_reserved(&object.name) {
+                all.push(Objection::new(
+                    format!("{}.{key}", kind.section()),
+                    "belongs to another stack, or to Wharfie",
+                ));
+            }
+        }
         let commands = kind
             .objects(project)
             .iter()

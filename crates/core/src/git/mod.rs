@@ -102,10 +102,24 @@ pub struct Repository {
     pub is_paused: bool,
     /// Changes when the head of the branch is to be deployed again.
     pub generation: Millis,
+    /// The same for its previews.
+    pub preview_generation: Millis,
     /// The public part of its deploy key, if it is reached by SSH.
     pub deploy_key: String,
     /// The keys that its server had when it was added, in the format of `known_hosts`.
     pub host_keys: String,
+}
+
+impl Repository {
+    /// The generation that its main stack or a preview should have.
+    #[must_use]
+    pub fn generation_of(&self, is_preview: bool) -> Millis {
+        if is_preview {
+            self.preview_generation
+        } else {
+            self.generation
+        }
+    }
 }
 
 /// How far the deployment of a commit has come.
@@ -164,6 +178,8 @@ pub struct DeployOrder {
     pub stack: String,
     /// The directory with the files of the commit.
     pub checkout: PathBuf,
+    /// The directory below which the agent checks out commits, and removes them.
+    pub checkouts: PathBuf,
     /// The socket at which the agent serves the stack's owner.
     pub socket: PathBuf,
     /// The file that gets the reason of a failure.

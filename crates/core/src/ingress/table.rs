@@ -63,7 +63,10 @@ impl Surroundings {
         }
         for (project, service) in stacks.iter().flat_map(|stack| active(stack)) {
             let is_by_admin = self.hosts.owner(&project.name).is_empty()
-                || service.volumes.iter().any(|m| m.kind == MountKind::Bind);
+                || service
+                    .volumes
+                    .iter()
+                    .any(|m| m.kind == MountKind::Bind && !m.is_detached());
             if is_by_admin {
                 old.read(&Candidate::from(service));
             }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use wharfie_time::Millis;
 
-use super::policy::is_automatic_update;
+use super::policy::is_unattended;
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
 use crate::pod;
@@ -12,7 +12,7 @@ use crate::rollout_state::{Rollout, Version};
 use crate::versions::{extract_service, revision};
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and
-/// that has an `update_config`, or whose image is updated automatically. Other services change at
+/// that has an `update_config`, or that changes without a user. Other services change at
 /// once. Call this on every change of a stack, before its tasks are placed again. A second call
 /// with the same versions changes nothing.
 ///
@@ -61,8 +61,7 @@ fn start_rollout(
         .deploy
         .as_ref()
         .and_then(|deploy| deploy.update_config.as_ref());
-    if config.is_none() && !before.is_some_and(|before| is_automatic_update(before, after, service))
-    {
+    if config.is_none() && !before.is_some_and(|before| is_unattended(before, after, service)) {
         return None;
     }
 

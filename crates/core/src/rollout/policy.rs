@@ -1,7 +1,7 @@
 //! How fast a rollout goes, and how it reacts to failures (compose-spec, `deploy.update_config` and
 //! `deploy.rollback_config`).
 
-use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
+use wharfie_compose::model::{Condition, Deploy, Duration, UpdateConfig};
 use wharfie_time::Millis;
 
 use crate::desired::Stack;
@@ -44,7 +44,7 @@ pub(super) struct UpdatePolicy {
 }
 
 /// Whether an automatic update has changed the image of a service, or of one of its sidecars, between two versions.
-pub(super) fn is_automatic_update(before: &Stack, after: &Stack, service: &str) -> bool {
+fn is_automatic_update(before: &Stack, after: &Stack, service: &str) -> bool {
     let sidecars = pod::sidecars(&after.project, service).map(|(name, _)| name);
     sidecars.chain([service]).any(|name| {
         let (old, new) = (
@@ -57,6 +57,19 @@ pub(super) fn is_automatic_update(before: &Stack, after: &Stack, service: &str) 
     })
 }
 
+/// Whether nobody watches a change of a service: an automatic update, or a new commit. It needs a rollout, so that it
+/// can be rolled back. That of a service which has to complete would fail when it does.
+pub(super) fn is_unattended(before: &Stack, after: &Stack, service: &str) -> bool {
+    let commit = |stack: &Stack| stack.origin.as_ref().map(|origin| origin.latest.seen);
+    let mut conditions = after
+        .project
+        .services
+        .values()
+        .filter_map(|other| other.depends_on.get(service));
+    let is_one_shot = conditions.any(|how| how.condition == Condition::CompletedSuccessfully);
+    !is_one_shot && (commit(before) < commit(after) || is_automatic_update(before, after, service))
+}
+
 impl UpdatePolicy {
     /// The policy of a rollout. For a rollback, this is the `rollback_config` of the definition
     /// that it leaves, since that is where the author of a failing update writes it; or else that
@@ -67,14 +80,25 @@ impl UpdatePolicy {
         }
         let desired = deploy(stack, service);
         if rollout.back.is_none() {
-            let policy = Self::from(desired.and_then(|d| d.update_config.as_ref()));
-            return match rollout.before.first() {
-                // Nobody watches such an update.
-                Some(former) if is_automatic_update(&former.stack, stack, service) => Self {
-                    action: FailureAction::Rollback,
-                    ..policy
+            let config = desired.and_then(|d| d.update_config.as_ref());
+            let runs_commit = stack
+                .origin
+                .as_ref()
+                .is_some_and(|origin| origin.running.is_some());
+            let is_update = rollout
+                .before
+                .first()
+                .is_some_and(|former| is_automatic_update(&former.stack, stack, service));
+            let rolls_back = is_update
+                || runs_commit && config.is_none_or(|config| config.failure_action.is_empty());
+            let policy = Self::from(config);
+            return Self {
+                action: if rolls_back {
+                    FailureAction::Rollback
+                } else {
+                    policy.action
                 },
-                _ => policy,
+                ..policy
             };
         }
         let left = rollout.before.last();

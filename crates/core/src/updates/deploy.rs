@@ -1,11 +1,15 @@
 //! The request for an update, and what keeps a later `up` from going back to the image in the file.
 
-use wharfie_compose::model::Project;
+use std::path::Path;
+
+use wharfie_compose::model::{MountKind, Project};
 
 use super::policy::Policy;
+use crate::data::{self, DataSet};
 use crate::desired::Definition;
 use crate::jobs::before_rollout;
 use crate::reconcile::UpOptions;
+use crate::schedule::is_data_path;
 use crate::{Intent, Stack, names, pre_start};
 
 /// Gives a service another image name, with its `pre_start` steps that had the same one. Returns their names.
@@ -42,8 +46,8 @@ pub fn request(stack: &Stack, service: &str, image: &str) -> Intent {
     }
 }
 
-/// Keeps the higher versions that updates have deployed, as long as the file names the same image as then and its range
-/// includes them. A database may not survive going back.
+/// Keeps the higher versions that updates have deployed, as long as the file names the same image as then and no range
+/// excludes them. A database may not survive going back.
 pub fn keep_updated_names(project: &mut Project, before: &Project) {
     for (name, build) in &before.builds {
         let (Some(old), Some(new)) = (before.any_service(name), project.services.get(name)) else {
@@ -53,7 +57,7 @@ pub fn keep_updated_names(project: &mut Project, before: &Project) {
             continue;
         }
         let range = Policy::of(project, new).and_then(|policy| policy.versions);
-        if range.is_some_and(|range| range.contains(names::split_image(&old.image).1)) {
+        if range.is_none_or(|range| range.contains(names::split_image(&old.image).1)) {
             rename_image(project, name, &old.image);
         }
     }
@@ -67,9 +71,7 @@ pub fn mark_builds(project: &mut Project, before: &Project, options: &UpOptions)
         else {
             continue;
         };
-        let is_kept_current = !old.updated_from.is_empty()
-            && was.image == service.image
-            && Policy::of(project, service).is_some();
+        let is_kept_current = !old.updated_from.is_empty() && was.image == service.image;
         let in_file = Some(&old.updated_from)
             .filter(|image| !image.is_empty())
             .unwrap_or(&was.image);
@@ -87,4 +89,49 @@ pub fn mark_builds(project: &mut Project, before: &Project, options: &UpOptions)
                 .unwrap_or_default();
         }
     }
+}
+
+/// Keeps the builds of services whose updates were rolled back or undone. The name of such an image may still lead to
+/// the update on some nodes. `tried` gives the digest of a service's last update.
+pub fn keep_earlier_builds<'a>(
+    project: &mut Project,
+    before: &Project,
+    tried: impl Fn(&str) -> Option<&'a str>,
+) {
+    for (name, new) in &mut project.builds {
+        let has_same_name = project.services.get(name).map(|s| &s.image)
+            == before.any_service(name).map(|s| &s.image);
+        if let Some(old) = before
+            .builds
+            .get(name)
+            .filter(|old| old.id != new.id && has_same_name)
+            && tried(name) == Some(super::digest_of(&new.repo_digest))
+        {
+            new.clone_from(old);
+        }
+    }
+}
+
+/// A volume or a path to which a service writes, and that no snapshot would have.
+#[must_use]
+pub fn uncovered_data<'s>(stack: &'s Stack, service: &str) -> Option<&'s str> {
+    let project = &stack.project;
+    let sets = data::sets(stack);
+    let is_covered = |source: &str| {
+        sets.iter()
+            .any(|set| DataSet::overlaps(&set.members, source))
+    };
+    let written = project
+        .any_service(service)?
+        .volumes
+        .iter()
+        .filter(|mount| !mount.read_only);
+    let sources = written.filter_map(|mount| match mount.kind {
+        MountKind::Volume => Some(project.volumes.get(&mount.source)?.name.as_str()),
+        MountKind::Bind => Some(mount.source.as_str()).filter(|path| {
+            is_data_path(Path::new(path)) || Path::new(path).starts_with(&project.working_dir)
+        }),
+        _ => None,
+    });
+    sources.into_iter().find(|source| !is_covered(source))
 }

@@ -6,7 +6,7 @@ mod policy;
 use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
 
-pub use deploy::{keep_updated_names, mark_builds, request};
+pub use deploy::{keep_earlier_builds, keep_updated_names, mark_builds, request, uncovered_data};
 pub use policy::{Policy, policies};
 
 /// How long after its instant in the schedule an update may still begin. The schedule is also a maintenance window.
@@ -109,7 +109,9 @@ impl UpdateState {
             .offer
             .as_ref()
             .filter(|_| policy.is_automatic && !self.was_tried)?;
-        (now - offer.seen >= policy.min_age).then_some(offer)
+        // With a daily schedule, an age of 24 hours must not depend on which answer came faster.
+        let slack = (policy.min_age / 1_000).min(60_000);
+        (now - offer.seen + slack >= policy.min_age).then_some(offer)
     }
 }
 

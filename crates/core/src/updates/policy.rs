@@ -24,6 +24,8 @@ pub struct Policy {
     pub schedule: Schedule,
     /// How long an image must have been known before it is deployed.
     pub min_age: Millis,
+    /// Whether the service's data needs a snapshot first.
+    pub takes_snapshot: bool,
     /// The tags to move to. Without a range the tag stays.
     pub versions: Option<VersionRange>,
 }
@@ -76,6 +78,10 @@ impl Policy {
             )
             .ok()?,
             min_age: min_age.unwrap_or(0) / 1_000_000,
+            takes_snapshot: [own, default]
+                .into_iter()
+                .find_map(|settings| settings?.get("snapshot")?.as_bool())
+                .unwrap_or(true),
             versions: setting("versions").and_then(|text| VersionRange::parse(&text)),
         })
     }

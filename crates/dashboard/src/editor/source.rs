@@ -356,6 +356,19 @@ configs: {page: {content: 'costs $$5'}}
     }
 
     #[test]
+    fn the_editor_shows_the_file_as_it_was_written() {
+        let text = format!("# The shop.\n{SHOP}");
+        let first = load_text("shop", &text, "GREETING=hello\nKEY=very-secret", None).unwrap();
+        let mut stack = stored(first.project, &[]);
+        assert_eq!(as_written(&stack), Some((FILE.to_owned(), text.as_str())));
+        let source = format!("{:?}", stack.project.source);
+        assert!(!source.contains("very-secret"), "{source}");
+
+        "other".clone_into(&mut stack.project.services.get_mut("db").unwrap().image);
+        assert_eq!(as_written(&stack), None);
+    }
+
+    #[test]
     fn a_running_service_of_a_profile_can_be_edited() {
         let mut before = stored(load_text("shop", SHOP, "", None).unwrap().project, &[]);
         before.active.insert("tool".to_owned());

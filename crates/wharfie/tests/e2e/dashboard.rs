@@ -15,7 +15,7 @@ const SHOP: &str = "services:
     secrets: [key]
 secrets: {key: {environment: KEY}}
 ";
-const PAGES: &str = "stacks containers nodes networks names routes jobs secrets volumes images stack?stack=shop \
+const PAGES: &str = "stacks containers nodes networks names routes jobs secrets volumes images git stack?stack=shop \
     service?stack=shop&service=web history?stack=shop editor?stack=shop logs?stack=shop task?node=h1&container=shop-web-1 node?node=h1";
 const PASSWORD: &str = "correct horse battery";
 

@@ -46,6 +46,7 @@ mod connections;
 mod dashboard;
 mod dashboard_pages;
 mod dashboard_work;
+mod delivery;
 mod dependencies;
 mod diagnosis;
 mod director;

@@ -66,8 +66,8 @@ fn of_build(at: &str, build: &Build, project: &Project, checkout: &Path) -> Vec<
 }
 
 /// What has to be refused before any file of a project is read, and before its programs could run.
-pub(super) fn paths(project: &Project, checkout: &Path) -> Vec<Objection> {
-    let mut all = objections(project, checkout);
+pub(super) fn paths(project: &Project, order: &DeployOrder) -> Vec<Objection> {
+    let (mut all, checkout) = (objections(project, &order.checkouts), &order.checkout);
     for (name, service) in project.services.iter().chain(&project.disabled_services) {
         all.extend(service.build.iter().flat_map(|build| {
             of_build(&format!("services.{name}.build"), build, project, checkout)
@@ -180,6 +180,14 @@ impl<'a> Confinement<'a> {
                     finding.path,
                     format!("is refused in a preview: it {}", finding.why),
                 )),
+                // Labels and volumes would reach the containers and the data of others.
+                () if finding.path.ends_with(".labels")
+                    || !is_preview
+                        && finding.path.starts_with("volumes.")
+                        && !finding.path.contains(".x-wharfie.") =>
+                {
+                    all.push(Objection::host_access(finding.path, finding.why));
+                }
                 () => {}
             }
         }

@@ -88,7 +88,7 @@ async fn deploy(context: &Context, order: &DeployOrder) -> Result<(), Failure> {
         None => loaded.project.source = loaded.source(&files).map(Arc::new),
     }
     let confinement = Confinement::of(order);
-    confinement.refuse(&loaded, confine::paths(&loaded.project, &order.checkout))?;
+    confinement.refuse(&loaded, confine::paths(&loaded.project, order))?;
     context.fill_in(&mut loaded)?;
     carried_files::include(&mut loaded.project);
 

@@ -1,0 +1,325 @@
+//! Project files that travel, stacks that follow git, and updates of images. `make test-delivery` has the long versions.
+
+use std::fs;
+use std::path::Path;
+
+use anyhow::ensure;
+use serde_json::Value;
+
+use crate::cluster::{Cluster, Node};
+use crate::stack::{RunningCommand, text, wait_until};
+
+const SPREAD: &str = "
+services:
+  web: {deploy: {replicas: 3}, stop_grace_period: 0s}
+  app: {deploy: {replicas: 3}, stop_grace_period: 0s}
+";
+
+/// Waits until a container of `web` on this node answers with a text.
+#[track_caller]
+fn wait_for_page(node: &Node, path: &str, expected: &str) {
+    let url = format!("http://127.0.0.1/{path}");
+    let filter = "label=com.docker.compose.service=web";
+    wait_until(|| {
+        let ids = node.host.run("docker", ["ps", "-q", "--filter", filter])?;
+        ensure!(!ids.trim().is_empty(), "no web on {}", node.name());
+        for id in ids.lines() {
+            let page = node
+                .host
+                .run("docker", ["exec", id, "timeout", "2", "wget", "-qO-", &url])?;
+            ensure!(page.contains(expected), "on {}: {page}", node.name());
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn three_tiers_spread_with_their_files_and_survive_the_host_of_up() {
+    let Some(cluster) = Cluster::new(3, "three-tier", "") else {
+        return;
+    };
+    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    let examples = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../examples");
+    for (from, to) in [("three-tier", "."), ("base", "../base")] {
+        h1.program("cp", ["-rT", examples.join(from).to_str().unwrap(), to])
+            .has_code(0);
+    }
+    h1.program("sh", ["-c", "cp $(command -v busybox) ../base/"])
+        .has_code(0);
+    h1.write(".env", "BASE=../base\n");
+    h1.write("compose.override.yaml", SPREAD);
+    h1.ok("plan")
+        .says(["./web travels with the stack (2 files"]);
+    h1.ok("up -d --wait");
+
+    // An edit is live on this host alone, until `up` makes it a revision. `undo` on any node brings back the old files.
+    h1.write("web/index.html", "edited");
+    wait_for_page(h1, "", "edited");
+    wait_for_page(h2, "", "three tiers");
+    h1.ok("up -d --wait");
+    wait_for_page(h3, "", "edited");
+    h2.ok("-p three-tier undo");
+    for node in [h1, h2, h3] {
+        wait_for_page(node, "", "three tiers");
+    }
+
+    // Only h1 has run the database, and no registry has its image.
+    let image = text(&h1.inspect("db-1")["Image"]);
+    wait_until(|| {
+        let images = |node: &Node| node.host.run("docker", ["images", "--quiet", "--no-trunc"]);
+        let elsewhere = images(h2)? + &images(h3)?;
+        ensure!(elsewhere.contains(&image), "{elsewhere}");
+        Ok(())
+    });
+    h1.host.power_off().unwrap();
+    fs::remove_dir_all(h1.path("")).unwrap();
+    h2.wait_to_see(h1, "down");
+    for node in [h2, h3] {
+        wait_for_page(node, "cgi-bin/data", "app says: db has 42 rows");
+    }
+}
+
+const FOLLOWED: &str = "
+services:
+  web:
+    build: .
+    init: true
+    command: httpd -f -h /www
+    stop_grace_period: 0s
+    volumes: ['./site:/www/site:ro']
+    healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
+    deploy: {update_config: {monitor: 100ms}}
+";
+
+/// A repository in a node's directory, and its server.
+struct Repository<'a> {
+    node: &'a Node,
+    _server: RunningCommand<'a>,
+}
+
+impl<'a> Repository<'a> {
+    const URL: &'static str = "git://127.0.0.1/repo";
+
+    fn serve(node: &'a Node) -> Self {
+        node.program("git", "init -q -b main repo").has_code(0);
+        let mut server = node.spawn(
+            "git",
+            &[
+                "daemon",
+                "--verbose",
+                "--export-all",
+                "--listen=127.0.0.1",
+                "--base-path=.",
+            ],
+        );
+        server.says("Ready to rumble");
+        Self {
+            node,
+            _server: server,
+        }
+    }
+
+    #[track_caller]
+    fn git(&self, arguments: &str) {
+        let line = format!("-C repo -c user.name=test -c user.email=test@example.org {arguments}");
+        self.node.program("git", line.as_str()).has_code(0);
+    }
+
+    #[track_caller]
+    fn commit(&self, subject: &str, files: &[(&str, &str)]) {
+        for (path, content) in files {
+            self.node.write(&format!("repo/{path}"), content);
+        }
+        self.git("add --all");
+        self.git(&format!("commit -q -m {subject}"));
+    }
+}
+
+fn followed(node: &Node) -> Vec<(String, String)> {
+    let all = node.ok("git ls --format json").json_lines();
+    all.iter()
+        .map(|stack| (text(&stack["name"]), text(&stack["state"])))
+        .collect()
+}
+
+/// The status of the answer to a webhook as GitLab sends it.
+fn webhook(node: &Node, token: &str) -> String {
+    let header = format!("X-Gitlab-Token: {token}");
+    let url = "http://127.0.0.1:7701/v1/git/site/webhook";
+    node.program(
+        "curl",
+        [
+            "-s",
+            "--noproxy",
+            "*",
+            "-o/dev/null",
+            "-w%{http_code}",
+            "-d{}",
+            "-H",
+            &header,
+            url,
+        ],
+    )
+    .stdout
+}
+
+#[test]
+fn a_stack_follows_a_repository() {
+    let Some(cluster) = Cluster::standalone(1, "site", "") else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let repository = Repository::serve(h1);
+    let dockerfile = ("Dockerfile", "FROM busybox\nCOPY version /www/\n");
+    repository.commit(
+        "first",
+        &[
+            ("compose.yaml", FOLLOWED),
+            dockerfile,
+            ("version", "one"),
+            ("site/index.html", "page"),
+        ],
+    );
+    h1.fails(
+        2,
+        [
+            "git",
+            "add",
+            "site",
+            Repository::URL,
+            "--branch",
+            "--upload-pack=x",
+        ],
+    )
+    .says(["is refused"]);
+    let added = h1.ok([
+        "git",
+        "add",
+        "site",
+        Repository::URL,
+        "--webhook",
+        "--every",
+        "1h",
+        "--previews",
+        "feature/*",
+    ]);
+    wait_for_page(h1, "site/", "page");
+
+    repository.commit("second", &[("version", "two")]);
+    let secret = added
+        .stdout
+        .lines()
+        .find_map(|line| line.strip_prefix("Webhook secret:"))
+        .unwrap();
+    assert_eq!(webhook(h1, "wrong"), "401");
+    assert_eq!(webhook(h1, secret.trim()), "202");
+    wait_for_page(h1, "version", "two");
+    h1.ok("git sync site");
+    h1.ok("-p site history").says(["first", "second"]);
+
+    h1.ok("-p site undo");
+    h1.ok("git sync site").says(["stays as it is"]);
+    wait_for_page(h1, "version", "one");
+
+    repository.commit("third", &[("version", "bad")]);
+    h1.fails(1, "git sync site")
+        .says(["third has failed", "rolled back"]);
+    h1.run("status").says(["third has failed"]);
+    wait_for_page(h1, "version", "one");
+
+    // A commit reads no file of the node.
+    let containers = h1.ids();
+    h1.write("outside", "A=content-of-the-node");
+    std::os::unix::fs::symlink(h1.path("outside"), h1.path("repo/link")).unwrap();
+    let outside = h1.path("outside").display().to_string();
+    for (refused, attribute) in [
+        ("link", "env_file: link".to_owned()),
+        (
+            "--allow-host-access",
+            format!("volumes: ['{outside}:/x:ro']"),
+        ),
+        (
+            "other stack",
+            "secrets: [a]}}, secrets: {a: {external: true, name: 'git:site'".to_owned(),
+        ),
+        ("not kept", "volumes: ['../data:/x']".to_owned()),
+        ("add `:ro`", "volumes: ['./site:/x']".to_owned()),
+    ] {
+        let compose = format!("{{services: {{web: {{image: busybox, {attribute}}}}}}}");
+        repository.commit("reads", &[("compose.yaml", &compose)]);
+        h1.fails(1, "git sync site").says([refused]);
+        h1.ok("git logs site").never_says("content-of-the-node");
+    }
+    assert_eq!(h1.ids(), containers);
+
+    // After a force push the first commit is the newest. A preview comes and goes with its branch.
+    repository.git("reset -q --hard HEAD~7");
+    repository.git("branch feature/a");
+    h1.ok("git sync site").says(["runs commit", "first"]);
+    wait_until(|| {
+        let all = followed(h1);
+        ensure!(
+            matches!(&all[..], [_, (name, state)] if name.starts_with("site-feature-a-") && state == "deployed"),
+            "{all:?}"
+        );
+        Ok(())
+    });
+    repository.git("branch -D feature/a");
+    h1.ok("git sync site");
+    assert_eq!(followed(h1), [("site".to_owned(), "deployed".to_owned())]);
+    h1.ok("ls --all").never_says("feature");
+}
+
+const UPDATED: &str = "
+services:
+  web:
+    image: 127.0.0.1:5000/app:1
+    init: true
+    command: httpd -f -h /www
+    stop_grace_period: 0s
+    volumes: ['data:/data']
+    healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
+    deploy: {update_config: {monitor: 100ms}}
+    x-wharfie: {updates: {mode: auto, schedule: '@every 1s'}}
+volumes: {data: {}}
+";
+
+#[test]
+fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
+    let Some(cluster) = Cluster::standalone(1, "current", UPDATED) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let data = h1.path("registry");
+    h1.write("registry.yaml", &format!("version: 0.1\nhttp: {{addr: '127.0.0.1:5000'}}\nstorage: {{filesystem: {{rootdirectory: {data:?}}}}}\n"));
+    let mut registry = h1.spawn("docker-registry", &["serve", "registry.yaml"]);
+    registry.says("listening on");
+    h1.write("image/Dockerfile", "FROM busybox\nCOPY version /www/\n");
+    let publish = |version| {
+        h1.write("image/version", version);
+        let (name, context) = ("127.0.0.1:5000/app:1", h1.path("image"));
+        h1.host
+            .run("docker", ["build", "-t", name, context.to_str().unwrap()])
+            .unwrap();
+        h1.host.run("docker", ["push", name]).unwrap();
+        h1.host.run("docker", ["rmi", name]).unwrap();
+    };
+    let update = || -> Value { h1.ok("image outdated --all --format json").json() };
+    publish("one");
+    h1.ok("up -d --wait");
+
+    publish("two");
+    wait_for_page(h1, "version", "two");
+    h1.ok("volume snapshots current_data").says(["update"]);
+    h1.ok("up -d --wait");
+    wait_for_page(h1, "version", "two");
+
+    publish("bad");
+    wait_until(|| {
+        let update = update();
+        ensure!(text(&update["failure"]).contains("rolled back"), "{update}");
+        Ok(())
+    });
+    wait_for_page(h1, "version", "two");
+    h1.run("status").says(["the update of web", "has failed"]);
+}

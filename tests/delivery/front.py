@@ -1,0 +1,63 @@
+"""front.py REGISTRY MODE_FILE: stands before a registry on 127.0.0.1:5000, where an Engine needs no TLS.
+
+The file says how it answers a HEAD for a tag: `429`, `lie`, or else as the registry does. Each one adds a line to
+MODE_FILE.log.
+"""
+
+import http.client
+import http.server
+import socket
+import sys
+from pathlib import Path
+
+REGISTRY, MODE = sys.argv[1], Path(sys.argv[2])
+
+
+class Front(http.server.BaseHTTPRequestHandler):
+        def handle(self) -> None:
+        # As a server in Go answers TLS. Clients then try again without.
+        if self.connection.recv(1, socket.MSG_PEEK) == b"\x16":
+            self.connection.recv(65536)
+            self.wfile.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        else:
+            super().handle()
+
+    def answer(self, status: int, headers: dict[str, str], body: bytes = b"") -> None:
+        self.send_response_only(status)
+        for name, value in headers.items():
+            if name.lower() not in ("transfer-encoding", "connection"):
+                self.send_header(name, value)
+        self.end_headers()
+        self.wfile.write(body)
+
+    def body(self) -> bytes:
+        if self.headers["Transfer-Encoding"] != "chunked":
+            return self.rfile.read(int(self.headers["Content-Length"] or 0))
+        body = b""
+        while size := int(self.rfile.readline(), 16):
+            body += self.rfile.read(size + 2)[:-2]
+        self.rfile.readline()
+        return body
+
+    def forward(self) -> None:
+        is_check = self.command == "HEAD" and "wharfie" in self.headers["User-Agent"]
+        mode = MODE.read_text() if is_check else ""
+        if is_check:
+            with MODE.with_suffix(".log").open("a") as log:
+                print(mode, self.path, file=log)
+        if mode == "429":
+            return self.answer(429, {"Retry-After": "3600"})
+        registry = http.client.HTTPConnection(REGISTRY)
+        headers = {name: value for name, value in self.headers.items() if name != "Transfer-Encoding"}
+        registry.request(self.command, self.path, self.body(), headers)
+        response = registry.getresponse()
+        lie = {"Docker-Content-Digest": "sha256:" + "ab" * 32} if mode == "lie" else {}
+        return self.answer(response.status, dict(response.getheaders()) | lie, response.read())
+
+    def __getattr__(self, name: str) -> object:
+        if name.startswith("do_"):
+            return self.forward
+        raise AttributeError(name)
+
+
+http.server.ThreadingHTTPServer(("127.0.0.1", 5000), Front).serve_forever()

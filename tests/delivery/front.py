@@ -14,7 +14,7 @@ REGISTRY, MODE = sys.argv[1], Path(sys.argv[2])
 
 
 class Front(http.server.BaseHTTPRequestHandler):
-        def handle(self) -> None:
+    def handle(self) -> None:
         # As a server in Go answers TLS. Clients then try again without.
         if self.connection.recv(1, socket.MSG_PEEK) == b"\x16":
             self.connection.recv(65536)

@@ -44,7 +44,9 @@ def followed(host: Host, name: str = "shop") -> dict[str, Any]:
 def wait_for(host: Host, commit: str, state: str, name: str = "shop") -> dict[str, Any]:
     def check() -> dict[str, Any]:
         stack = followed(host, name)
-        expect((stack["last"] or {}).get("id") == commit and stack["state"] == state, f"{commit} is not {state}: {stack}")
+        expect(
+            (stack["last"] or {}).get("id") == commit and stack["state"] == state, f"{commit} is not {state}: {stack}"
+        )
         return stack
 
     return eventually(check)
@@ -177,7 +179,9 @@ def partition(shop: Shop) -> None:
     cut = building_host(shop, older)
     others = shop.hosts(but=cut)
     addresses = ", ".join(host.address for host in others)
-    rules = f"table ip cut {{ chain input {{ type filter hook input priority -300; ip saddr {{ {addresses} }} drop; }}; }}"
+    rules = (
+        f"table ip cut {{ chain input {{ type filter hook input priority -300; ip saddr {{ {addresses} }} drop; }}; }}"
+    )
     shop.edit("Dockerfile", SLOW_BUILD, "COPY web/ /app/\n")
     with shop.outage("the database is on one side of the partition"):
         cut.run("nft", "-f", "-", stdin=rules)

@@ -28,7 +28,11 @@ def start_registry(lab: Lab) -> None:
     serve(lab, "c1", 5001, "docker-registry", "serve", str(directory / "settings.yaml"))
     (lab.directory / "mode").write_text("")
     for host in lab.hosts.values():
-        front = (str(Path(__file__).with_name("front.py")), f"{forge_of(lab).address}:5001", str(lab.directory / "mode"))
+        front = (
+            str(Path(__file__).with_name("front.py")),
+            f"{forge_of(lab).address}:5001",
+            str(lab.directory / "mode"),
+        )
         serve(lab, host.name, 5000, sys.executable, *front)
         docker(host, "login", "--username", "ann", "--password-stdin", "127.0.0.1:5000", stdin=PASSWORD)
 
@@ -55,7 +59,11 @@ def deploy(host: Host, **updates: str) -> None:
         "healthcheck": {"test": "! grep -q bad /version", "interval": "1s", "retries": 1},
         "x-wharfie": {"updates": {"schedule": "@every 2s", "versions": "1.x", **updates}},
     }
-    stack = {"services": {"app": service}, "volumes": {"data": {}}, "x-wharfie": {"notify": forge_of(host.lab).receiver}}
+    stack = {
+        "services": {"app": service},
+        "volumes": {"data": {}},
+        "x-wharfie": {"notify": forge_of(host.lab).receiver},
+    }
     file = host.lab.directory / "app.yaml"
     file.write_text(json.dumps(stack))
     host.wharfie("-p", "app", "-f", str(file), "up", "-d", "--wait")

@@ -6,7 +6,6 @@ import logging
 import os
 import shlex
 import signal
-import sys
 import time
 from pathlib import Path
 
@@ -103,6 +102,3 @@ def main(all_steps: list[Step], description: str) -> int:
             signal.signal(number, signal.SIG_IGN)
         lab.remove()
     return 0
-
-
-

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use wharfie_compose::Invalid;
 use wharfie_compose::model::{Bundle, DETACHED_DIR, Mount, MountKind, Project, Service, is_sha256};
 
-use crate::{Invalid, extension};
+use crate::extension;
 
 /// Largest archive of one mount.
 pub const MAX_BUNDLE_BYTES: u64 = 64 << 20;

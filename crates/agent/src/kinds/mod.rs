@@ -244,11 +244,11 @@ mod tests {
     fn kinds_keep_their_names_and_their_place_in_backups() {
         assert_eq!(
             names(|rules| !matches!(rules.backup, Nothing)),
-            "secret config secret-key recovery-key template access ingress director record network job stack"
+            "secret config secret-key recovery-key template access ingress director record network job stack git"
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
+            "git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

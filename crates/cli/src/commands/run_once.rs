@@ -87,8 +87,15 @@ impl Run {
         let named = [self.service.clone()];
         let mut loaded = context.load(&named)?;
         context::check_services(&loaded.project, &named)?;
+
         super::secret_commands::run(&mut loaded)?;
         super::providers::up(context, &mut loaded, &named, self.no_deps).await?;
+        let Some(written) = loaded.project.any_service(&self.service).cloned() else {
+            return Err(Failure::usage(format!("no such service: {}", self.service)));
+        };
+        let mut service = self
+            .overrides
+            .apply(&written, &loaded.project, &self.command)?;
         let control = Control::connect_for(context, &loaded.project.name, None).await?;
         control.confirm_owner(&loaded.project, false).await?;
         control.keep_updated_names(&mut loaded.project).await;
@@ -96,13 +103,19 @@ impl Run {
         control
             .attach_bundles(&mut loaded.project, !context.dry_run())
             .await?;
-        let Some(service) = loaded.project.any_service(&self.service) else {
-            return Err(Failure::usage(format!("no such service: {}", self.service)));
-        };
+
+        if let Some(deployed) = loaded.project.any_service(&self.service) {
+            service.image.clone_from(&deployed.image);
+            for (old, new) in written.volumes.iter().zip(&deployed.volumes) {
+                service
+                    .volumes
+                    .iter_mut()
+                    .filter(|mount| *mount == old)
+                    .for_each(|mount| mount.clone_from(new));
+            }
+        }
         let tty = !self.detach && !self.no_tty && (self.tty || session::on_terminal());
-        let mut service = self
-            .overrides
-            .apply(service, &loaded.project, &self.command)?;
+
         let project = with_named_volumes(&loaded.project, &mut service);
         service.tty = tty;
         service.stdin_open = self.interactive && !self.detach;

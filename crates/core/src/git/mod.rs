@@ -11,6 +11,7 @@ use std::path::PathBuf;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use wharfie_compose::Invalid;
 use wharfie_time::Millis;
 
 pub use confine::{Objection, objections};
@@ -19,7 +20,6 @@ pub use preview::{Preview, Previews, choose_previews};
 pub use step::{MAX_ATTEMPTS, Situation, Step, next_step, origin_after, rollout_verdict};
 pub use url::{GitUrl, check_branch, check_path};
 
-use crate::Invalid;
 use crate::origin::Commit;
 
 /// Begins the name of the secret with the credentials of a repository.

@@ -5,12 +5,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use wharfie_compose::Invalid;
 use wharfie_compose::model::{Extensions, Project, Service};
 
 use super::{Heads, check_branch};
 use crate::ingress::label_kinds;
 use crate::secrets::{self, Kind};
-use crate::{Invalid, extension, hash, names};
+use crate::{extension, hash, names};
 
 const DEFAULT_LIMIT: usize = 5;
 const MAX_LIMIT: usize = 100;

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::Invalid;
+use wharfie_compose::Invalid;
 
 const MAX_URL_BYTES: usize = 1024;
 const MAX_BRANCH_BYTES: usize = 200;

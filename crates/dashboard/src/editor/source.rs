@@ -332,7 +332,7 @@ configs: {page: {content: 'costs $$5'}}
         );
         assert_eq!(
             wharfie_core::desired::changes(Some(&before), Some(&after)),
-            [""; 0],
+            ["compose file edited"],
             "{text}"
         );
         assert_eq!(

@@ -150,8 +150,16 @@ services:
     h2.ok("up -d").says(["only/here:1", "not newer"]);
     assert_eq!(h1.ids(), ids);
 
-    h2.ok("node label h2 web=yes");
+    // h2 gets a spare copy, and loses it.
+    wait_until(|| {
+        ensure!(h2.log().contains("keeping a spare copy"));
+        Ok(())
+    });
     h1.host.cut().unwrap();
+    let kept = ["images", "wharfie.invalid/kept", "--format", "{{.Repository}}:{{.Tag}}"];
+    let spare = h2.host.run("docker", kept).unwrap();
+    h2.host.run("docker", ["rmi", spare.trim()]).unwrap();
+    h2.ok("node label h2 web=yes");
     wait_until(|| {
         let status = h2.run("status");
         let cause = "no reachable node has build";

@@ -64,11 +64,21 @@ fn three_tiers_spread_with_their_files_and_survive_the_host_of_up() {
     }
 
     // Only h1 has run the database, and no registry has its image.
-    let image = text(&h1.inspect("db-1")["Image"]);
     wait_until(|| {
-        let images = |node: &Node| node.host.run("docker", ["images", "--quiet", "--no-trunc"]);
-        let elsewhere = images(h2)? + &images(h3)?;
-        ensure!(elsewhere.contains(&image), "{elsewhere}");
+        let kept = |node: &Node| {
+            node.host.run(
+                "docker",
+                ["images", "wharfie.invalid/kept", "--format", "{{.Tag}}"],
+            )
+        };
+        let (here, elsewhere) = (kept(h1)?, kept(h2)? + &kept(h3)?);
+        ensure!(
+            here.lines()
+                .filter(|build| elsewhere.contains(build))
+                .count()
+                == 2,
+            "{here}{elsewhere}"
+        );
         Ok(())
     });
     h1.host.power_off().unwrap();

@@ -37,11 +37,14 @@ pub(super) async fn replace(
     let (engine, name, project) = (control.engine(), &traefik.name, traefik.project());
     let stack: Option<Stack> = match project {
         "" => None,
-        project => control
+        project => match control
             .agent()
             .call(routes::STACK_DEFINITION.at([project]))
             .await
-            .ok(),
+        {
+            Err(failure) if failure.text().starts_with("there is no stack") => None,
+            answer => Some(answer?),
+        },
     };
     // The agent would start a service of its own again.
     let stack = stack.filter(|stack| stack.active.contains(&traefik.service));

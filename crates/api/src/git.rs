@@ -30,6 +30,8 @@ pub struct AddedRepository {
     pub deploy_key: Option<String>,
     /// Whether the server has still to be given that key.
     pub awaits_key: bool,
+    /// Whether polls are paused.
+    pub is_paused: bool,
     /// Fingerprints of the keys that the server has shown, and has to show from now on.
     pub host_keys: Vec<String>,
     /// The secret of webhooks, if they are accepted.

@@ -170,6 +170,8 @@ fn explain(errors: &str) -> AgentError {
             "install the package `openssh-client` on all nodes",
         ),
     ];
+    // The cause of a failed connection is on a line of its own.
+    let errors = errors.replace(":\n", ": ");
     let lines = errors
         .lines()
         .map(str::trim)

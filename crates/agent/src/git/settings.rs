@@ -212,6 +212,7 @@ impl GitManager {
             branch: repository.settings.branch,
             deploy_key: is_ssh.then_some(repository.deploy_key),
             awaits_key,
+            is_paused: repository.is_paused,
             host_keys: fingerprints,
             webhook_secret: repository
                 .settings

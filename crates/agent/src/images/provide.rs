@@ -139,7 +139,8 @@ impl ImageManager {
         };
         self.claim(&image.id, name).await;
         engine.keep_image(&image.id, &image.fingerprint).await?;
-        if wanted.is_current && builds::is_tag(name, build) {
+        // Other services with the same name have not asked for the update.
+        if wanted.is_current && builds::is_tag(name, build) && build.updated_from != name {
             engine.tag(&image.id, name).await?;
         }
         Ok(())

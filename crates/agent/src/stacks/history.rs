@@ -8,6 +8,9 @@ use axum::response::{IntoResponse, Response};
 use wharfie_api::git::CommitInfo;
 use wharfie_api::{Fault, OfVersion, Version, What};
 use wharfie_cluster::Record;
+use wharfie_compose::model::Project;
+use wharfie_core::bundles;
+use wharfie_core::desired::Definition;
 use wharfie_core::desired::changes;
 use wharfie_core::{Intent, Stack};
 
@@ -61,7 +64,23 @@ impl StackManager {
     /// The intent of a request. An `undo` becomes an [`Intent::Restore`] of the version that it selects.
     pub(crate) async fn intent(&self, name: &str, what: What) -> Result<Intent, Fault> {
         Ok(match what {
-            What::Intent(intent) => *intent,
+            What::Intent(mut intent) => {
+                // Only `up` sends the project's files.
+                if let Intent::Down {
+                    project: Some(sent),
+                    ..
+                }
+                | Intent::Start {
+                    project: Some(sent),
+                    ..
+                } = &mut *intent
+                {
+                    let mut project = Project::from(std::mem::take(&mut **sent));
+                    bundles::inherit(&mut project, &self.context.cache.desired(name).project);
+                    **sent = Definition::from(&project);
+                }
+                *intent
+            }
             What::Undo { to } => Intent::Restore {
                 stack: Box::new(self.version(name, to).await?),
             },

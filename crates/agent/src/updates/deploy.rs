@@ -14,7 +14,7 @@ use wharfie_client::failure::Failure;
 use wharfie_core::desired::service_of;
 use wharfie_core::report::DELIVERY_LEVEL;
 use wharfie_core::updates::{self, Offer, UpdateState};
-use wharfie_core::{Image, Stack, data};
+use wharfie_core::{Stack, data};
 
 use super::{UpdateManager, Watched};
 use crate::data_status;
@@ -27,7 +27,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 /// An update whose image and snapshots are there.
 struct Ready {
-    image: Image,
     request: Request,
     /// Ids of the snapshots.
     snapshots: Vec<String>,
@@ -85,12 +84,7 @@ impl UpdateManager {
                     .await;
             }
         };
-        let Some(Ready {
-            image,
-            request,
-            snapshots,
-        }) = ready
-        else {
+        let Some(Ready { request, snapshots }) = ready else {
             // Another manifest for the same content, such as an index with one more platform.
             return self
                 .amend(service, |state| {
@@ -111,11 +105,7 @@ impl UpdateManager {
             Ok(_) => {
                 info!(service = service.key(), image = name, "updated");
                 self.notify(service, "updated", &format!("it was updated to {name}"));
-                // So that `run` and `docker` find the same image under the name.
-                if !self.context.shares_image_name(stack, &offer.image) {
-                    self.images.claim(&image.id, &offer.image).await;
-                    self.context.engine()?.tag(&image.id, &offer.image).await?;
-                }
+
                 Ok(())
             }
             Err(failure) => {
@@ -226,11 +216,7 @@ impl UpdateManager {
                 &offer.image,
             ))))
         };
-        Ok(Some(Ready {
-            image,
-            request,
-            snapshots,
-        }))
+        Ok(Some(Ready { request, snapshots }))
     }
 
     async fn take_snapshots(

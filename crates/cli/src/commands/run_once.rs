@@ -98,7 +98,9 @@ impl Run {
             .apply(&written, &loaded.project, &self.command)?;
         let control = Control::connect_for(context, &loaded.project.name, None).await?;
         control.confirm_owner(&loaded.project, false).await?;
-        control.keep_updated_names(&mut loaded.project).await;
+        control
+            .use_updated_image(&mut loaded.project, &self.service)
+            .await;
 
         control
             .attach_bundles(&mut loaded.project, !context.dry_run())

@@ -98,6 +98,10 @@ impl Control {
                 }),
             };
             match packed {
+                // The Engine creates such a directory for a missing source, and something else may fill it.
+                Ok(packed) if packed.files == 0 => {
+                    drop(travel.staying.insert(source, "it has no files".to_owned()))
+                }
                 Ok(packed) => {
                     if uploads {
                         self.upload(&project.name, &packed).await?;
@@ -122,8 +126,8 @@ impl Control {
             .find_map(|path| travel.staying.get_key_value(path))
             .filter(|_| self.agent.is_remote())
         {
-            return Err(Failure::failed(format!("{} has travelled with the stack so far, and now cannot: {why}", shown(project, path)))
-                .help("if the nodes have that path themselves, give its services `x-wharfie: {files: stay}`"));
+            return Err(Failure::failed(format!("{} cannot travel to the nodes, and its service would lose its files: {why}", shown(project, path)))
+                .help("fix that, or remove the mount. For a path that the nodes have, set `x-wharfie: {files: stay}`"));
         }
         bundles::compare(project, &deployed);
         Ok(travel)

@@ -119,8 +119,8 @@ impl Control {
         }
     }
 
-    /// Gives services the higher versions that updates have deployed, so that a one-off container suits their data.
-    pub(crate) async fn keep_updated_names(&self, project: &mut Project) {
+    /// Gives a service the image that an update has deployed, so that a one-off container suits its data.
+    pub(crate) async fn use_updated_image(&self, project: &mut Project, name: &str) {
         if self.direct {
             return;
         }
@@ -131,6 +131,15 @@ impl Control {
             .await
         {
             wharfie_core::updates::keep_updated_names(project, &stack.project);
+            if let (Some(service), Some(build)) = (
+                project.services.get_mut(name),
+                stack.project.builds.get(name),
+            ) && build.updated_from == service.image
+                && !build.updated_from.is_empty()
+                && !build.repo_digest.is_empty()
+            {
+                service.image.clone_from(&build.repo_digest);
+            }
         }
     }
 

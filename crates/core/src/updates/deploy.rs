@@ -63,7 +63,7 @@ pub fn keep_updated_names(project: &mut Project, before: &Project) {
     }
 }
 
-/// Completes the builds of a project after [`crate::builds::resolve`]. An update marks its new builds. Any other `up`
+/// Completes the builds of a project after [`crate::builds::resolve`]. An update changes and marks only its own. Any other `up`
 /// keeps an updated build in place of an older image that a node still has under the name.
 pub fn mark_builds(project: &mut Project, before: &Project, options: &UpOptions) {
     for (name, old) in &before.builds {
@@ -78,9 +78,11 @@ pub fn mark_builds(project: &mut Project, before: &Project, options: &UpOptions)
         let Some(new) = project.builds.get_mut(name).filter(|new| new.id != old.id) else {
             continue;
         };
-        if options.is_update {
+        let is_older =
+            new.created < old.created || new.created == old.created && options.pull.is_none();
+        if options.is_update && options.services.contains(name) {
             new.updated_from.clone_from(in_file);
-        } else if is_kept_current && new.created < old.created {
+        } else if options.is_update || is_kept_current && is_older {
             new.clone_from(old);
         } else if is_kept_current {
             // A user has pulled a newer image. The name must still not go back to the one in the file.

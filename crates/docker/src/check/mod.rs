@@ -66,7 +66,9 @@ pub(crate) fn host_access_of(container: &Value) -> Option<String> {
         return Some("it is on the host's network".to_owned());
     }
     let is_confined = |mount: &&Value| {
-        matches!(text(&mount["Type"]), "volume" | "tmpfs" | "image") || is_secret(mount)
+        matches!(text(&mount["Type"]), "volume" | "tmpfs" | "image")
+            || is_secret(mount)
+            || is_bundle(mount)
     };
     if let Some(mount) = items(&container["Mounts"])
         .iter()
@@ -90,6 +92,14 @@ fn is_secret(mount: &Value) -> bool {
     let is_file = matches!(parts[..], [file, dir, _, "secrets"]
         if is_number(file) && dir.rsplit_once('.').is_some_and(|(_, n)| is_number(n)));
     is_file && mount["RW"] == false
+}
+
+/// Whether a mount is an agent's copy of a project's files: `…/bundles/STACK/DIGEST/files`, read-only.
+fn is_bundle(mount: &Value) -> bool {
+    let parts: Vec<&str> = text(&mount["Source"]).rsplit('/').take(4).collect();
+    let is_digest = |text: &str| text.len() == 64 && text.bytes().all(|b| b.is_ascii_hexdigit());
+    matches!(parts[..], ["files", digest, _, "bundles"] if is_digest(digest))
+        && mount["RW"] == false
 }
 
 /// Why a volume reaches outside of the Engine's directory, if it does.

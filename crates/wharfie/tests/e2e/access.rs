@@ -22,7 +22,7 @@ secrets: {key: {file: key.txt}}
 ";
 
 /// All that a user who owns no stack may call on the stack of another user, by operation.
-const OPEN_TO_ALL: &str = "agent-info api-describe director-status discover events identity-configuration identity-keys \
+const OPEN_TO_ALL: &str = "agent-info api-describe director-status discover events git-ls identity-configuration identity-keys image-outdated \
     ingress-ca ingress-check ingress-ls job-alarms job-ls lost-ls metrics network-ls node-connect node-ls owner-ls secret-ls \
     stack-ls template-ls token-ls usage usage-history volume-ls volume-snapshots volume-status whoami";
 
@@ -259,7 +259,7 @@ fn every_route_checks_the_role(viewer: &User, operator: &User) {
     assert_eq!(
         passed[2],
         set(&format!(
-            "{OPEN_TO_ALL} image-fetch image-refresh secret-prepare"
+            "{OPEN_TO_ALL} image-claim image-fetch image-refresh secret-prepare"
         ))
     );
 }

@@ -156,7 +156,12 @@ services:
         Ok(())
     });
     h1.host.cut().unwrap();
-    let kept = ["images", "wharfie.invalid/kept", "--format", "{{.Repository}}:{{.Tag}}"];
+    let kept = [
+        "images",
+        "wharfie.invalid/kept",
+        "--format",
+        "{{.Repository}}:{{.Tag}}",
+    ];
     let spare = h2.host.run("docker", kept).unwrap();
     h2.host.run("docker", ["rmi", spare.trim()]).unwrap();
     h2.ok("node label h2 web=yes");

@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, Node};
 use crate::stack::{RunningCommand, text, wait_until};
+use crate::user::User;
 
 const SPREAD: &str = "
 services:
@@ -98,7 +99,9 @@ services:
     stop_grace_period: 0s
     volumes: ['./site:/www/site:ro']
     healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
-    deploy: {update_config: {monitor: 100ms}}
+        deploy: {update_config: {monitor: 100ms}}
+    depends_on: {init: {condition: service_completed_successfully}}
+  init: {image: busybox, command: 'true'}
 ";
 
 /// A repository in a node's directory, and its server.
@@ -291,6 +294,7 @@ services:
     healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
     deploy: {update_config: {monitor: 100ms}}
     x-wharfie: {updates: {mode: auto, schedule: '@every 1s'}}
+  other: {image: '127.0.0.1:5000/app:1', init: true, command: sleep 1000, stop_grace_period: 0s}
 volumes: {data: {}}
 ";
 
@@ -307,7 +311,7 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
     h1.write("image/Dockerfile", "FROM busybox\nCOPY version /www/\n");
     let publish = |version| {
         h1.write("image/version", version);
-        let (name, context) = ("127.0.0.1:5000/app:1", h1.path("image"));
+        let (name, context) = ("localhost:5000/app:1", h1.path("image"));
         h1.host
             .run("docker", ["build", "-t", name, context.to_str().unwrap()])
             .unwrap();
@@ -323,6 +327,8 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
     h1.ok("volume snapshots current_data").says(["update"]);
     h1.ok("up -d --wait");
     wait_for_page(h1, "version", "two");
+    assert_eq!(h1.ok("run --rm -T web cat /www/version").stdout, "two");
+    assert_eq!(h1.ok("exec -T other cat /www/version").stdout, "one");
 
     publish("bad");
     wait_until(|| {
@@ -332,4 +338,24 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
     });
     wait_for_page(h1, "version", "two");
     h1.run("status").says(["the update of web", "has failed"]);
+}
+
+#[test]
+fn an_operator_brings_files_from_a_laptop() {
+    let compose = "services: {web: {image: busybox, init: true, command: sleep 1000, volumes: ['./page:/page:ro']}}";
+    let Some(cluster) = Cluster::standalone(1, "laptop", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let ada = User::add(h1, h1, "ada", "operator");
+    h1.write("page", "sent");
+    ada.run("up -d").has_code(0);
+    h1.write("page", "edited");
+    ada.run("exec -T web cat /page").has_code(0).says(["sent"]);
+    ada.run("run --rm -T web cat /page")
+        .has_code(0)
+        .says(["edited"]);
+    fs::remove_file(h1.path("page")).unwrap();
+    ada.run("up -d").has_code(1).says(["./page cannot travel"]);
+    ada.run("down").has_code(0);
 }

@@ -187,7 +187,13 @@ impl Add {
                 self.name
             ));
         }
-        match added.awaits_key || self.detach {
+        if added.is_paused {
+            say(&format!(
+                "The settings apply after `wharfie git resume {}`",
+                self.name
+            ));
+        }
+        match added.awaits_key || added.is_paused || self.detach {
             true => Ok(()),
             false => super::sync(control.agent(), &self.name).await,
         }

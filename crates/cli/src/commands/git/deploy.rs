@@ -61,19 +61,26 @@ fn load(order: &DeployOrder, files: &FileSystem) -> Result<Loaded, Failure> {
         file_system: files.clone(),
         ..LoadOptions::default()
     };
-    let loaded = load_with(&options, &[])?;
-    // The loader also looks in the directories above, and would find another project there.
-    match loaded
-        .project
-        .files
-        .first()
-        .is_some_and(|file| file.starts_with(&dir))
-    {
-        true => Ok(loaded),
-        false => Err(Failure::usage(format!(
-            "the commit has no compose file in {}",
-            settings.path
-        ))),
+    let missing = || {
+        let place = Some(settings.path.as_str())
+            .filter(|path| !path.is_empty())
+            .unwrap_or("its top directory");
+        Failure::usage(format!("the commit has no compose file in {place}"))
+            .help("`wharfie git add` takes --path and -f")
+    };
+    match load_with(&options, &[]) {
+        Err(failure) if crate::commands::pick::lacks_files(&failure) => Err(missing()),
+        // The loader also looks in the directories above, and would find another project there.
+        Ok(loaded)
+            if loaded
+                .project
+                .files
+                .first()
+                .is_none_or(|file| !file.starts_with(&dir)) =>
+        {
+            Err(missing())
+        }
+        loaded => loaded,
     }
 }
 

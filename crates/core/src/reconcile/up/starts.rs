@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_compose::model::Condition;
+use wharfie_compose::model::{Condition, Project};
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, Health, State};
@@ -85,7 +85,7 @@ impl<'a> Planner<'a> {
         }
         if self.options.wait {
             for &name in order {
-                let condition = wait_condition(name, tasks);
+                let condition = wait_condition(name, self.project);
                 let key = (name, None, condition as u8, true);
                 let own = tasks[name]
                     .iter()
@@ -208,10 +208,13 @@ pub fn meets_condition(condition: Condition, container: &Container) -> bool {
 
 /// The condition that `--wait` waits for. A service has to run, and to be healthy if it has a
 /// health check, which only the executor knows. A job that other services wait for has to end.
-fn wait_condition(name: &str, tasks: &BTreeMap<&str, Vec<Task>>) -> Condition {
-    let dependents = tasks
+fn wait_condition(name: &str, project: &Project) -> Condition {
+    // Also those whose tasks are elsewhere, or wait for a rollout.
+    let services = project
+        .services
         .values()
-        .filter_map(|t| t.first()?.service.depends_on.get(name));
+        .chain(project.disabled_services.values());
+    let dependents = services.filter_map(|service| service.depends_on.get(name));
     let mut conditions = dependents.map(|d| d.condition);
     if conditions.any(|c| c == Condition::CompletedSuccessfully) {
         Condition::CompletedSuccessfully

@@ -1,5 +1,6 @@
 //! Project files that travel, stacks that follow git, and updates of images. `make test-delivery` has the long versions.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 
@@ -99,7 +100,7 @@ services:
     stop_grace_period: 0s
     volumes: ['./site:/www/site:ro']
     healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
-        deploy: {update_config: {monitor: 100ms}}
+    deploy: {update_config: {monitor: 100ms}}
     depends_on: {init: {condition: service_completed_successfully}}
   init: {image: busybox, command: 'true'}
 ";
@@ -358,4 +359,47 @@ fn an_operator_brings_files_from_a_laptop() {
     fs::remove_file(h1.path("page")).unwrap();
     ada.run("up -d").has_code(1).says(["./page cannot travel"]);
     ada.run("down").has_code(0);
+}
+
+#[test]
+fn only_own_images_beyond_the_reach_of_undo_are_removed() {
+    let Some(cluster) = Cluster::standalone(1, "tidy", "") else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.write("wharfie.toml", "history = 1\nresync = \"1s\"\n");
+    h1.stop_agent();
+    h1.start_agent();
+    let context = h1.path("").display().to_string();
+    for (tag, is_own) in [
+        ("foreign", false),
+        ("old", true),
+        ("previous", true),
+        ("current", true),
+    ] {
+        let service = format!(
+            "image: 'tidy:{tag}', build: ., init: true, command: sleep 1000, stop_grace_period: 0s"
+        );
+        h1.write("compose.yaml", &format!("services: {{web: {{{service}}}}}"));
+        h1.write("Dockerfile", &format!("FROM busybox\nENV TAG={tag}\n"));
+        if !is_own {
+            h1.host
+                .run("docker", ["build", "-t", "tidy:foreign", &context])
+                .unwrap();
+        }
+        h1.ok("up -d");
+    }
+    wait_until(|| {
+        let listed = h1
+            .host
+            .run("docker", ["images", "tidy", "--format", "{{.Tag}}"])?;
+        let tags = BTreeSet::from_iter(listed.lines());
+        ensure!(
+            tags == ["current", "foreign", "previous"].into(),
+            "{tags:?}"
+        );
+        Ok(())
+    });
+    h1.run(["-H", &h1.host.docker_host(), "doctor"])
+        .says(["tidy-web-1 are never rotated"]);
 }

@@ -9,6 +9,7 @@ mod archive;
 mod attachments;
 mod boot;
 pub mod build;
+mod build_cache;
 mod builds;
 pub mod bundle;
 pub mod client_config;

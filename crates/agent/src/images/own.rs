@@ -26,6 +26,8 @@ struct OwnImage {
     names: BTreeSet<String>,
     /// When Wharfie last built, pulled or copied it.
     since: Millis,
+    /// When the Engine had last named it by then, in seconds. That is the end of its build.
+    tagged: i64,
 }
 
 impl ImageManager {
@@ -44,6 +46,7 @@ impl ImageManager {
                 let mut own = OwnImage {
                     fingerprint: image.fingerprint,
                     since: now(),
+                    tagged: image.tagged,
                     ..known.unwrap_or_default()
                 };
                 own.names.insert(name);
@@ -86,6 +89,7 @@ impl ImageManager {
         let grace = Millis::try_from(self.context.settings.borrow().resync).unwrap_or(Millis::MAX);
         let (report, mut staying) = (self.report(), BTreeSet::new());
         let named: BTreeSet<&String> = report.images.iter().map(|image| &image.id).collect();
+        let mut build_ends = Vec::new();
         for (id, own) in self.own_images().await? {
             let (kept_as, age) = (keep_name(&own.fingerprint), now() - own.since);
             let is_abandoned = !named.contains(&id)
@@ -106,6 +110,7 @@ impl ImageManager {
                 Ok(OwnImageRemoval::Removed(more)) => {
                     info!(image = ?own.names, "removed: no version of a stack needs it");
                     removed.add(more);
+                    build_ends.push(own.tagged);
                 }
                 Ok(OwnImageRemoval::HasOtherNames) => {}
                 // Without its keep name nothing would tell later that it was deployed.
@@ -120,6 +125,9 @@ impl ImageManager {
                 replica.store().set_local(&key, None)
             })
             .await?;
+        }
+        if let Err(error) = engine.remove_build_cache(&build_ends).await {
+            warn!("{error}");
         }
         Ok(staying)
     }

@@ -127,7 +127,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-api
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
-		@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/delivery/bench
+	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/delivery/bench
 	@scripts/prerequisites volumes
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --minutes 0 --files 0

@@ -138,6 +138,17 @@ impl StackManager {
                 true => stack,
                 false => same_state.take().or(stack),
             };
+            // An `up` that only adds the source, which released versions do not keep, is the same state too.
+            if let Some((later, Some(newer))) = versions.last_mut()
+                && !later.lost
+                && !version.lost
+                && stack
+                    .as_ref()
+                    .is_some_and(|older| only_adds_source(older, newer))
+            {
+                *later = version;
+                continue;
+            }
             versions.push((version, stack));
         }
         Ok(versions)
@@ -190,6 +201,14 @@ fn deployed_commit(note: &str, stack: &Stack, before: Option<&Stack>) -> Option<
     let running = stack.origin.as_ref()?.running.as_ref()?;
     let is_new = before.is_none_or(|before| before.origin != stack.origin);
     (is_new || note == "undo").then(|| running.into())
+}
+
+fn only_adds_source(older: &Stack, newer: &Stack) -> bool {
+    older.project.source.is_none() && newer.project.source.is_some() && {
+        let mut without = newer.clone();
+        without.project.source = None;
+        without == *older
+    }
 }
 
 /// The version that `undo` restores by default: the last one before the current one that ran well. Versions that a

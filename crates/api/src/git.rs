@@ -20,7 +20,7 @@ pub struct AddRepository {
     pub preview_variables: Option<BTreeMap<String, String>>,
 }
 
-/// What is left to set up at the server.
+/// The keys and the webhook that the user has to enter at the git server.
 #[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct AddedRepository {

@@ -26,7 +26,7 @@ pub(crate) fn sorted_names(dir: &Path) -> io::Result<Vec<OsString>> {
 
 /// Visits a file, or a directory and then its contents, each with its path, its name in the archive, and its metadata.
 /// Links are not followed. An error names its file.
-pub(crate) fn walk(
+pub fn walk(
     path: &Path,
     name: &Path,
     visit: &mut dyn FnMut(&Path, &Path, &Metadata) -> io::Result<()>,

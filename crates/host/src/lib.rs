@@ -65,6 +65,7 @@ mod watch;
 use async_recursion::async_recursion as compiled_here;
 
 pub use activation::never_activate;
+pub use archive::walk as walk_files;
 pub use build::{BuildFlags, Builder};
 pub use connect::{ApiVersion, DEFAULT_HOST, Engine, EngineVersion};
 pub use container::RunningContainer;

@@ -29,22 +29,6 @@ pub(super) struct Checkout<'a> {
     pub(super) max_bytes: u64,
 }
 
-/// Visits all below a directory. Links are not followed.
-fn walk(
-    dir: &Path,
-    visit: &mut dyn FnMut(&Path, &fs::Metadata) -> io::Result<()>,
-) -> io::Result<()> {
-    let mut open = vec![dir.to_owned()];
-    while let Some(path) = open.pop() {
-        let meta = fs::symlink_metadata(&path)?;
-        visit(&path, &meta)?;
-        if meta.is_dir() {
-            open.extend(fs::read_dir(&path)?.flatten().map(|entry| entry.path()));
-        }
-    }
-    Ok(())
-}
-
 impl Checkout<'_> {
     /// The directory that gets the files.
     pub(super) fn files(&self) -> PathBuf {
@@ -220,7 +204,12 @@ impl Checkout<'_> {
             }
         }
         let files = self.files();
-        let opened = tokio::task::spawn_blocking(move || walk(&files, &mut open_to_all)).await;
+        let opened = tokio::task::spawn_blocking(move || {
+            wharfie_host::walk_files(&files, Path::new(""), &mut |path, _, meta| {
+                open_to_all(path, meta)
+            })
+        })
+        .await;
         Ok(opened.unwrap_or_else(|e| Err(io::Error::other(e)))?)
     }
 }

@@ -1,4 +1,4 @@
-//! What must stay secret about a repository. It is one secret of the cluster, which every node can decrypt.
+//! The token, keys and variables of a repository. They are one secret of the cluster, which every node can decrypt.
 
 use std::collections::BTreeMap;
 

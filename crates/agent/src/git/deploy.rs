@@ -149,7 +149,7 @@ impl Work {
 
         };
         let _ = tokio::fs::remove_dir_all(manager.checkouts().join(&self.stack)).await;
-        // What a node writes while it is cut off would overwrite what the others have done meanwhile.
+        // A node that is cut off would overwrite the newer records of the others.
         while self.holds_claim() && !manager.may_act(&manager.context.snapshot()) {
             tokio::time::sleep(WATCH_INTERVAL).await;
         }

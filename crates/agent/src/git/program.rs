@@ -91,7 +91,7 @@ impl Drop for ProcessGroup {
 async fn read_up_to(pipe: Option<impl AsyncRead + Unpin>, limit: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     if let Some(pipe) = pipe {
-        // What was read before an error is all there is.
+        // After an error, the caller gets the bytes read so far.
         let _ = pipe.take(limit + 1).read_to_end(&mut bytes).await;
     }
     bytes
@@ -142,7 +142,7 @@ pub(super) async fn run(mut command: Command, timeout: Duration) -> Result<Strin
     }
 }
 
-/// What git or ssh has said, with the way out if one is known.
+/// The error of git or ssh, with advice if its cause is known.
 fn explain(errors: &str) -> AgentError {
     const ADVICE: [(&str, &str); 6] = [
         (

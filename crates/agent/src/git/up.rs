@@ -39,7 +39,7 @@ const MIN_HIDDEN_BYTES: usize = 4;
 /// The exit code of a command that has lost an agent or an Engine, or lacks a right.
 const UNAVAILABLE: i32 = 4;
 
-/// What the socket has seen of the command.
+/// Guards the socket of one deployment, and records the command's requests.
 struct Gate {
     work: std::sync::Weak<Work>,
     was_stopped: AtomicBool,

@@ -89,14 +89,14 @@ impl ImageManager {
         let grace = Millis::try_from(self.context.settings.borrow().resync).unwrap_or(Millis::MAX);
         let (report, mut staying) = (self.report(), BTreeSet::new());
         let named: BTreeSet<&String> = report.images.iter().map(|image| &image.id).collect();
-        let mut build_ends = Vec::new();
+        let (mut build_ends, listed) = (Vec::new(), tokio::sync::OnceCell::new());
         for (id, own) in self.own_images().await? {
             let (kept_as, age) = (keep_name(&own.fingerprint), now() - own.since);
             let is_abandoned = !named.contains(&id)
                 && age > UNDEPLOYED_GRACE_MS
                 && !needed.has(&own.fingerprint)
                 // The report of an agent that has just started has no images.
-                && engine.all_images().await?.iter().all(|image| image.id != id);
+                && listed.get_or_try_init(|| engine.all_images()).await?.iter().all(|image| image.id != id);
             if !surplus.contains(&kept_as) && !is_abandoned {
                 continue;
             }

@@ -104,12 +104,12 @@ kinds! {
         history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
         wakes: |_| Wakes::Nobody
     };
-    /// What polls have found wrong, by repository.
+    /// Problems that polls have found, by repository.
     POLL: PollFindings = "git-poll", {
         history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
         wakes: |_| Wakes::Nobody
     };
-    /// What the registry has for a service, by `stack/service`.
+    /// The state of a service's image updates, by `stack/service`.
     UPDATE: UpdateState = "image-update", {
         history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
         wakes: |_| Wakes::Nobody

@@ -23,7 +23,7 @@ pub(super) fn read_object(record: Record) -> Option<SecretObject> {
     serde_json::from_value(record.value?).ok()
 }
 
-/// What Wharfie itself uses a secret for.
+/// The purpose of a secret that Wharfie itself uses.
 fn purpose(secret: &str) -> Option<&'static str> {
     certificates::purpose(secret).or(secret
         .starts_with(git::CREDENTIALS)

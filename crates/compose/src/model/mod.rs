@@ -204,6 +204,19 @@ impl Project {
             .get(name)
             .or_else(|| self.disabled_services.get(name))
     }
+
+    /// Whether a service runs once: another one waits for it to complete. Disabled services count too, since the tasks of
+    /// a dependent may be on another node, or wait for a rollout.
+    #[must_use]
+    pub fn is_one_shot(&self, name: &str) -> bool {
+        let services = self
+            .services
+            .values()
+            .chain(self.disabled_services.values());
+        services
+            .filter_map(|service| service.depends_on.get(name))
+            .any(|how| how.condition == Condition::CompletedSuccessfully)
+    }
 }
 
 /// A secret or a config (compose-spec 08, 09).

@@ -69,17 +69,9 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
             changes.push(format!("{task} started"));
         }
     }
-    let texts = |stack: &Stack| {
-        stack
-            .project
-            .source
-            .as_ref()
-            .map(|source| source.texts.clone())
-    };
     if changes.is_empty()
-        && texts(old)
-            .zip(texts(new))
-            .is_some_and(|(old, new)| old != new)
+        && let (Some(old), Some(new)) = (&old.project.source, &new.project.source)
+        && old.texts != new.texts
     {
         changes.push("compose file edited".to_owned());
     }

@@ -1,4 +1,4 @@
-//! What a project from a repository must not have, as far as its model shows. The command that deploys it also checks
+//! Attributes that a repository's project must not have, as far as its model shows. The command that deploys it also checks
 //! where its paths lead.
 
 use std::path::Path;

@@ -31,7 +31,7 @@ pub const DEFAULT_MAX_BYTES: u64 = 1 << 30;
 /// Longest name of a followed stack. Those of its previews are longer, and must fit into a label of DNS.
 const MAX_NAME_BYTES: usize = 32;
 
-/// What a user has said about a repository.
+/// The settings of a followed repository.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 pub struct GitSettings {
@@ -161,7 +161,7 @@ pub struct Deployment {
     pub log: String,
 }
 
-/// What the last poll of a repository has found wrong, stored under the repository's name.
+/// Problems that the last poll of a repository has found, stored under the repository's name.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PollFindings {

@@ -14,7 +14,7 @@ pub const MAX_ATTEMPTS: u32 = 3;
 /// Time in which the version of a stack reaches the node that has deployed it.
 const REPLICATION_GRACE_MS: Millis = 10_000;
 
-/// What is known of one stack after a poll.
+/// The state of one stack after a poll.
 #[derive(Debug, Clone, Copy)]
 pub struct Situation<'a> {
     /// Id of the commit at the head of its branch.
@@ -25,7 +25,7 @@ pub struct Situation<'a> {
     pub last: Option<&'a Deployment>,
     /// Whether a node is still working on that.
     pub is_busy: bool,
-    /// What the stack has got from the repository.
+    /// The commits that the stack has received from the repository.
     pub origin: Option<&'a Origin>,
     /// The time.
     pub now: Millis,

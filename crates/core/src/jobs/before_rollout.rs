@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
+use wharfie_compose::model::{Hook, PreStart, Project, Service};
 
 pub use crate::names::job_name;
 use crate::refusal::Refusal;
@@ -104,11 +104,7 @@ pub fn first_step(
         .get(&project.name)
         .map(|entry| &*entry.stack);
     let is_well = |service: &str| {
-        let mut conditions = project
-            .services
-            .values()
-            .filter_map(|s| s.depends_on.get(service));
-        let is_one_shot = conditions.any(|how| how.condition == Condition::CompletedSuccessfully);
+        let is_one_shot = project.is_one_shot(service);
         let mut tasks = super::placement::tasks_of(snapshot, &project.name, service);
         let is_desired = before.is_some_and(|b| {
             b.active.contains(service) && !b.halted.contains(&crate::desired::task(service, 1))

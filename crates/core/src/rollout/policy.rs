@@ -1,7 +1,7 @@
 //! How fast a rollout goes, and how it reacts to failures (compose-spec, `deploy.update_config` and
 //! `deploy.rollback_config`).
 
-use wharfie_compose::model::{Condition, Deploy, Duration, UpdateConfig};
+use wharfie_compose::model::{Deploy, Duration, UpdateConfig};
 use wharfie_time::Millis;
 
 use crate::desired::Stack;
@@ -61,13 +61,8 @@ fn is_automatic_update(before: &Stack, after: &Stack, service: &str) -> bool {
 /// can be rolled back. That of a service which has to complete would fail when it does.
 pub(super) fn is_unattended(before: &Stack, after: &Stack, service: &str) -> bool {
     let commit = |stack: &Stack| stack.origin.as_ref().map(|origin| origin.latest.seen);
-    let mut conditions = after
-        .project
-        .services
-        .values()
-        .filter_map(|other| other.depends_on.get(service));
-    let is_one_shot = conditions.any(|how| how.condition == Condition::CompletedSuccessfully);
-    !is_one_shot && (commit(before) < commit(after) || is_automatic_update(before, after, service))
+    !after.project.is_one_shot(service)
+        && (commit(before) < commit(after) || is_automatic_update(before, after, service))
 }
 
 impl UpdatePolicy {

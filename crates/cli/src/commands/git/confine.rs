@@ -11,7 +11,7 @@ use wharfie_compose::{Faults, Loaded, resolve_within};
 use wharfie_core::git::{DeployOrder, Objection, objections};
 use wharfie_core::secrets::{Kind, own_name, used_slots};
 
-/// What one deployment may use.
+/// The limits of one deployment.
 pub(super) struct Confinement<'a> {
     order: &'a DeployOrder,
     has_host_access: bool,
@@ -65,7 +65,7 @@ fn of_build(at: &str, build: &Build, project: &Project, checkout: &Path) -> Vec<
     all
 }
 
-/// What has to be refused before any file of a project is read, and before its programs could run.
+/// The objections to check before any file of a project is read, and before its programs could run.
 pub(super) fn paths(project: &Project, order: &DeployOrder) -> Vec<Objection> {
     let (mut all, checkout) = (objections(project, &order.checkouts), &order.checkout);
     for (name, service) in project.services.iter().chain(&project.disabled_services) {
@@ -100,7 +100,7 @@ impl<'a> Confinement<'a> {
         }
     }
 
-    /// What has to be refused once the project's files have become bundles and secrets. `staying` says why some have not.
+    /// The objections to check once the project's files have become bundles and secrets. `staying` says why some have not.
     pub(super) fn attributes(
         &self,
         project: &Project,

@@ -209,14 +209,7 @@ pub fn meets_condition(condition: Condition, container: &Container) -> bool {
 /// The condition that `--wait` waits for. A service has to run, and to be healthy if it has a
 /// health check, which only the executor knows. A job that other services wait for has to end.
 fn wait_condition(name: &str, project: &Project) -> Condition {
-    // Also those whose tasks are elsewhere, or wait for a rollout.
-    let services = project
-        .services
-        .values()
-        .chain(project.disabled_services.values());
-    let dependents = services.filter_map(|service| service.depends_on.get(name));
-    let mut conditions = dependents.map(|d| d.condition);
-    if conditions.any(|c| c == Condition::CompletedSuccessfully) {
+    if project.is_one_shot(name) {
         Condition::CompletedSuccessfully
     } else {
         Condition::Started

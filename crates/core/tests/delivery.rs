@@ -241,6 +241,16 @@ fn an_image_waits_from_when_it_was_first_seen() {
     );
     state.was_tried = true;
     assert_eq!(state.deployable(policy, 3 * DAY), None);
+    state.note_failure("the stack has another revision".to_owned(), false);
+    assert!(!state.observe(offer("next", 3 * DAY), "running"));
+    assert_eq!(
+        state.deployable(policy, 3 * DAY),
+        Some(&offer("next", DAY + 500))
+    );
+    state.was_tried = true;
+    state.note_failure("its task is unhealthy".to_owned(), true);
+    assert!(!state.observe(offer("next", 4 * DAY), "running"));
+    assert_eq!(state.deployable(policy, 4 * DAY), None);
 }
 
 #[test]

@@ -94,9 +94,10 @@ impl UpdateManager {
         };
         // Noted first: after a rollback, the node that takes over must not try the image again.
         self.amend(service, |state| state.was_tried = true).await?;
+        let mut has_begun = false;
         let changed = async {
             client
-                .change_stack(stack, &request, drop)
+                .change_stack(stack, &request, |_| has_begun = true)
                 .await
                 .map_err(AgentError::all)
         };
@@ -105,7 +106,6 @@ impl UpdateManager {
             Ok(_) => {
                 info!(service = service.key(), image = name, "updated");
                 self.notify(service, "updated", &format!("it was updated to {name}"));
-
                 Ok(())
             }
             Err(failure) => {
@@ -118,7 +118,7 @@ impl UpdateManager {
                     image = name,
                     "the update has failed: {why}"
                 );
-                self.amend(service, |state| state.failure = Some(why.clone()))
+                self.amend(service, |state| state.note_failure(why.clone(), has_begun))
                     .await?;
                 self.notify(
                     service,

@@ -37,7 +37,7 @@ pub(crate) struct UpdateManager {
     checking: Mutex<BTreeMap<String, RegistryError>>,
 }
 
-/// What registries have answered in one round, by image name and range. Many services may have the same image.
+/// The answers of registries in one round, by image name and range. Many services may have the same image.
 type Answers = BTreeMap<String, Result<Offer, RegistryError>>;
 
 /// One service whose image is kept current.

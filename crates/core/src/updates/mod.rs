@@ -24,7 +24,7 @@ pub struct Offer {
     pub seen: Millis,
 }
 
-/// What is known of the updates of one service.
+/// The state of one service's updates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct UpdateState {
@@ -100,6 +100,16 @@ impl UpdateState {
         self.offer = Some(found).filter(|_| !is_current);
         (self.was_tried, self.failure, self.is_acknowledged) = (false, None, false);
         self.offer.is_some()
+    }
+
+    /// Notes that the deployment of the offer has failed. A request that was refused before its first step says nothing
+    /// about the image, so the next scheduled check tries again.
+    pub fn note_failure(&mut self, why: String, has_begun: bool) {
+        if has_begun {
+            self.failure = Some(why);
+        } else {
+            (self.was_tried, self.error) = (false, Some(why));
+        }
     }
 
     /// The offer that is to be deployed after a scheduled check.

@@ -157,6 +157,41 @@ impl Client {
         from_json(&answer.await?)
     }
 
+    /// Calls a route that takes no body. `None` if the object does not exist, or if the agent is too old for the route.
+    pub async fn call_if_found<Reply: DeserializeOwned, Query>(
+        &self,
+        route: Route<Reply, NoBody, Query>,
+    ) -> Result<Option<Reply>, Failure> {
+        let answer = self.exchange(route.method(), route.target(), Vec::new());
+        self.reply_if_found(answer.await).await
+    }
+
+    /// Calls a route with a body. `None` as for [`Self::call_if_found`].
+    pub async fn send_if_found<Reply: DeserializeOwned, Body: Serialize, Query>(
+        &self,
+        route: Route<Reply, Body, Query>,
+        body: &Body,
+    ) -> Result<Option<Reply>, Failure> {
+        let answer = self.exchange(route.method(), route.target(), to_json(body)?);
+        self.reply_if_found(answer.await).await
+    }
+
+    async fn reply_if_found<Reply: DeserializeOwned>(
+        &self,
+        answer: Result<Response<Incoming>, RequestError>,
+    ) -> Result<Option<Reply>, Failure> {
+        let answer = answer.map_err(|e| self.failure(e))?;
+        if answer.status() == StatusCode::NOT_FOUND {
+            return Ok(None);
+        }
+        if !answer.status().is_success() {
+            return Err(refusal(answer).await);
+        }
+        let body = answer.into_body().collect().await;
+        let body = body.map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))?;
+        from_json(&body.to_bytes()).map(Some)
+    }
+
     /// Calls a route with a body.
     pub async fn send<Reply: DeserializeOwned, Body: Serialize, Query>(
         &self,
@@ -220,10 +255,10 @@ impl Client {
         digests: &Vec<String>,
     ) -> Result<Option<BundleCheck>, Failure> {
         match self
-            .ask_if_known(routes::BUNDLE_CHECK.at([stack]), digests)
+            .send_if_found(routes::BUNDLE_CHECK.at([stack]), digests)
             .await
         {
-            Err(failure) if failure.text().contains("no such route") => Ok(None),
+            Err(Failure::NoAgent) => Ok(None),
             answer => answer,
         }
     }

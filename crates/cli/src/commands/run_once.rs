@@ -100,8 +100,7 @@ impl Run {
         control.confirm_owner(&loaded.project, false).await?;
         control
             .use_updated_image(&mut loaded.project, &self.service)
-            .await;
-
+            .await?;
         control
             .attach_bundles(&mut loaded.project, !context.dry_run())
             .await?;

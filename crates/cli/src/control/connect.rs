@@ -245,11 +245,9 @@ impl Control {
         };
         let route = routes::STACK_DATA.at([&project.name]).query(&query);
         let definition = wharfie_core::desired::Definition::from(&project);
-        let node: Option<String> = match self.agent.send(route, &definition).await {
+        let node: Option<String> = match self.agent.send_if_found(route, &definition).await {
             Err(Failure::NoAgent) => None,
-            // An older agent has no such route.
-            Err(failure) if failure.text().contains("no such route") => None,
-            node => node?,
+            node => node?.flatten(),
         };
         if let Some(places) = self.places.clone()
             && let Some(node) = places.nodes().iter().find(|n| Some(&n.id) == node.as_ref())

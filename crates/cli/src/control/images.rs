@@ -120,27 +120,35 @@ impl Control {
     }
 
     /// Gives a service the image that an update has deployed, so that a one-off container suits its data.
-    pub(crate) async fn use_updated_image(&self, project: &mut Project, name: &str) {
+    pub(crate) async fn use_updated_image(
+        &self,
+        project: &mut Project,
+        name: &str,
+    ) -> Result<(), Failure> {
         if self.direct {
-            return;
+            return Ok(());
         }
-        // A stack that does not exist has had no updates.
-        if let Ok(stack) = self
+        let stack = match self
             .agent
-            .call(routes::STACK_DEFINITION.at([&project.name]))
+            .call_if_found(routes::STACK_DEFINITION.at([&project.name]))
             .await
         {
-            wharfie_core::updates::keep_updated_names(project, &stack.project);
-            if let (Some(service), Some(build)) = (
-                project.services.get_mut(name),
-                stack.project.builds.get(name),
-            ) && build.updated_from == service.image
-                && !build.updated_from.is_empty()
-                && !build.repo_digest.is_empty()
-            {
-                service.image.clone_from(&build.repo_digest);
-            }
+            Ok(Some(stack)) => stack,
+            // A stack that does not exist has had no updates.
+            Ok(None) | Err(Failure::NoAgent) => return Ok(()),
+            Err(failure) => return Err(failure),
+        };
+        wharfie_core::updates::keep_updated_names(project, &stack.project);
+        if let (Some(service), Some(build)) = (
+            project.services.get_mut(name),
+            stack.project.builds.get(name),
+        ) && build.updated_from == service.image
+            && !build.updated_from.is_empty()
+            && !build.repo_digest.is_empty()
+        {
+            service.image.clone_from(&build.repo_digest);
         }
+        Ok(())
     }
 
     /// Tells the nodes about images that were just pulled or built. Engines do not send events for all of them.

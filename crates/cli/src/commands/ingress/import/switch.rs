@@ -37,14 +37,12 @@ pub(super) async fn replace(
     let (engine, name, project) = (control.engine(), &traefik.name, traefik.project());
     let stack: Option<Stack> = match project {
         "" => None,
-        project => match control
-            .agent()
-            .call(routes::STACK_DEFINITION.at([project]))
-            .await
-        {
-            Err(failure) if failure.text().starts_with("there is no stack") => None,
-            answer => Some(answer?),
-        },
+        project => {
+            control
+                .agent()
+                .call_if_found(routes::STACK_DEFINITION.at([project]))
+                .await?
+        }
     };
     // The agent would start a service of its own again.
     let stack = stack.filter(|stack| stack.active.contains(&traefik.service));

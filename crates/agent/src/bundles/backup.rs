@@ -5,7 +5,6 @@ use std::collections::BTreeSet;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
-use tracing::warn;
 use wharfie_core::bundles;
 
 use super::{fetch, with_store};
@@ -23,9 +22,21 @@ pub(crate) struct SavedBundle {
     data: String,
 }
 
+/// The bundles of a backup.
+pub(crate) struct SavedBundles {
+    pub(crate) bundles: Vec<SavedBundle>,
+    /// A warning for each stack whose files are left out.
+    pub(crate) omissions: BTreeSet<String>,
+}
+
 /// The current bundles of some stacks. If they do not all fit, the largest ones are left out.
-pub(crate) async fn save(context: &Context, stacks: BTreeSet<String>) -> Vec<SavedBundle> {
-    let mut saved: Vec<SavedBundle> = Vec::new();
+pub(crate) async fn save(context: &Context, stacks: BTreeSet<String>) -> SavedBundles {
+    let (mut saved, mut omissions) = (Vec::<SavedBundle>::new(), BTreeSet::new());
+    let mut omit = |stack: &str, why: &str| {
+        omissions.insert(format!(
+            "the backup lacks project files of stack {stack}: {why}; deploy that stack again after a restore"
+        ));
+    };
     for stack in stacks {
         for digest in bundles::digests(&context.cache.desired(&stack).project) {
             let wanted = digest.clone();
@@ -42,11 +53,7 @@ pub(crate) async fn save(context: &Context, stacks: BTreeSet<String>) -> Vec<Sav
                     digest,
                     data,
                 }),
-                Err(failure) => warn!(
-                    stack,
-                    "the backup lacks some of its files: {}",
-                    failure.text()
-                ),
+                Err(failure) => omit(&stack, &failure.what),
             }
             saved.sort_by_key(|bundle| bundle.data.len());
             while saved
@@ -54,16 +61,19 @@ pub(crate) async fn save(context: &Context, stacks: BTreeSet<String>) -> Vec<Sav
                 .map(|bundle| bundle.data.len() / 4 * 3)
                 .sum::<usize>()
                 > MAX_SAVED_BYTES
+                && let Some(largest) = saved.pop()
             {
-                let stack = saved.pop().map(|largest| largest.stack);
-                warn!(
-                    stack,
-                    "the backup lacks some of its files, which are too large: after a restore, deploy it again"
+                omit(
+                    &largest.stack,
+                    &format!("it holds at most {} MiB of them", MAX_SAVED_BYTES >> 20),
                 );
             }
         }
     }
-    saved
+    SavedBundles {
+        bundles: saved,
+        omissions,
+    }
 }
 
 /// Stores the bundles of a backup on this node. The others fetch them.

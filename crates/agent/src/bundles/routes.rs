@@ -32,7 +32,15 @@ pub(crate) fn routes(context: &Arc<Context>) -> Router {
         .serve(routes::BUNDLE_PUT, put)
         .serve(routes::BUNDLE_READ, read)
         .serve(routes::BUNDLE_COPY, copy)
+        .serve(routes::BACKUP_OMISSIONS, omissions)
         .with_state(Arc::clone(context))
+}
+
+async fn omissions(State(context): State<Arc<Context>>) -> Json<Vec<String>> {
+    let stacks = context.cache.stacks().keys().cloned().collect();
+    Json(Vec::from_iter(
+        super::save(&context, stacks).await.omissions,
+    ))
 }
 
 async fn check(

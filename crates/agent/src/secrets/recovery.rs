@@ -403,8 +403,13 @@ impl SecretManager {
         let objects: Vec<BackupObject> = objects.filter(is_included).collect();
         let stacks = objects.iter().filter(|object| object.kind == STACK.name);
         let stacks = stacks.map(|object| object.name.clone()).collect();
+        let saved = bundles::save(&self.context, stacks).await;
+        saved
+            .omissions
+            .iter()
+            .for_each(|text| tracing::warn!("{text}"));
         let backup = BackupContent {
-            bundles: bundles::save(&self.context, stacks).await,
+            bundles: saved.bundles,
             objects,
         };
         let failed = || AgentError::internal("the backup cannot be encrypted");

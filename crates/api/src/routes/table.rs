@@ -140,6 +140,8 @@ routes! {
         REBALANCE: Post "/v1/rebalance" (Rebalance) -> json(Vec<Moved>) = "rebalance";
         /// All desired state, encrypted with the recovery key
         BACKUP: Get "/v1/backup" -> json(String) = "backup" .audited();
+        /// Warnings about the project files that a backup would leave out
+        BACKUP_OMISSIONS: Get "/v1/backup/omissions" -> json(Vec<String>) = "backup omissions";
         /// Restores a backup
         RESTORE: Post "/v1/restore" (Restore) -> json(Restored) = "restore";
     }

@@ -75,6 +75,14 @@ impl Backup {
             return Ok(output::lines([format!("write {}", self.file)])?);
         }
         let backup: String = context.agent().call(routes::BACKUP).await?;
+        let omissions = context
+            .agent()
+            .call_if_found(routes::BACKUP_OMISSIONS)
+            .await?;
+        omissions
+            .iter()
+            .flatten()
+            .for_each(|text| output::warn(text));
         if backup.len() > MAX_BACKUP_BYTES {
             output::warn(&format!(
                 "the backup is larger than {} MiB, so `wharfie restore` cannot restore it: remove large configs and secrets, and make another one",

@@ -358,6 +358,11 @@ fn an_operator_brings_files_from_a_laptop() {
         .says(["edited"]);
     fs::remove_file(h1.path("page")).unwrap();
     ada.run("up -d").has_code(1).says(["./page cannot travel"]);
+    h1.write("page", &"x".repeat(7 << 20));
+    ada.run("up -d").has_code(0);
+    h1.ok("secret recovery-key");
+    h1.ok("backup saved")
+        .says(["the backup lacks project files of stack", "at most 6 MiB"]);
     ada.run("down").has_code(0);
 }
 

@@ -1,6 +1,7 @@
 //! Terminals and commands in containers.
 
 use std::pin::Pin;
+use std::time::Duration;
 
 use bollard::exec::{StartExecOptions, StartExecResults};
 use bollard::models::{ExecConfig, Mount, MountType};
@@ -9,6 +10,7 @@ use bollard::query_parameters::{
 };
 use futures_util::{Stream, StreamExt};
 use tokio::io::AsyncWrite;
+use tokio::time::Instant;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Observed;
 
@@ -16,6 +18,15 @@ use crate::compiled_here;
 use crate::streams::Output;
 use crate::translate::{self, ContainerRef, ContainerSpec};
 use crate::{CreatedContainer, Engine, Error};
+
+/// The error of runc for a frozen container. The Engine does not know of the freeze for a snapshot, so it accepts the command,
+/// and sends this as its output.
+const FROZEN: &str = "cannot exec in a paused container";
+/// How long a command waits for the end of a freeze.
+const THAW_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a silent command may take to get a process, and the pause between checks and attempts.
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A command to run inside a running container.
 #[derive(Debug, Clone, Default)]
@@ -157,8 +168,47 @@ impl Engine {
         container: &str,
         options: &ExecOptions,
     ) -> Result<Option<Session>, Error> {
-        let id = self.create_exec(container, options).await?;
-        self.start_exec(container, id, options).await
+        let deadline = Instant::now() + THAW_TIMEOUT;
+        loop {
+            let id = self.create_exec(container, options).await?;
+            let mut started = self.start_exec(container, id.clone(), options).await;
+            let was_frozen = match &mut started {
+                Ok(Some(session)) => self.has_met_freeze(&id, session).await,
+                Ok(None) => false,
+                Err(error) => error.to_string().contains(FROZEN),
+            };
+            if !was_frozen || Instant::now() > deadline {
+                return started;
+            }
+            tokio::time::sleep(START_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Waits until a command runs or has output, and returns whether a freeze has kept it from running. The session loses no
+    /// output, and has got no input yet.
+    async fn has_met_freeze(&self, id: &str, session: &mut Session) -> bool {
+        let has_no_process = async || {
+            self.docker
+                .inspect_exec(id)
+                .await
+                .is_ok_and(|exec| exec.pid == Some(0))
+        };
+        let runs = async {
+            while has_no_process().await {
+                tokio::time::sleep(START_POLL_INTERVAL).await;
+            }
+        };
+        let mut output =
+            std::mem::replace(&mut session.output, Box::pin(futures_util::stream::empty()))
+                .peekable();
+        let says_frozen = tokio::select! {
+            first = Pin::new(&mut output).peek() => {
+                matches!(first, Some(Ok(first)) if String::from_utf8_lossy(&first.bytes).contains(FROZEN))
+            }
+            _ = tokio::time::timeout(START_TIMEOUT, runs) => false,
+        };
+        session.output = Box::pin(output);
+        says_frozen && has_no_process().await
     }
 
     /// Prepares a command, and returns its id.

@@ -30,6 +30,17 @@ pub struct IssuedToken {
     pub used_by: Option<NodeId>,
 }
 
+/// The answer to a node that is admitted.
+#[derive(Debug)]
+pub struct Welcome {
+    /// The cluster's id.
+    pub cluster: ClusterId,
+    /// Its member objects.
+    pub records: Vec<Record>,
+    /// The address at which the issuing node has answered.
+    pub address: Option<std::net::SocketAddr>,
+}
+
 /// Why a node could not join.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum JoinError {
@@ -49,9 +60,9 @@ impl JoinError {
     #[must_use]
     pub fn help(&self) -> Option<&str> {
         match self {
-            Self::Unreachable(..) => {
-                Some("check that the agent runs there and that UDP reaches it")
-            }
+            Self::Unreachable(..) => Some(
+                "check that the agent runs there and that UDP reaches it; if it is behind NAT, name its public address with `wharfie join --at`",
+            ),
             Self::Refused(reason) => reason.help.as_deref(),
             Self::Broken(..) => Some("try again with the same token"),
         }
@@ -108,7 +119,7 @@ pub fn delete_tokens(replica: &Replica) -> Result<(), crate::store::Error> {
     Ok(())
 }
 
-/// Sends the join request from the new node. Returns the cluster's id and its member objects.
+/// Sends the join request from the new node.
 ///
 /// # Errors
 /// The cluster refuses the node, or the connection failed. Nothing has changed on this node then.
@@ -117,7 +128,7 @@ pub async fn request_join(
     transport: &dyn Transport,
     token: &Token,
     request: &JoinRequest,
-) -> Result<(ClusterId, Vec<Record>), JoinError> {
+) -> Result<Welcome, JoinError> {
     let issuer = token.issuer.short();
     let at: Vec<String> = token.addresses.iter().map(ToString::to_string).collect();
     let unreachable = |why: String| JoinError::Unreachable(issuer.clone(), at.join(", "), why);
@@ -154,7 +165,11 @@ pub async fn request_join(
             JoinReply::Welcome { cluster, records } => {
                 let Batch { records, .. } =
                     crate::replica::decode(&records).map_err(|e| broken(&e))?;
-                Ok((cluster, records))
+                Ok(Welcome {
+                    cluster,
+                    records,
+                    address: link.address(),
+                })
             }
             JoinReply::Refused { text, reason } => Err(JoinError::Refused(
                 reason.unwrap_or_else(|| Reason::new(text)),

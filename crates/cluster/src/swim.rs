@@ -164,6 +164,8 @@ pub struct Swim {
     suspicion: Duration,
     changed: bool,
     large: bool,
+    /// Extra time for the answers of distant peers.
+    allowances: BTreeMap<NodeId, Duration>,
     /// How often the node has refuted a suspicion in this run.
     incarnation: Incarnation,
     /// The members at the last call of [`Swim::news`].
@@ -187,6 +189,7 @@ impl Swim {
             suspicion: timing.suspicion(),
             changed: false,
             large: false,
+            allowances: BTreeMap::new(),
             incarnation: Incarnation::default(),
             reported: HashMap::new(),
         }
@@ -201,6 +204,27 @@ impl Swim {
     /// existing links, and few datagrams are sent, because they may need new links.
     pub fn set_large(&mut self, large: bool) {
         self.large = large;
+    }
+
+    /// Sets the extra time that distant peers get to answer a probe, and to refute a suspicion.
+    pub fn set_allowances(&mut self, allowances: BTreeMap<NodeId, Duration>) {
+        self.allowances = allowances;
+    }
+
+    fn allowance(&self, life: &Life) -> Duration {
+        self.allowances.get(&life.node).copied().unwrap_or_default()
+    }
+
+    /// The extra time of one of foca's timers. An indirect probe takes two more round trips, to any peer.
+    fn extension(&self, timer: &Timer<Life>) -> Duration {
+        match timer {
+            Timer::SendIndirectProbe { probed_id, .. } => self.allowance(probed_id),
+            Timer::ProbeRandomMember(_) => {
+                2 * self.allowances.values().max().copied().unwrap_or_default()
+            }
+            Timer::ChangeSuspectToDown { member_id, .. } => self.allowance(member_id),
+            _ => Duration::ZERO,
+        }
     }
 
     fn own(&self) -> Member<Life> {
@@ -309,7 +333,7 @@ impl Swim {
             } else {
                 1
             };
-            let deadline = now + self.suspicion * longer;
+            let deadline = now + self.suspicion * longer + self.allowance(&life);
             self.schedule(deadline, TimerAction::ConfirmDown(life, incarnation));
         }
         self.collect(now)
@@ -438,7 +462,10 @@ impl Swim {
                 Timer::ChangeSuspectToDown { .. } if self.large => after * LARGE_SUSPICION_FACTOR,
                 _ => after,
             };
-            self.schedule(now + after, TimerAction::Foca(timer));
+            self.schedule(
+                now + after + self.extension(&timer),
+                TimerAction::Foca(timer),
+            );
         }
         let mut outgoing = Vec::new();
         while let Some((to, datagram)) = self.runtime.to_send() {

@@ -34,6 +34,7 @@ macro_rules! messages {
 messages! {
     1 Opening, 2 Hello, 3 Records, 4 Durable, 5 Report, 6 Compare, 7 Differences, 8 Missing,
     9 JoinRequest, 10 JoinReply, 11 Opened, 12 MemberUpdates, 13 Time, 14 ReportPatch,
+    15 Locate, 16 Located, 17 SeenAt,
 }
 
 /// First frame of a stream: names the service that it is for.
@@ -72,6 +73,9 @@ pub struct Hello {
     /// Whether the sender reads [`ReportPatch`]. `false` from older nodes.
     #[serde(deserialize_with = "read_added_field")]
     pub reads_patches: bool,
+    /// The address at which the sender sees the receiver. `None` on a relayed link, and from older nodes.
+    #[serde(deserialize_with = "read_added_field")]
+    pub seen_at: Option<std::net::SocketAddr>,
 }
 
 /// Id of a cluster.
@@ -160,6 +164,18 @@ pub struct MemberUpdates(pub Vec<foca::Member<Life>>);
 /// The sender's clock, in milliseconds since 1970.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Time(pub u64);
+
+/// The new address at which the sender sees the receiver, after the link has moved.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SeenAt(pub std::net::SocketAddr);
+
+/// Asks where the receiver sees a member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Locate(pub NodeId);
+
+/// The answer to [`Locate`]: the member's address, if the sender has a direct link to it and can relay.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Located(pub Option<std::net::SocketAddr>);
 
 /// Asks the issuing node of a token to admit a new node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -443,7 +443,7 @@ async fn a_node_that_does_not_finish_its_join_is_withdrawn() {
         brings: Vec::new(),
     };
     let welcome = wharfie_cluster::join::request_join(&transport, &token, &request).await;
-    assert_eq!(welcome.unwrap().1.len(), 2, "both are members");
+    assert_eq!(welcome.unwrap().records.len(), 2, "both are members");
     eventually("b is no member", || a.sees("b").is_none()).await;
     // The name and the token are free again.
     let b = Node::new("b").await;

@@ -424,6 +424,7 @@ async fn greet(link: &dyn Link) {
         time: now_millis(),
         stale: false,
         reads_patches: false,
+        seen_at: None,
         known: Vec::new(),
     };
     wire::send(&mut stream, &hello).await.unwrap();

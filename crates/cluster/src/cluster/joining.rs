@@ -10,7 +10,7 @@ use tracing::warn;
 
 use super::{CLUSTER_KEY, Cluster, ClusterError, SavedCluster};
 use crate::identity::Identity;
-use crate::join::{self, JoinError};
+use crate::join::{self, JoinError, Welcome};
 use crate::mesh::{Event, Mesh, now_millis};
 use crate::replica::{Key, Record};
 use crate::roster::{MEMBER, Member, Membership, REMOVED};
@@ -33,9 +33,14 @@ impl Cluster {
             Some(mesh) => mesh,
             None => self.create_cluster().await?,
         };
+        let mut addresses = self.addresses(mesh.addresses());
+        // A host behind 1:1 NAT learns its public address from its peers.
+        let outer = mesh.paths().into_values().find_map(|path| path.outer);
+        let outer = outer.map(|ip| std::net::SocketAddr::new(ip, self.config.listen.port()));
+        addresses.extend(outer.filter(|_| self.config.advertise.is_empty()));
         let token = Token {
             issuer: self.me(),
-            addresses: self.addresses(mesh.addresses()),
+            addresses,
             secret: rand::rng().random(),
             expires: now_millis() / 1000 + ttl.as_secs(),
         };
@@ -193,7 +198,11 @@ impl Cluster {
             // A busy machine may have been silent for too long. The token still admits this node.
             asked = join::request_join(&*transport, token, &request).await;
         }
-        let (id, records) = match asked {
+        let Welcome {
+            cluster: id,
+            records,
+            address,
+        } = match asked {
             Ok(welcome) => welcome,
             Err(e) => {
                 transport.close().await;
@@ -235,6 +244,9 @@ impl Cluster {
         })?;
         self.expelled.store(false, Ordering::SeqCst);
         let mesh = self.start_mesh(id, transport, membership)?;
+        if let Some(address) = address {
+            mesh.note_outer_address(token.issuer, address);
+        }
         // Write the node's own objects again, so that they win over old deletions of the same
         // names.
         for record in brings {

@@ -36,6 +36,8 @@ pub(super) enum Input {
     ReadDigest(oneshot::Sender<u64>),
     /// A peer sent the members it knows.
     MemberUpdates(Vec<Member<Life>>),
+    /// The extra time that distant peers get.
+    Allowances(BTreeMap<NodeId, Duration>),
     /// This node leaves the cluster.
     Leave(oneshot::Sender<()>),
 }
@@ -161,6 +163,10 @@ fn handle_input(swim: &mut Swim, observed: &mut Observed, input: Input) -> Vec<O
             Vec::new()
         }
         Input::MemberUpdates(known) => swim.told(known, now),
+        Input::Allowances(allowances) => {
+            swim.set_allowances(allowances);
+            Vec::new()
+        }
         Input::Leave(done) => {
             let outgoing = swim.leave(now);
             let _ = done.send(());

@@ -11,14 +11,14 @@ use tracing::{debug, info, warn};
 use super::detect::Input;
 use super::silence::Silence;
 use super::tracked::TrackedStream;
-use super::{Event, Mesh, PeerLink, admission, now_millis, skew, sync};
+use super::{Event, Mesh, PeerLink, admission, now_millis, paths, skew, sync};
 use crate::id::NodeId;
 use crate::replica::Replica;
 use crate::roster::{MEMBER, REMOVED};
 use crate::swim::Liveness;
 use crate::transport::{CloseReason, Ended, Link, Purpose, Stream, Unreachable};
 use crate::wire::{
-    self, Durable, Hello, MemberUpdates, Opened, Opening, Records, Report, WireError,
+    self, Durable, Hello, MemberUpdates, Opened, Opening, Records, Report, SeenAt, WireError,
 };
 
 /// Service on which peers greet each other and send changes.
@@ -95,7 +95,12 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
             // newer one does: its node has restarted, or has given up on the older link.
             let at_once = other.opened.elapsed() < SIMULTANEOUS_WINDOW && mesh.is_usable(other);
             let (old, new) = (dialler(&*other.link), dialler(&*link));
-            if at_once && old != new && old == mesh.me.min(peer) {
+            let stays = match (other.link.is_relayed(), link.is_relayed()) {
+                // A direct link wins over a relayed one.
+                (old, new) if old != new => new,
+                _ => old != new && old == mesh.me.min(peer),
+            };
+            if at_once && stays {
                 link.close(CloseReason::Redundant);
                 return;
             }
@@ -112,6 +117,9 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
             greeted: greeted.subscribe(),
             reads_patches: Arc::clone(&reads_patches),
             reported: None,
+            ends: None,
+            seen_at: link.address().map(|address| address.ip()),
+            first_relay: mesh.relay_of(&*link),
         };
         links.insert(peer, peer_link);
         // The peer may have been removed since it was accepted. `update_members` checks only links
@@ -125,7 +133,12 @@ pub(super) fn register_link(mesh: &Arc<Mesh>, link: Arc<dyn Link>) {
             link.send(datagram);
         }
     }
-    debug!(peer = peer.short(), "linked");
+    debug!(
+        peer = peer.short(),
+        is_relayed = link.is_relayed(),
+        "linked"
+    );
+    mesh.update_neighbours();
     mesh.notify_detector(Input::LinkChanged(peer));
     let context = LinkContext {
         mesh: Arc::clone(mesh),
@@ -273,6 +286,7 @@ async fn serve_stream(context: LinkContext, mut stream: Stream) {
         PUSH => receive_changes(&context, stream).await,
         SYNC => sync::respond(mesh, peer, stream).await,
         skew::CLOCK => skew::respond(stream).await,
+        paths::LOCATE => paths::respond(mesh, stream).await,
         _ => {
             mesh.services.serve(peer, service, stream).await;
             Ok(())
@@ -308,6 +322,7 @@ async fn send_changes(
         stale: mesh.replica.is_stale(now_millis()) || mesh.replica.is_incomplete(),
         known,
         reads_patches: true,
+        seen_at: link.address(),
     };
     wire::send(&mut stream, &hello).await?;
     for record in mesh.own_lost_edits().await {
@@ -362,6 +377,7 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
     context.epoch.store(hello.life.epoch, Ordering::SeqCst);
     let reads_patches = &context.reads_patches;
     reads_patches.store(hello.reads_patches, Ordering::SeqCst);
+    mesh.note_seen_at(link, hello.seen_at);
     mesh.note_greeting_time(peer, hello.time);
     info!(peer = peer.short(), version = hello.software, "connected");
     let known_up = mesh.presence().get(&peer).is_some_and(|known| {
@@ -404,6 +420,8 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
             mesh.patch_report(peer, &patch);
         } else if let Some(MemberUpdates(lives)) = frame.read()? {
             mesh.notify_detector(Input::MemberUpdates(lives));
+        } else if let Some(SeenAt(address)) = frame.read()? {
+            mesh.note_seen_at(link, Some(address));
         }
     }
 }
@@ -436,7 +454,7 @@ impl Mesh {
     }
 
     /// The usable link to a node, if there is one.
-    fn open_link(&self, node: NodeId) -> Option<Arc<dyn Link>> {
+    pub(super) fn open_link(&self, node: NodeId) -> Option<Arc<dyn Link>> {
         let links = self.links();
         let usable = links.get(&node).filter(|p| self.is_usable(p));
         usable.map(|p| Arc::clone(&p.link))
@@ -454,14 +472,12 @@ impl Mesh {
         if let Some(link) = self.open_link(node) {
             return Ok(link);
         }
-        let Some(member) = self.membership.roster().members.get(&node).cloned() else {
+        let Some(addresses) = self.addresses_of(node) else {
             return Err(OpenError::Refused(
                 "it is not a member of the cluster".to_owned(),
             ));
         };
-        let call = self
-            .transport
-            .connect(node, member.addresses, Purpose::Member);
+        let call = self.transport.connect(node, addresses, Purpose::Member);
         match tokio::time::timeout(REACH_TIMEOUT, call).await {
             Ok(Ok(link)) => {
                 // The peer has connected meanwhile, or its pause is over. It never registers a link

@@ -5,6 +5,7 @@ mod admission;
 mod detect;
 mod dial;
 mod links;
+mod paths;
 mod push;
 mod reports;
 mod ring;
@@ -35,6 +36,7 @@ use crate::transport::{BoxFuture, CloseReason, Link, Stream, Transport};
 use crate::wire::{self, ClusterId, Records};
 
 pub use links::OpenError;
+pub use paths::PeerPath;
 
 /// Up to this many members, each node keeps a link to every other one. In a larger cluster a node
 /// keeps a few links and opens others when it needs them, and nodes forward the changes they
@@ -44,6 +46,8 @@ pub const FULL_MESH: usize = 200;
 const FANOUT: usize = 6;
 /// Largest number of datagrams queued for a node without a link.
 const MAX_PENDING_DATAGRAMS: usize = 8;
+/// Pause before a datagram is repeated on a lossy link. Without it, both would travel in one packet.
+const REPEAT_DELAY: Duration = Duration::from_millis(20);
 
 /// Store key of the epoch of the agent's last run. It is local to this node.
 const EPOCH_KEY: &str = "cluster/epoch";
@@ -170,6 +174,12 @@ struct PeerLink {
     reads_patches: Arc<AtomicBool>,
     /// The version of this node's report that was last queued on the link.
     reported: Option<(u64, u64)>,
+    /// Set once the peer's greeting has arrived.
+    ends: Option<paths::Ends>,
+    /// The address of the peer that it was last told.
+    seen_at: Option<std::net::IpAddr>,
+    /// The relay through which the link was opened, and whose path its MTU is for.
+    first_relay: Option<NodeId>,
 }
 
 /// The node's connections to all others.
@@ -181,6 +191,8 @@ pub struct Mesh {
     services: Arc<dyn Services>,
     membership: Arc<Membership>,
     links: Mutex<BTreeMap<NodeId, PeerLink>>,
+    /// Where members behind NAT were last seen.
+    outer_addresses: Mutex<BTreeMap<NodeId, std::net::SocketAddr>>,
     /// The clocks of peers, including those that are disconnected by now.
     skews: Mutex<BTreeMap<NodeId, skew::Skew>>,
     reports: Mutex<BTreeMap<NodeId, wire::Report>>,
@@ -235,6 +247,7 @@ impl Mesh {
             epoch: next_epoch(&replica, now_millis())?,
         };
         let mesh = Arc::new(Self {
+            outer_addresses: Mutex::new(paths::stored_outer_addresses(&replica)?),
             me,
             setup,
             replica,
@@ -268,6 +281,9 @@ impl Mesh {
         mesh.spawn_loop("dialler", dial::run(shared()));
         mesh.spawn_loop("link monitor", silence::run(shared()));
         mesh.spawn_loop("comparison", sync::run(shared()));
+        if let Some(socket) = mesh.transport.relay_socket() {
+            mesh.spawn_loop("path finder", paths::run(shared(), socket));
+        }
         Ok(mesh)
     }
 
@@ -591,6 +607,13 @@ impl Mesh {
         if let Some(peer_link) = links.get(&to) {
             let bytes = datagram.len() as u64;
             self.traffic.sent.fetch_add(bytes, Ordering::Relaxed);
+            for repeat in 1..=peer_link.link.stats().map_or(0, |stats| stats.repeats()) {
+                let (link, datagram) = (Arc::clone(&peer_link.link), datagram.clone());
+                self.runtime.spawn(async move {
+                    tokio::time::sleep(REPEAT_DELAY * repeat).await;
+                    link.send(datagram);
+                });
+            }
             peer_link.link.send(datagram);
         } else {
             // Queue it, so that the node does not seem dead only because no link to it exists yet.

@@ -18,6 +18,8 @@ pub(super) struct Silence {
     /// [`crate::transport::Link::received`] at the last check.
     received: Option<u64>,
     duration: Duration,
+    /// Extra time for a distant peer.
+    allowance: Duration,
 }
 
 impl Silence {
@@ -28,14 +30,19 @@ impl Silence {
             true => self.duration + elapsed.min(2 * CHECK_INTERVAL),
             false => Duration::ZERO,
         };
-        Self { received, duration }
+        Self {
+            received,
+            duration,
+            ..self
+        }
     }
 }
 
 impl PeerLink {
     /// Whether nothing has arrived for this long, not even since the last check.
     pub(super) fn is_silent_for(&self, duration: Duration) -> bool {
-        self.silence.duration >= duration && self.link.received() == self.silence.received
+        self.silence.duration >= duration + self.silence.allowance
+            && self.link.received() == self.silence.received
     }
 }
 
@@ -63,13 +70,24 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
         mesh.setup.timing.failure_timeout,
     );
     let mut checked = Instant::now();
+    let mut has_allowances = false;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let elapsed = std::mem::replace(&mut checked, Instant::now()).elapsed();
+        let mut allowances = BTreeMap::new();
         for (peer, peer_link) in mesh.links().iter_mut() {
             let before = peer_link.silence.duration;
             peer_link.silence = peer_link.silence.after(elapsed, peer_link.link.received());
             let after = peer_link.silence.duration;
+            // It stays during a silence, so that each limit is crossed once.
+            if before.is_zero()
+                && let Some(stats) = peer_link.link.stats()
+            {
+                peer_link.silence.allowance = stats.allowance(suspect);
+            }
+            let allowance = peer_link.silence.allowance;
+            allowances.extend((!allowance.is_zero()).then_some((*peer, allowance)));
+            let (suspect, down) = (suspect + allowance, down + allowance);
             if before < suspect && after >= suspect {
                 mesh.notify_detector(Input::Lost(*peer));
             } else if before < down && after >= down {
@@ -77,6 +95,9 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
             } else if before >= suspect && after < before {
                 mesh.notify_detector(Input::Resumed(*peer));
             }
+        }
+        if std::mem::replace(&mut has_allowances, !allowances.is_empty()) || has_allowances {
+            mesh.notify_detector(Input::Allowances(allowances));
         }
     }
 }

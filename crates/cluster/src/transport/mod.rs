@@ -3,23 +3,30 @@
 //! [`QuicTransport`] connects real nodes. [`memory::Network`] connects nodes of one process, for
 //! tests.
 
+mod carrier;
+mod frame;
 mod keys;
 pub mod memory;
 mod nearby;
 mod quic;
+mod relay;
 mod runtime;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::id::NodeId;
+pub use carrier::Carrier;
+pub use frame::FRAME_HEADER_BYTES;
 pub use quic::{BindError, Listen, QuicTransport, own_addresses};
+pub use relay::{Neighbour, RelaySocket};
 
 /// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -122,6 +129,47 @@ pub enum Unreachable {
     Silent(String),
 }
 
+/// A link whose shortest round trip takes this long leads to another site. Within one, it takes a millisecond or two.
+const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(10);
+
+/// Measurements of a link.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct LinkStats {
+    /// Average of the recent round trips.
+    pub round_trip: Duration,
+    /// The shortest round trip. It does not grow with the load of either host.
+    pub min_round_trip: Duration,
+    /// Lost packets per thousand.
+    pub loss_permille: u64,
+    /// The largest UDP payload that is known to arrive, in bytes (RFC 8899).
+    pub mtu: u16,
+}
+
+impl LinkStats {
+    /// Whether the peer is too far away to be on the same LAN.
+    #[must_use]
+    pub fn is_distant(&self) -> bool {
+        self.min_round_trip >= DISTANT_ROUND_TRIP
+    }
+
+    /// The time by which the failure detector extends its timeouts for this peer, at most `limit`.
+    #[must_use]
+    pub fn allowance(&self, limit: Duration) -> Duration {
+        (2 * self.round_trip * u32::from(self.is_distant())).min(limit)
+    }
+
+    /// How often a datagram of the failure detector is repeated, so that fewer than one in a thousand is lost.
+    #[must_use]
+    pub fn repeats(&self) -> u32 {
+        match self.loss_permille {
+            _ if !self.is_distant() => 0,
+            0..=1 => 0,
+            2..=30 => 1,
+            _ => 2,
+        }
+    }
+}
+
 /// Decides whether a peer may connect. Asked for every link, no matter which side opened it.
 pub type PeerPolicy = Arc<dyn Fn(NodeId, Purpose) -> Result<(), CloseReason> + Send + Sync>;
 
@@ -148,6 +196,11 @@ pub trait Transport: Send + Sync + 'static {
     /// Announces this node's addresses on the LAN, if the transport supports that.
     fn announce(&self, _: &[SocketAddr]) {}
 
+    /// The socket that sends through relays, if the transport has one.
+    fn relay_socket(&self) -> Option<Arc<RelaySocket>> {
+        None
+    }
+
     /// Closes all links and tells the peers that this node leaves.
     fn close(&self) -> BoxFuture<'_, ()>;
 }
@@ -163,11 +216,31 @@ pub trait Link: Send + Sync + 'static {
     /// Whether this side opened the link.
     fn outgoing(&self) -> bool;
 
-    /// Address of the peer, for messages to people.
+    /// Address of the peer. `None` if the link is relayed.
     fn address(&self) -> Option<SocketAddr>;
 
     /// The local address of the link, if known.
     fn local(&self) -> Option<IpAddr> {
+        None
+    }
+
+    /// Whether the link was opened through a relay.
+    fn is_relayed(&self) -> bool {
+        false
+    }
+
+    /// The addresses of a direct link.
+    fn neighbour(&self) -> Option<Neighbour> {
+        None
+    }
+
+    /// A number that only the two ends of the link know.
+    fn secret(&self) -> u64 {
+        0
+    }
+
+    /// Measurements, if the transport takes any.
+    fn stats(&self) -> Option<LinkStats> {
         None
     }
 

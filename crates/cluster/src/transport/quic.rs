@@ -12,18 +12,21 @@ use futures_util::stream::FuturesUnordered;
 use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming,
-    RecvStream, SendStream, ServerConfig, Side, TransportConfig, VarInt,
+    MtuDiscoveryConfig, RecvStream, Runtime, SendStream, ServerConfig, Side, TransportConfig,
+    VarInt,
 };
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
 
+use super::frame::Tag;
 use super::keys::{Keys, node_of};
 use super::nearby::Nearby;
+use super::relay::{Neighbour, RelaySocket, canonical};
 use super::runtime::FixedRuntime;
 use super::{
-    BoxFuture, CloseReason, Ended, Link, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose, Stream,
-    Transport, Unreachable,
+    BoxFuture, CloseReason, Ended, Link, LinkStats, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose,
+    Stream, Transport, Unreachable,
 };
 use crate::bridges::is_bridge;
 use crate::id::NodeId;
@@ -66,6 +69,8 @@ const MAX_UNVALIDATED_HANDSHAKES: usize = 64;
 const JOIN_WINDOW_BYTES: u32 = 1 << 20;
 /// Largest number of streams that a peer may have open at a time.
 const MAX_STREAMS: u32 = 4_096;
+/// Precision of the search for the MTU of a path, in bytes.
+const MTU_PRECISION_BYTES: u16 = 8;
 
 /// The transport could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -99,6 +104,8 @@ pub struct Listen {
 pub struct QuicTransport {
     endpoint: Endpoint,
     at: SocketAddr,
+    /// Weak, so that [`Transport::close`] frees the address.
+    socket: Weak<RelaySocket>,
     keys: Keys,
     config: Arc<TransportConfig>,
     policy: PeerPolicy,
@@ -110,8 +117,11 @@ pub struct QuicTransport {
 
 /// QUIC parameters of all connections.
 fn transport_config(timing: Timing) -> Result<TransportConfig, quinn::VarIntBoundsExceeded> {
+    let mut mtu_discovery = MtuDiscoveryConfig::default();
+    mtu_discovery.minimum_change(MTU_PRECISION_BYTES);
     let mut config = TransportConfig::default();
     config
+        .mtu_discovery_config(Some(mtu_discovery))
         // The shorter timeout of the two peers applies (RFC 9000, 10.1). Released nodes ask for
         // `timing.silence()`.
         .max_idle_timeout(Some(IdleTimeout::try_from(timing.link_timeout())?))
@@ -168,9 +178,20 @@ impl QuicTransport {
             _ => bad(&e),
         })?;
         let at = socket.local_addr().map_err(|e| bad(&e))?;
-        let of = EndpointConfig::default();
+        let mut endpoint_config = EndpointConfig::default();
+        // Frames of relays are told from QUIC by that bit.
+        endpoint_config.grease_quic_bit(false);
         let runtime = Arc::new(FixedRuntime(Handle::current()));
-        let endpoint = Endpoint::new(of, Some(server), socket, runtime);
+        let socket = runtime
+            .wrap_udp_socket(socket)
+            .and_then(|socket| RelaySocket::new(socket, keys.node));
+        let socket = socket.map_err(|e| bad(&e))?;
+        let endpoint = Endpoint::new_with_abstract_socket(
+            endpoint_config,
+            Some(server),
+            socket.clone(),
+            runtime,
+        );
         let endpoint = endpoint.map_err(|e| bad(&e))?;
         let nearby = listen.discover.then(|| Nearby::start(keys.node));
         let nearby = nearby.and_then(|begun| match begun {
@@ -198,6 +219,7 @@ impl QuicTransport {
         ));
         Ok(Self {
             endpoint,
+            socket: Arc::downgrade(&socket),
             at,
             keys,
             config,
@@ -514,6 +536,10 @@ impl Transport for QuicTransport {
         }
     }
 
+    fn relay_socket(&self) -> Option<Arc<RelaySocket>> {
+        self.socket.upgrade()
+    }
+
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             let why = CloseReason::Leaving;
@@ -587,8 +613,37 @@ impl Link for QuicLink {
     }
 
     fn address(&self) -> Option<SocketAddr> {
-        let at = self.connection.remote_address();
-        Some(SocketAddr::new(at.ip().to_canonical(), at.port()))
+        Some(canonical(self.connection.remote_address())).filter(|_| !self.is_relayed())
+    }
+
+    fn is_relayed(&self) -> bool {
+        Tag::of_address(self.connection.remote_address()).is_some()
+    }
+
+    fn neighbour(&self) -> Option<Neighbour> {
+        Some(Neighbour {
+            address: self.address()?,
+            local: self.connection.local_ip(),
+        })
+    }
+
+    fn secret(&self) -> u64 {
+        let mut bytes = [0; 8];
+        // This fails only for a length that TLS cannot export (RFC 5705).
+        let _ = self
+            .connection
+            .export_keying_material(&mut bytes, b"EXPORTER-wharfie-probes", &[]);
+        u64::from_be_bytes(bytes)
+    }
+
+    fn stats(&self) -> Option<LinkStats> {
+        let path = self.connection.stats().path;
+        Some(LinkStats {
+            round_trip: path.rtt,
+            min_round_trip: path.min_rtt,
+            loss_permille: path.lost_packets * 1_000 / path.sent_packets.max(1),
+            mtu: path.current_mtu,
+        })
     }
 
     fn local(&self) -> Option<IpAddr> {

@@ -141,7 +141,9 @@ async fn stop(State(agent): State<Arc<Agent>>) -> StatusCode {
 
 async fn all_nodes(State(agent): State<Arc<Agent>>) -> Json<Vec<Node>> {
     let mut nodes = agent.context.nodes.with_reports();
+    let mut paths = agent.networks.node_paths();
     for node in &mut nodes {
+        node.path = paths.remove(&node.id);
         node.drained = agent.context.cache.is_drained(&node.id);
     }
     Json(nodes)

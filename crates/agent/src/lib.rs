@@ -203,6 +203,7 @@ impl Agent {
             "the underlay",
             network::track_underlay(Arc::clone(&networks)),
         );
+        loops.spawn("sites", network::track_sites(Arc::clone(&networks)));
         loops.spawn("the DNS zone", zone::reconcile(Arc::clone(&zone)));
         loops.spawn("LAN addresses", lan::reconcile(Arc::clone(&lan)));
         loops.spawn("the proxy", ingress::reconcile(ingress));

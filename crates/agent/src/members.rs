@@ -78,6 +78,8 @@ async fn token(State(agent): State<Arc<Agent>>, Json(request): Json<TokenRequest
             Ok(token) => token,
             Err(e) => return Err(conflict(e).await),
         };
+        // The first `up` may follow at once, and needs the MTU of every link.
+        agent.networks.update_underlay().await;
         let reply = TokenReply {
             token: token.to_string(),
             expires: token.expires,
@@ -103,6 +105,7 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
         if let Err(e) = cluster.join(&token, request.name, request.new_key).await {
             return Err(conflict(e).await);
         }
+        agent.networks.update_underlay().await;
         let stacks = &agent.stacks;
         stacks.change_node_id(&former_id).await;
         let failed = |f| (StatusCode::INTERNAL_SERVER_ERROR, f);

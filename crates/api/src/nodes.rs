@@ -52,6 +52,82 @@ pub struct Node {
     #[serde(default)]
     #[schemars(with = "Option<schema::Object>")]
     pub report: Option<Report>,
+    /// The path from the answering node to this one, while they have a connection.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub path: Option<NodePath>,
+}
+
+/// How packets travel between two nodes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PathKind {
+    /// Within one site.
+    #[default]
+    Lan,
+    /// Directly between two sites.
+    Direct,
+    /// Through a third node.
+    Relayed,
+}
+
+/// The path to a node.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct NodePath {
+    /// Its kind.
+    pub kind: PathKind,
+    /// Name of the node that relays.
+    pub relay: Option<String>,
+    /// The node's address as the answering node sees it, or else as the relay does.
+    pub address: Option<String>,
+    /// Average of the recent round trips, in microseconds.
+    pub round_trip_us: u64,
+    /// Lost packets per thousand.
+    pub loss_permille: u64,
+    /// Whether the agents also carry the encrypted packets of containers, which have no direct path.
+    pub carries_containers: bool,
+}
+
+impl NodePath {
+    /// Its kind in words, such as `relayed by h1`.
+    pub fn describe(&self) -> String {
+        match self.kind {
+            PathKind::Lan => "LAN".to_owned(),
+            PathKind::Direct => "direct".to_owned(),
+            PathKind::Relayed => format!(
+                "relayed by {}",
+                self.relay.as_deref().unwrap_or("a removed node")
+            ),
+        }
+    }
+
+    /// Its kind and round trip, such as `direct, 81.3 ms`.
+    pub fn summary(&self) -> String {
+        format!("{}, {}", self.describe(), milliseconds(self.round_trip_us))
+    }
+}
+
+/// Formats microseconds, such as `81.3 ms`.
+pub fn milliseconds(microseconds: u64) -> String {
+    format!("{}.{} ms", microseconds / 1_000, microseconds % 1_000 / 100)
+}
+
+/// The answer to `GET /v1/nodes/{node}/ping`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+pub struct Ping {
+    /// Name of the node.
+    pub node: String,
+    /// The measured round trips to its agent, in microseconds.
+    pub round_trips_us: Vec<u64>,
+    /// Their path.
+    pub path: NodePath,
+    /// Whether a probe on the path of containers was answered. Unset if the two nodes share no network.
+    pub containers_answer: Option<bool>,
+    /// The largest packet that fits into the tunnel to another site, in bytes.
+    pub mtu: Option<u32>,
+    /// The ports that would give a better path.
+    pub advice: Option<String>,
 }
 
 /// `POST /v1/cluster/token`.
@@ -121,6 +197,14 @@ pub fn host_of(address: &str) -> Option<IpAddr> {
 }
 
 impl Node {
+    /// Its site: the label `wharfie.site`, or else its guess. Empty in a cluster on one LAN.
+    pub fn site(&self) -> &str {
+        wharfie_core::site::name(
+            &self.labels,
+            self.report.as_ref().map(|report| &report.site),
+        )
+    }
+
     /// An entry for this node after it was removed from the cluster.
     pub fn removed() -> Self {
         Self {
@@ -135,6 +219,7 @@ impl Node {
             skew: None,
             drained: false,
             report: None,
+            path: None,
         }
     }
 

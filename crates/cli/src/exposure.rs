@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use wharfie_api::director::DirectorSettings;
+use wharfie_api::nodes::PathKind;
 use wharfie_api::routes;
 use wharfie_api::{Node, host_of};
 use wharfie_client::Client;
@@ -92,8 +93,16 @@ fn decide(
         .flat_map(|c| &c.nodes)
         .filter(|node| !node.me);
     let address_of = |node: &Node| {
+        // The packets of a node behind NAT come from its router.
+        let outer = node
+            .path
+            .as_ref()
+            .filter(|path| path.kind != PathKind::Lan)
+            .and_then(|path| host_of(path.address.as_ref()?));
         let underlay = node.report.as_ref().and_then(|report| report.underlay);
-        underlay.or_else(|| node.addresses.iter().find_map(|address| host_of(address)))
+        outer
+            .or(underlay)
+            .or_else(|| node.addresses.iter().find_map(|address| host_of(address)))
     };
     Exposure {
         for_nodes: for_nodes.into_iter().flatten().map(Port::udp).collect(),

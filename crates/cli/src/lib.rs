@@ -25,6 +25,7 @@ mod refused;
 mod session;
 mod signals;
 mod terminal;
+mod token_address;
 
 use std::process::ExitCode;
 

@@ -39,6 +39,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         taken,
         vacant,
         devices,
+        site,
         // Images only influence the choice of a node for a new task.
         images: _,
         time: _,
@@ -70,7 +71,8 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         )
         && (engine_labels, generic) == (&old.engine_labels, &old.generic)
         && (leaving, going, unwritable) == (&old.leaving, &old.going, &old.unwritable)
-        && *engine_away == old.engine_away;
+        && *engine_away == old.engine_away
+        && site.name == old.site.name;
     let is_same_lan =
         (routes, taken, vacant, devices) == (&old.routes, &old.taken, &old.vacant, &old.devices);
     // A task waits while two nodes have its volume.

@@ -75,11 +75,14 @@ pub enum Reason {
     OtherCannot,
     /// The other node requires encryption, but this one has no key or refuses.
     OwnCannot,
+    /// They would leave the site through NAT, and one of the nodes cannot encrypt.
+    LeavesSite,
 }
 
 impl fmt::Display for Reason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
+Self::LeavesSite => "traffic through NAT must be encrypted, so both nodes need this version of Wharfie, and `network-encrypt` must not be `never`",
             Self::OtherCannot => {
                 "this node requires encryption (`network-encrypt`), and the other node has no encryption key"
             }

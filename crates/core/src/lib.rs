@@ -65,6 +65,7 @@ mod service_address;
 pub mod share;
 pub mod shared;
 pub mod shared_list;
+pub mod site;
 pub mod snapshot;
 pub mod unused_resources;
 mod up_options;

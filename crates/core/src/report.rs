@@ -20,6 +20,7 @@ use crate::observed::{Container, Health, PortBinding, State};
 use crate::repair::Trouble;
 use crate::scrape::Scrape;
 use crate::shared_list::SharedList;
+use crate::site::SiteReport;
 
 /// Observed state of one node. Only the node itself reports it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -91,6 +92,9 @@ pub struct Report {
     /// How the node encrypts packets between nodes. `None` from older versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption: Option<Encryption>,
+    /// The node's place among the sites of the cluster.
+    #[serde(skip_serializing_if = "SiteReport::is_empty")]
+    pub site: SiteReport,
     /// Ends of runs that the ledgers do not have yet, by job.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub runs: BTreeMap<String, Vec<crate::job_task::Reported>>,

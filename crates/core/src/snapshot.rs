@@ -393,6 +393,10 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
     let ports = others.filter(|c| c.is_running()).flat_map(|c| &c.ports);
     let ports = ports.filter_map(|p| Some(Port::new(&p.ip, p.public?, &p.protocol)));
     place.ports = ports.collect();
+    if !report.site.name.is_empty() {
+        let site = place.labels.entry(crate::site::SITE_LABEL.to_owned());
+        site.or_insert_with(|| report.site.name.clone());
+    }
     place.engine_labels.clone_from(&report.engine_labels);
     place.os.clone_from(&report.os);
     place.arch.clone_from(&report.arch);

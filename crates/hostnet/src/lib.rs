@@ -41,7 +41,9 @@ pub use conntrack::{forget, forget_port, forget_stranded};
 pub use default_route::replace_default_gateway;
 pub use dns_redirect::{DnsRedirect, DnsSockets};
 pub use docker_user::DockerUserRule;
-pub use encryption::{ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption};
+pub use encryption::{
+    ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, SharedPort,
+};
 pub use error::Error;
 pub use firewall::{Action, ContainerFirewall, Direction, Firewall, FirewallRule, Hits};
 pub use hold::{Hold, hold_connections};

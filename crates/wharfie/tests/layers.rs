@@ -19,16 +19,16 @@ const CORE: &str = "
     drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape
     published_port labels needs outcome rollout_state versions desired up_options origin adoption pre_start shared
     protection firewall identity pod repair share unused_resources crashes extension job_task observed plan select
-    attachment boot_report encrypt cidr exit_code hash image_identity listing names reason refusal
+    attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal
     service_address shared_list";
 
 /// The modules of the agent's `network`, from the top to the bottom.
 const NETWORK: &str = "
-    reconciler usage holds routes
-    container_netns firewall_log ipam probes trace underlay
+    reconciler usage holds routes ping
+    container_netns firewall_log ipam probes trace underlay sites
     allocate bridge_bypass bridges container_dns encryption faults firewalled_start overlays published_ports repair
     resolvers user_networks inspect state
-    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached timings";
+    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached site_state timings";
 
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];

@@ -5,6 +5,7 @@ mod keep;
 mod own;
 mod provide;
 mod spare;
+mod supply;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -132,8 +133,8 @@ impl Source for NodeSource {
     }
 }
 
-/// The nodes to fetch an image from: the requested ones, or those that report it. Reports may be slightly out
-/// of date. If no node reports the image, all nodes are asked.
+/// The nodes to fetch an image from: the requested ones, or those that report it, at this site if possible. Reports
+/// may be slightly out of date. If no node reports the image, all nodes are asked.
 fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Source>>, AgentError> {
     let chosen = if request.from.is_empty() {
         let others = nodes.members().into_iter();
@@ -142,7 +143,11 @@ fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Sourc
             let report = nodes.report_of(node);
             report.is_some_and(|r| r.image(&request.image).is_some())
         };
-        let (having, not): (Vec<Node>, Vec<Node>) = others.partition(has);
+        let (mut having, not): (Vec<Node>, Vec<Node>) = others.partition(has);
+        let site = nodes.site_of(&nodes.me());
+        if having.iter().any(|node| nodes.site_of(node) == site) {
+            having.retain(|node| site.is_empty() || nodes.site_of(node) == site);
+        }
         if having.is_empty() { not } else { having }
     } else {
         let named = request.from.iter().map(|name| nodes.find(name));
@@ -162,6 +167,7 @@ pub(crate) fn routes(manager: &Arc<ImageManager>) -> Router {
         .serve(routes::IMAGE_FETCH, fetch)
         .serve(routes::IMAGE_REFRESH, refresh)
         .serve(routes::IMAGE_CLAIM, claim)
+        .serve(routes::IMAGE_SUPPLY, supply::supply)
         .serve(routes::IMAGE_RM, remove)
         .serve(routes::IMAGE_PRUNE, prune)
         .with_state(Arc::clone(manager))

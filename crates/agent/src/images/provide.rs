@@ -101,19 +101,17 @@ impl ImageManager {
         &self,
         name: &str,
         build: &ImageBuild,
-        service: &Service,
-    ) -> Result<(), AgentError> {
+    ) -> Result<String, AgentError> {
         let (engine, mut reasons) = (self.context.engine()?, Vec::new());
-        let wanted = Wanted {
-            name,
-            build,
-            service,
-            is_current: false,
-        };
-        let image = self.fetch_build(&engine, wanted, &mut reasons).await?;
+        if let Some(image) = self.find_here(&engine, name, build).await? {
+            engine.keep_image(&image.id, &image.fingerprint).await?;
+            return Ok(image.id);
+        }
+        let image = self.fetch_build(&engine, name, build, &mut reasons).await?;
         let image = image.ok_or_else(|| unavailable(name, build, &reasons))?;
         self.claim(&image.id, name).await;
-        Ok(engine.keep_image(&image.id, &image.fingerprint).await?)
+        engine.keep_image(&image.id, &image.fingerprint).await?;
+        Ok(image.id)
     }
 
     async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), AgentError> {
@@ -130,7 +128,10 @@ impl ImageManager {
             return self.provide_by_name(&engine, wanted).await;
         }
         let mut reasons = Vec::new();
-        let mut image = self.fetch_build(&engine, wanted, &mut reasons).await?;
+        let mut image = self.fetch_from_supplier(&engine, name, build).await?;
+        if image.is_none() {
+            image = self.fetch_build(&engine, name, build, &mut reasons).await?;
+        }
         if image.is_none() && builds::may_pull(wanted.service) {
             image = pull_build(&engine, wanted, &mut reasons).await?;
         }
@@ -160,11 +161,36 @@ impl ImageManager {
         Ok(engine.image(&reported.unwrap_or_default()).await?)
     }
 
+    /// Copies a build through the supplier of this site, if it needs one.
+    async fn fetch_from_supplier(
+        &self,
+        engine: &Engine,
+        name: &str,
+        build: &ImageBuild,
+    ) -> Result<Option<Image>, AgentError> {
+        let Some((supplier, id)) = self.order_supply(name, build).await else {
+            return Ok(None);
+        };
+        // The caller then asks all other nodes, and reports their errors.
+        let _ = self
+            .fetch_from(
+                &builds::keep_name(&build.fingerprint),
+                &id,
+                vec![supplier.id],
+            )
+            .await;
+        Ok(engine
+            .find_build(name, build)
+            .await?
+            .map(|(_, image)| image))
+    }
+
     /// Copies a build from other nodes. Each of them may know it by another id. `reasons` gets the errors.
     async fn fetch_build(
         &self,
         engine: &Engine,
-        Wanted { name, build, .. }: Wanted<'_>,
+        name: &str,
+        build: &ImageBuild,
         reasons: &mut Vec<String>,
     ) -> Result<Option<Image>, AgentError> {
         let mut references = builds::references(build);
@@ -244,9 +270,40 @@ impl ImageManager {
 
     /// Copies the image with a name or id from other nodes, and gives it `name`. Returns false if no node has it.
     async fn fetch_as(&self, name: &str, reference: &str) -> Result<bool, AgentError> {
+        let fetched = self.fetch_from(name, reference, Vec::new()).await;
+        if matches!(fetched, Ok(true)) {
+            return fetched;
+        }
+        // The nodes of this site may have been the only ones that were asked.
+        let nodes = &self.context.nodes;
+        let site = nodes.site_of(&nodes.me());
+        let far = nodes
+            .remaining()
+            .into_iter()
+            .filter(|node| node.may_answer() && nodes.site_of(node) != site);
+        let has_image = |node: &wharfie_api::Node| {
+            nodes
+                .report_of(node)
+                .is_some_and(|report| report.image(reference).is_some())
+        };
+        let far: Vec<String> = far.filter(has_image).map(|node| node.id).collect();
+        if far.is_empty() {
+            fetched
+        } else {
+            self.fetch_from(name, reference, far).await
+        }
+    }
+
+    /// The same, from certain nodes.
+    async fn fetch_from(
+        &self,
+        name: &str,
+        reference: &str,
+        from: Vec<String>,
+    ) -> Result<bool, AgentError> {
         let request = FetchImage {
             image: reference.to_owned(),
-            from: Vec::new(),
+            from,
         };
         let sources = sources(&self.context.nodes, &request)?;
         if sources.is_empty() {

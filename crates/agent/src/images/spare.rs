@@ -46,8 +46,8 @@ impl ImageManager {
                     continue;
                 }
                 let image = names::image(project, service);
-                match self.provide_spare(&image, build, service).await {
-                    Ok(()) => info!(
+                match self.provide_spare(&image, build).await {
+                    Ok(_) => info!(
                         stack,
                         image, "keeping a spare copy, since no registry has it"
                     ),

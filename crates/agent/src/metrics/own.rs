@@ -239,6 +239,28 @@ impl MetricsManager {
         }
     }
 
+    fn write_paths(&self, text: &mut Text, nodes: &BTreeMap<&str, &NodeSnapshot>) {
+        let paths = self.stacks.networks.node_paths();
+        let paths = || {
+            nodes
+                .iter()
+                .filter_map(|(name, node)| Some((*name, paths.get(&node.id)?)))
+        };
+        let help = "Average of the recent round trips from this node to the peer.";
+        let mut family = text.gauge("wharfie_cluster_round_trip_seconds", help);
+        for (peer, path) in paths() {
+            family.add(
+                &[("peer", peer)],
+                Value::Nanoseconds(path.round_trip_us.saturating_mul(1_000)),
+            );
+        }
+        let help = "1 if a third node relays between this node and the peer.";
+        let mut family = text.gauge("wharfie_cluster_path_relayed", help);
+        for (peer, path) in paths() {
+            family.add(&[("peer", peer)], path.relay.is_some());
+        }
+    }
+
     fn write_cluster(&self, text: &mut Text, view: &View) {
         let snapshot = self.context.snapshot();
         let help = "1 if this node reaches more than half of the nodes.";
@@ -262,6 +284,7 @@ impl MetricsManager {
                 }
             }
         }
+        self.write_paths(text, &nodes);
         let tasks = tasks(&snapshot, view);
         let rows = tasks.iter();
         let rows =

@@ -2,6 +2,7 @@
 //! throughput.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
 
 use tracing::info;
 use wharfie_hostnet::{BypassRules, BypassedOverlay, Error, Namespace, Overlay, VethPair};
@@ -18,6 +19,8 @@ pub(super) struct BridgeBypass {
     kernel: Option<BypassRules>,
     /// The last desired overlays and veth pairs.
     last: (Vec<BypassedOverlay>, BTreeSet<VethPair>),
+    /// The local address of the overlays. Their devices are created again when it changes.
+    local: Option<IpAddr>,
     /// The last error.
     failed: Option<Error>,
 }
@@ -32,6 +35,8 @@ impl BridgeBypass {
         veth_pairs: BTreeSet<VethPair>,
         repair: bool,
     ) {
+        let local = overlays.first().map(|overlay| overlay.local);
+        let repair = std::mem::replace(&mut self.local, local) != local || repair;
         let overlays = overlays.iter().filter(|o| allows_icc(state, &o.network));
         let overlays = overlays.map(|overlay| BypassedOverlay {
             vni: overlay.vni,

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tracing::info;
@@ -12,6 +12,7 @@ use wharfie_core::network::encrypt::{
     self, Demand, Encryption, Plan, Postponement, Reason, RotationStep,
 };
 use wharfie_core::network::{self, Node};
+use wharfie_core::site;
 use wharfie_hostnet::{
     self as net, ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Namespace,
     VXLAN_PORT,
@@ -19,12 +20,15 @@ use wharfie_hostnet::{
 use wharfie_settings::Settings;
 use wharfie_tunnel::{PrivateKey, PublicKey};
 
+use super::site_state::SiteState;
 use super::state::NetworkState;
 use crate::context::now;
 use crate::detached;
 use crate::network::NetworkManager;
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The endpoint of a node at another site until a path to it is known: the discard port of this host.
+const NO_ENDPOINT: (Ipv4Addr, u16) = (Ipv4Addr::LOCALHOST, 9);
 
 /// This node's keys. They exist only in memory and in the encryption device. A new agent takes over the
 /// device's key.
@@ -51,11 +55,15 @@ pub(super) struct DeviceSettings {
     key: PrivateKey,
     /// MTU of this host's link.
     link_mtu: u32,
+    /// This node's underlay address, and its inner address if any node sends to that.
+    underlay: Option<IpAddr>,
+    inner: Option<Ipv4Addr>,
+    sites: Arc<SiteState>,
     socket: PathBuf,
     log: PathBuf,
 }
 
-/// Decides by underlay address how packets are sent to each other node.
+/// Decides by overlay address how packets are sent to each other node.
 pub(super) type PeerPlans = BTreeMap<IpAddr, PeerPlan>;
 
 /// How packets are sent to another node.
@@ -126,14 +134,15 @@ impl NetworkManager {
         };
         let announced = keys.next.as_ref().map(|(_, at)| *at);
         let lifetime = settings.network.key_lifetime;
-        let peers = state
-            .nodes()
-            .filter_map(|node| match &plans.get(&node.address?)?.plan {
-                Plan::Encrypted { next, .. } if node.id != state.me => {
-                    Some((node.id.as_str(), node.live && node.heard, next.is_some()))
-                }
-                _ => None,
-            });
+        let peers =
+            state
+                .nodes()
+                .filter_map(|node| match &plans.get(&node.overlay_address()?)?.plan {
+                    Plan::Encrypted { next, .. } if node.id != state.me => {
+                        Some((node.id.as_str(), node.live && node.heard, next.is_some()))
+                    }
+                    _ => None,
+                });
         keys.postponement.observe(&state.me, peers, now());
         let postponed = keys.postponement.left(keys.since, lifetime, now());
         let (step, left) = match encrypt::rotation_step(keys.since, lifetime, announced, now()) {
@@ -194,12 +203,15 @@ impl NetworkManager {
     }
 
     /// The settings of the encryption device.
-    pub(super) fn encryption_device(&self) -> Option<DeviceSettings> {
+    pub(super) fn encryption_device(&self, state: &NetworkState) -> Option<DeviceSettings> {
         let settings = self.context.settings.borrow().clone();
         let keys = self.keys.lock(&settings);
         Some(DeviceSettings {
             key: keys.as_ref()?.key.clone(),
             link_mtu: network::link_mtu(self.link_mtu()),
+            underlay: state.this_node().and_then(|node| node.address),
+            inner: state.inner_address(),
+            sites: Arc::clone(&state.sites),
             socket: tunnel_socket(&settings),
             log: settings.state_dir.join("tunnel.log"),
         })
@@ -217,7 +229,7 @@ fn plan_peers(state: &NetworkState) -> PeerPlans {
             plan: plan_between(state, this_node, node)?,
             node: node.id.clone(),
         };
-        Some((node.address?, plan))
+        Some((node.overlay_address()?, plan))
     });
     plans.collect()
 }
@@ -231,8 +243,19 @@ pub(super) fn plan_between(state: &NetworkState, from: &Node, to: &Node) -> Opti
     };
     let own = state.encryption.get(&from.id).unwrap_or(&none);
     let other = state.encryption.get(&to.id);
+    if let Some(inner) = from.inner.or(to.inner) {
+        // Inner addresses exist only inside the tunnel.
+        let own = Encryption {
+            demand: Demand::Always,
+            ..own.clone()
+        };
+        return Some(encrypt::plan((&own, inner), (other, inner)));
+    }
     let plan = encrypt::plan((own, from.address?), (other, to.address?));
     Some(match plan {
+        Plan::Clear if from.id == state.me && state.sites.reach(&to.id).leaves_site => {
+            Plan::Blocked(Reason::LeavesSite)
+        }
         // The other node has not reported yet, and may support encryption.
         Plan::Clear if !to.heard && own.demand != Demand::Never => {
             Plan::Blocked(Reason::OtherCannot)
@@ -348,7 +371,7 @@ impl OverlayEncryption {
 pub(super) fn blocked_peers(plans: &PeerPlans, state: &NetworkState) -> Vec<String> {
     let has_reported = |address: &IpAddr| {
         let mut nodes = state.nodes();
-        nodes.any(|n| n.heard && n.address == Some(*address))
+        nodes.any(|n| n.heard && n.overlay_address() == Some(*address))
     };
     let message = |(address, peer): (&IpAddr, &PeerPlan)| match &peer.plan {
         Plan::Blocked(reason) => Some(format!("packets to {address} are blocked: {reason}")),
@@ -371,11 +394,12 @@ fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encrypt
                     blocked.push(*address);
                     continue;
                 };
-                peers.push(EncryptedPeer {
-                    address: *address,
-                    endpoint: SocketAddr::new(*address, *port),
+                peers.push(encrypted_peer(
+                    &peer.node,
+                    SocketAddr::new(*address, *port),
                     key,
-                });
+                    device,
+                ));
             }
         }
     }
@@ -384,8 +408,36 @@ fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encrypt
         port: ENCRYPTION_PORT,
         overlay_port: VXLAN_PORT,
         link: device.link_mtu,
+        inner: device.inner,
         peers,
         blocked,
+    }
+}
+
+/// A node as a peer of the device. `at` is its overlay address, with its port.
+fn encrypted_peer(
+    node: &str,
+    at: SocketAddr,
+    key: PublicKey,
+    device: &DeviceSettings,
+) -> EncryptedPeer {
+    let tunnel = device.sites.tunnels.get(node).copied().unwrap_or_default();
+    let peer = EncryptedPeer {
+        mtu: tunnel.mtu.filter(|_| at.is_ipv4()),
+        ..EncryptedPeer::at(at, key)
+    };
+    match device.inner {
+        Some(inner) if at.ip() == site::inner_address(node) => EncryptedPeer {
+            endpoint: tunnel.endpoint.unwrap_or(NO_ENDPOINT.into()),
+            is_verified: tunnel.is_verified,
+            source: Some(inner.into()),
+            ..peer
+        },
+        Some(_) => EncryptedPeer {
+            source: device.underlay.filter(|_| at.is_ipv4()),
+            ..peer
+        },
+        None => peer,
     }
 }
 
@@ -452,6 +504,9 @@ mod tests {
         let device = DeviceSettings {
             key: PrivateKey::generate(),
             link_mtu: 1_500,
+            underlay: None,
+            inner: None,
+            sites: Arc::default(),
             socket: PathBuf::new(),
             log: PathBuf::new(),
         };

@@ -22,6 +22,7 @@ mod ipam;
 mod one_host;
 mod overlays;
 mod pid_lookup;
+mod ping;
 mod probes;
 mod published_ports;
 mod quarantine;
@@ -30,6 +31,8 @@ mod reconciler;
 mod repair;
 mod resolvers;
 mod routes;
+mod site_state;
+mod sites;
 mod state;
 mod timings;
 mod trace;
@@ -63,6 +66,8 @@ pub(crate) use reached::Reached;
 use reached::ReachedServices;
 pub(crate) use reconciler::reconcile;
 pub(crate) use routes::routes as api;
+use site_state::Sites;
+pub(crate) use sites::track_sites;
 pub(crate) use state::{ENGINE_STARTUP_TIMEOUT, STARTUP_POLL_INTERVAL};
 use underlay::UnderlayLink;
 pub(crate) use underlay::track_underlay;
@@ -79,6 +84,8 @@ pub(crate) struct NetworkManager {
     quarantine: Quarantine,
     /// This host's underlay address, and the MTU of its link.
     underlay: UnderlayLink,
+    /// Which nodes are at other sites, and the paths to them.
+    sites: Sites,
     /// This node's keys for packets between nodes.
     keys: Keys,
     /// Addresses that were recently assigned to containers.
@@ -100,6 +107,7 @@ impl NetworkManager {
     pub(crate) fn open(context: Arc<Context>) -> Result<Arc<Self>, AgentError> {
         Ok(Arc::new(Self {
             underlay: UnderlayLink::read(&context.replica)?,
+            sites: Sites::read(&context.replica)?,
             sleepers: Sleepers::new(Arc::clone(&context)),
             ambassadors: Ambassadors::new(Arc::clone(&context)),
             reached: ReachedServices::default(),

@@ -1,7 +1,7 @@
 //! The overlays of this node. An overlay connects the bridges that a network has on all hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use tracing::debug;
 use wharfie_core::network::overlay::overlays;
@@ -49,6 +49,10 @@ impl NodeOverlays {
         let Some(local) = state.this_node().and_then(|n| n.address) else {
             return Ok(());
         };
+        // Packets to other sites need another source address. The route to each host has the right one.
+        let local = state
+            .inner_address()
+            .map_or(local, |_| Ipv4Addr::UNSPECIFIED.into());
         let remote = state.with_snapshot(overlays);
         let inherited = self.inherited_endpoints(state)?;
         let desired = bridged_networks(state).filter_map(|(name, object, bridge)| {

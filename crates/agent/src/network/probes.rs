@@ -32,7 +32,7 @@ const TRACE_TIMEOUT: Duration = Duration::from_secs(6);
 pub(super) struct ProbeRequest {
     /// Id of the other node.
     pub(super) peer: String,
-    /// Name of the network.
+    /// Name of the network. Empty for any that the two share.
     pub(super) network: String,
 }
 
@@ -152,7 +152,7 @@ impl NetworkManager {
         let state = self.state();
         let target = state.with_snapshot(|snapshot| {
             let mut all = targets(snapshot).remove(request.peer.as_str())?.into_iter();
-            all.find(|target| target.network == request.network)
+            all.find(|target| request.network.is_empty() || target.network == request.network)
         });
         let targets = target.map(|target| (request.peer.clone(), target));
         match self
@@ -185,6 +185,18 @@ fn path_fault(
     let mut pair = [me, peer];
     pair.sort_by_key(|node| &node.name);
     let ([a, b], [from, to]) = (pair.map(|n| &n.name), [pair[0].address?, pair[1].address?]);
+    if peer.inner.is_some() {
+        return Some(NetworkFault {
+            what: format!(
+                "containers on {a} and {b} cannot reach each other: probes get no answer between their sites"
+            ),
+            fix: format!(
+                "`wharfie node ping {b}` on {a} shows the path, and `wharfie doctor` on each host checks its firewall"
+            ),
+            peer: peer.id.clone(),
+            ..NetworkFault::default()
+        });
+    }
     let (port, closed) = match plan {
         Plan::Encrypted { port, .. } => (port, closed),
         _ => (VXLAN_PORT, None),
@@ -197,6 +209,9 @@ fn path_fault(
         "allow {port}/udp in both directions, on both hosts and at their provider (`wharfie doctor` on \
          each host prints the commands)"
     );
+    if state.sites.reach(&peer.id).is_far {
+        fix += "; through NAT, both nodes need this version of Wharfie, and encryption";
+    }
     if let Some(closed) = closed {
         let (firewall, commands) = describe_closed(closed);
         what += &format!(", or {firewall} on {} drops the decrypted packets", me.name);

@@ -184,7 +184,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         reconciler.timings.record("repair");
         let peer_plans = manager.plan_peers(&state);
         let blocked = blocked_peers(&peer_plans, &state);
-        let encryption_device = manager.encryption_device();
+        let encryption_device = manager.encryption_device(&state);
         pause = pause.min(manager.rotate_keys(&state, &peer_plans));
         // Blocked peers are no reason to retry soon.
         let has_failed = !failed.is_empty();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::extract::{Query, Request, State};
+use axum::extract::{Path, Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use serde::Serialize;
@@ -45,6 +45,7 @@ pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
         .serve(routes::NETWORK_TRACE, trace)
         .serve(routes::NETWORK_LISTENERS, listeners)
         .serve(routes::NETWORK_PROBE, probe)
+        .serve(routes::NODE_PING, ping)
         .serve(routes::NETWORK_PRUNE, prune)
         .serve(routes::FIREWALL_START, start)
         .serve(routes::FIREWALL_COUNTERS, drops)
@@ -61,6 +62,10 @@ fn answer<T: Serialize>(result: Result<T, AgentError>) -> Response {
 
 async fn list(State(manager): State<Arc<NetworkManager>>) -> Json<Vec<NetworkInfo>> {
     Json(manager.network_infos())
+}
+
+async fn ping(State(manager): State<Arc<NetworkManager>>, Path(node): Path<String>) -> Response {
+    crate::handler::reply(manager.ping(&node).await)
 }
 
 async fn create(

@@ -1,7 +1,7 @@
 //! The input of all decisions about networks: desired stacks, stored objects, and what the nodes report.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,9 +17,10 @@ use wharfie_core::network::{
 };
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
-use wharfie_core::{Stack, State};
+use wharfie_core::{Stack, State, site};
 use wharfie_edge::forward::Port;
 
+use super::site_state::SiteState;
 use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
 use crate::network::NetworkManager;
 use crate::sleep::Sleeper;
@@ -55,6 +56,8 @@ pub(crate) struct NetworkState {
     pub(super) bridges: BTreeSet<String>,
     /// MTU of this host's link to the other nodes, if it is known.
     pub(super) link_mtu: Option<u32>,
+    /// The paths to other sites.
+    pub(super) sites: Arc<SiteState>,
     /// Whether the first observation of the Engine has ended, with or without an answer.
     is_observed: bool,
 }
@@ -117,16 +120,24 @@ impl NetworkState {
         &self.stacks
     }
 
-    /// Underlay addresses of the other nodes.
-    pub(super) fn peer_addresses(&self) -> impl Iterator<Item = IpAddr> {
-        let others = self.nodes.iter().filter(|n| n.id != self.me);
-        others.filter_map(|n| n.address)
+    /// This node's inner address, if any node sends to it.
+    pub(super) fn inner_address(&self) -> Option<Ipv4Addr> {
+        self.nodes
+            .iter()
+            .any(|n| n.inner.is_some())
+            .then(|| site::inner_address(&self.me))
     }
 
-    /// Underlay addresses of the nodes that have not reported since this agent started.
+    /// Overlay addresses of the other nodes.
+    pub(super) fn peer_addresses(&self) -> impl Iterator<Item = IpAddr> {
+        let others = self.nodes.iter().filter(|n| n.id != self.me);
+        others.filter_map(Node::overlay_address)
+    }
+
+    /// Overlay addresses of the nodes that have not reported since this agent started.
     pub(super) fn unheard_addresses(&self) -> BTreeSet<IpAddr> {
         let unheard = self.nodes.iter().filter(|n| n.id != self.me && !n.heard);
-        unheard.filter_map(|n| n.address).collect()
+        unheard.filter_map(Node::overlay_address).collect()
     }
 
     /// Addresses of running containers on live nodes. Networks of a single Engine use the same addresses on
@@ -238,8 +249,9 @@ impl NetworkManager {
         let remaining = reports
             .iter()
             .filter(|(n, _)| n.state != NodeState::Removed);
+        let sites = self.sites.get();
         let mut nodes: Vec<Node> = remaining
-            .map(|(n, report)| self.observed_node(n, report.as_deref(), &lan_addresses))
+            .map(|(n, report)| self.observed_node(n, report.as_deref(), &lan_addresses, &sites))
             .collect();
         let objects = self.context.cache.networks();
         // A node that has just rejoined may not know yet where its tasks were moved.
@@ -281,6 +293,7 @@ impl NetworkManager {
             director,
             bridges: super::host::bridges().into_keys().collect(),
             link_mtu: self.link_mtu(),
+            sites,
             is_observed,
         }
     }
@@ -292,6 +305,7 @@ impl NetworkManager {
         node: &wharfie_api::Node,
         report: Option<&Report>,
         lan_addresses: &BTreeSet<IpAddr>,
+        sites: &SiteState,
     ) -> Node {
         // A node reports the address that it sends from, so the other nodes send to the same one.
         let underlay = report.and_then(|r| r.underlay);
@@ -301,6 +315,11 @@ impl NetworkManager {
             name: node.name.clone(),
             zone: node.labels.get(ZONE_LABEL).cloned().unwrap_or_default(),
             address: underlay.or_else(|| fallback_address(node, lan_addresses)),
+            inner: sites
+                .reach(&node.id)
+                .uses_inner
+                .then(|| site::inner_address(&node.id).into()),
+            site: site::name(&node.labels, report.map(|r| &r.site)).to_owned(),
             live: node.me || node.may_answer(),
             // This node's own report is empty until the Engine has answered.
             heard: report.is_some_and(|r| !node.me || !r.engine.is_empty()),

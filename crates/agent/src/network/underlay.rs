@@ -116,7 +116,7 @@ impl NetworkManager {
     }
 
     /// Chooses the underlay address again. Returns the problem if containers cannot reach other nodes.
-    async fn update_underlay(self: &Arc<Self>) -> Option<NetworkFault> {
+    pub(crate) async fn update_underlay(self: &Arc<Self>) -> Option<NetworkFault> {
         let known = self.host_addresses().await?;
         let Underlay { address, stays } = choose(&known);
         if stays && address != known.previous {
@@ -149,6 +149,8 @@ impl NetworkManager {
                 true => name = &node.name,
                 // The last report of an unreachable node may be outdated.
                 false if !node.may_answer() => {}
+                // Two sites may use the same addresses.
+                false if self.sites.get().reach(&node.id).uses_inner => {}
                 false => {
                     let report = self.context.nodes.report_of(node);
                     let reported = report.and_then(|r| r.underlay);

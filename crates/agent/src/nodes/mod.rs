@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use wharfie_api::nodes::{AGENT, NODE_RESPONSE_TIMEOUT, find};
 use wharfie_api::{Node, NodeState};
-use wharfie_cluster::{Place, Record};
+use wharfie_cluster::{Mesh, Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 
@@ -72,6 +72,11 @@ pub(crate) trait Peers: Send + Sync + 'static {
 
     /// Sets addresses that this host may have but must not advertise to other nodes.
     fn hide(&self, _addresses: BTreeSet<IpAddr>) {}
+
+    /// The links to the other nodes. None while this node is alone.
+    fn mesh(&self) -> Option<Arc<Mesh>> {
+        None
+    }
 }
 
 /// Peers of a node that is alone.
@@ -111,6 +116,7 @@ impl Peers for SingleNode {
             version: env!("CARGO_PKG_VERSION").to_owned(),
             skew: None,
             drained: false,
+            path: None,
             report: None,
         }]
     }
@@ -283,6 +289,18 @@ impl Nodes {
     /// Addresses of this node, and how the others use them. None while it is alone. The call may block.
     pub(crate) fn place(&self) -> Option<Place> {
         self.peers.place()
+    }
+
+    /// The links to the other nodes. None while this node is alone.
+    pub(crate) fn mesh(&self) -> Option<Arc<Mesh>> {
+        self.peers.mesh()
+    }
+
+    /// The site of a node. Empty in a cluster on one LAN.
+    pub(crate) fn site_of(&self, node: &Node) -> String {
+        let report = self.report_of(node);
+        wharfie_core::site::name(&node.labels, report.as_ref().map(|report| &report.site))
+            .to_owned()
     }
 
     /// Sends records that were written here to the other nodes, without waiting.

@@ -11,7 +11,7 @@ use wharfie_api::{Node, NodeState};
 use wharfie_cluster::mesh::OpenError;
 use wharfie_cluster::transport::Stream;
 use wharfie_cluster::wire::{self, Opened};
-use wharfie_cluster::{Cluster, NodeId, Place, Record, Services, State};
+use wharfie_cluster::{Cluster, Mesh, NodeId, Place, Record, Services, State};
 use wharfie_core::report::Report;
 use wharfie_core::report_text::{self, ParsedReport};
 use wharfie_host::BoxedStream;
@@ -143,6 +143,10 @@ impl Peers for ClusterPeers {
         self.cluster.place()
     }
 
+    fn mesh(&self) -> Option<Arc<Mesh>> {
+        self.cluster.mesh()
+    }
+
     fn publish(&self, report: &Report) {
         match report_text::write(report) {
             Ok(body) => self.cluster.publish(body),
@@ -172,6 +176,7 @@ fn to_api_node(node: wharfie_cluster::Node) -> Node {
         version: String::new(),
         skew: node.skew,
         drained: false,
+        path: None,
         report: None,
     }
 }

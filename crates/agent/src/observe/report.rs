@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::report::DELIVERY_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
+use wharfie_core::site::SITES_LEVEL;
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
 
@@ -221,6 +221,7 @@ async fn observe_loop(
         new.own = Arc::new(observer.networks.own_addresses());
         new.underlay = observer.networks.underlay();
         new.mtu = observer.networks.link_mtu();
+        new.site = observer.networks.site_report();
         new.encryption = Some(observer.networks.own_encryption());
         new.network_faults = observer.networks.network_faults();
         new.boot = observer.boot.report();
@@ -325,7 +326,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: DELIVERY_LEVEL,
+        level: SITES_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

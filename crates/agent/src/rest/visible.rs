@@ -5,8 +5,9 @@ use wharfie_access::{Object, Owners, Principal};
 use wharfie_api::routes::Filter;
 
 /// Fields of a node's report that say nothing about stacks. The filter drops all others that it does not know.
-const HOST_FIELDS: [&str; 14] = [
+const HOST_FIELDS: [&str; 15] = [
     "time",
+    "site",
     "version",
     "level",
     "cpus",

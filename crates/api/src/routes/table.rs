@@ -130,6 +130,8 @@ routes! {
         NODE_LABEL: Post "/v1/nodes/{node}" (Labels) -> json(Option<Node>) = "node label";
         /// Removes a node from the cluster
         NODE_RM: Delete "/v1/nodes/{node}" -> json(()) = "node rm";
+        /// Tests the path to a node
+        NODE_PING: Get "/v1/nodes/{node}/ping" -> json(crate::nodes::Ping) = "node ping";
         /// Where the tasks of a node would run after a drain
         NODE_DRAIN_PLAN: Get "/v1/nodes/{node}/drain" -> list(DrainedTask) = "node drain plan";
         /// Moves all tasks off a node, or allows tasks again
@@ -476,6 +478,8 @@ routes! {
         NETWORK_LISTENERS: Post "/v1/networks/listeners" -> private() = "node request" .needs(Need::Node);
         /// Tests the way to another node
         NETWORK_PROBE: Post "/v1/networks/probe" -> private() = "node request" .needs(Need::Node);
+        /// Copies a build to this node, for the other nodes of its site
+        IMAGE_SUPPLY: Post "/v1/images/supply" -> private() = "node request" .needs(Need::Node);
         /// The audit trail of this node
         AUDIT_LOCAL: Post "/v1/audit/local" -> private() = "node request" .needs(Need::Node);
     }

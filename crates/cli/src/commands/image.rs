@@ -484,6 +484,7 @@ mod tests {
             version: String::new(),
             skew: None,
             drained: false,
+            path: None,
             report: Some(Report {
                 images: images.iter().map(image).collect(),
                 ..Report::default()

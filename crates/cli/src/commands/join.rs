@@ -10,7 +10,7 @@ use wharfie_client::failure::Failure;
 use crate::context::Context;
 use crate::control::Control;
 use crate::input;
-use crate::output;
+use crate::{output, token_address};
 
 /// Adds this host to a cluster as a node.
 ///
@@ -18,12 +18,16 @@ use crate::output;
 /// this host keep running, and all nodes can see them from then on.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie join wharfie-1-…\n  wharfie join --name rack2-7 wharfie-1-…\n  ssh first wharfie token | wharfie join -"
+    after_help = "Examples:\n  wharfie join wharfie-1-…\n  wharfie join --name rack2-7 wharfie-1-…\n  wharfie join --at 203.0.113.7 wharfie-1-…\n  ssh first wharfie token | wharfie join -"
 )]
 pub(crate) struct Join {
     /// The token ("-" is standard input)
     #[arg(value_name = "TOKEN")]
     token: String,
+
+    /// Public address of the node that made the token, if that node is behind NAT
+    #[arg(long, value_name = "HOST[:PORT]")]
+    at: Option<String>,
 
     /// Name of this node [default: the agent's setting, else the host name]
     #[arg(long, value_name = "NAME")]
@@ -48,10 +52,14 @@ impl Join {
         };
         // Reject an invalid token before starting an agent.
         let parsed: Result<wharfie_cluster::Token, _> = token.parse();
-        parsed.map_err(|e| Failure::usage(e.to_string()))?;
+        let mut token = parsed.map_err(|e| Failure::usage(e.to_string()))?;
+        if let Some(host) = &self.at {
+            let addresses = token_address::resolve(host, &token).await?;
+            token_address::extend(&mut token, addresses);
+        }
         let control = Control::acting(context).await?;
         let request = JoinRequest {
-            token,
+            token: token.to_string(),
             name: self.name.clone(),
             new_key: self.new_key,
         };

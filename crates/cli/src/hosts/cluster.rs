@@ -4,10 +4,12 @@ use wharfie_api::routes;
 use wharfie_api::{Labels, Node, TokenReply, TokenRequest};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_cluster::Token;
 
 use super::facts::Member;
 use super::shell::Script;
-use super::{Host, SSH_LABEL};
+use super::{Destination, Host, SSH_LABEL, Shell};
+use crate::token_address;
 
 /// Lifetime of a join token. It is used at once.
 const TOKEN_SECONDS: u64 = 300;
@@ -41,7 +43,34 @@ impl Cluster<'_> {
 
     /// Creates a join token. The first one creates the cluster.
     pub(crate) async fn token(&self) -> Result<String, Failure> {
-        self.token_for(TOKEN_SECONDS).await
+        let text = self.token_for(TOKEN_SECONDS).await?;
+        let (Ok(mut token), Some(destination)) = (text.parse::<Token>(), self.destination().await?)
+        else {
+            return Ok(text);
+        };
+        // The token's own addresses may be enough.
+        let mut public = token_address::resolve(&destination.host_name().await, &token)
+            .await
+            .unwrap_or_default();
+        // Such an address is a port that is forwarded to this machine.
+        public.retain(|address| !address.ip().is_loopback());
+        token_address::extend(&mut token, public);
+        Ok(token.to_string())
+    }
+
+    /// The SSH destination of the node that answers.
+    async fn destination(&self) -> Result<Option<Destination>, Failure> {
+        if let Self::Host(Host {
+            shell: Shell::Ssh(destination),
+            ..
+        }) = self
+        {
+            return Ok(Some(destination.clone()));
+        }
+        let members = self.members().await?;
+        Ok(members
+            .first()
+            .and_then(|member| member.labels.get(SSH_LABEL)?.parse().ok()))
     }
 
     /// Creates the cluster, unless it exists.

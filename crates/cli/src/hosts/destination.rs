@@ -21,6 +21,23 @@ impl Destination {
         }
     }
 
+    /// The host's name or address. The configuration of `ssh` may define the one that the user has typed.
+    pub(crate) async fn host_name(&self) -> String {
+        let mut ssh = tokio::process::Command::new("ssh");
+        let settings = ssh
+            .args(["-G", "--", &self.host])
+            .output()
+            .await
+            .map(|output| output.stdout)
+            .unwrap_or_default();
+        let settings = String::from_utf8_lossy(&settings);
+        settings
+            .lines()
+            .find_map(|line| line.strip_prefix("hostname "))
+            .unwrap_or(&self.host)
+            .to_owned()
+    }
+
     /// The URL of a context.
     pub(crate) fn url(&self, sudo: bool) -> String {
         format!("ssh://{self}{}", if sudo { "/?sudo" } else { "" })

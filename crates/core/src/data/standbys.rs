@@ -98,6 +98,12 @@ pub fn standbys(
     now: Millis,
 ) -> Vec<String> {
     let eligible = eligible_nodes(snapshot, set);
+    let site_of = |place: &schedule::Node| place.labels.get(crate::site::SITE_LABEL).cloned();
+    let primary_site = snapshot
+        .places
+        .iter()
+        .find(|place| place.id == term.node)
+        .and_then(site_of);
     let rank = |(node, place): (&NodeSnapshot, &schedule::Node)| {
         let is_capable = node.report.as_ref()?.level >= DATA_LEVEL;
         let is_fresh = age(node, term, now).is_some_and(|age| age < set.protection.stale_after());
@@ -114,6 +120,8 @@ pub fn standbys(
         };
         Some((
             class,
+            // A copy at another site survives the loss of the primary's.
+            site_of(place) == primary_site,
             hash::pair(hash::text(&term.lineage), hash::text(&node.id)),
             node.id.clone(),
         ))

@@ -210,7 +210,8 @@ pub fn allocate_network(
         mtu: match before {
             Some(before) => before.mtu,
             None => settings.mtu,
-        },
+        }
+        .map(|mtu| mtu.max(super::mtu::min_mtu(v6.is_some()))),
         labels: asked.network.labels.clone(),
         since: same.map_or(now, |n| n.since),
         v4,

@@ -33,7 +33,7 @@ pub struct TaskPath {
 }
 
 /// Returns the addresses at which this node reaches the ready tasks of a service. Tasks on draining
-/// and silent nodes count if there are no others.
+/// and silent nodes, and those at other sites, count if there are no others.
 #[must_use]
 pub fn reachable_tasks(
     snapshot: &NetworkSnapshot<'_>,
@@ -61,7 +61,7 @@ fn best_paths(
     is_usable: fn(&TaskPath) -> bool,
 ) -> Vec<TaskPath> {
     let network = ingress_network(stack, service, snapshot.networks);
-    let mut found: Vec<(TaskReadiness, u32, TaskPath)> = Vec::new();
+    let mut found: Vec<(TaskReadiness, u32, &str, TaskPath)> = Vec::new();
     for (number, node) in (0..).zip(snapshot.nodes) {
         let is_task = |c: &&NodeContainer| {
             !c.oneoff && c.stack == stack.project.name && c.service == service.name
@@ -96,7 +96,8 @@ fn best_paths(
                 direct: if is_near {
                     Some(address)
                 } else {
-                    node.address.filter(|at| is_on_host && at.is_ipv4())
+                    node.address
+                        .filter(|at| is_on_host && at.is_ipv4() && node.inner.is_none())
                 },
                 through: (!is_near).then(|| (node.id.clone(), address)),
             };
@@ -106,14 +107,22 @@ fn best_paths(
                 container,
                 at: &at,
             };
-            found.extend(is_usable(&path).then(|| (member.readiness(), container.number, path)));
+            found.extend(is_usable(&path).then(|| {
+                (
+                    member.readiness(),
+                    container.number,
+                    node.site.as_str(),
+                    path,
+                )
+            }));
         }
     }
     found.retain(|(readiness, ..)| *readiness <= TaskReadiness::Silent);
     let best = found.iter().map(|(readiness, ..)| *readiness).min();
+    found.retain(|(readiness, ..)| Some(*readiness) == best);
+    crate::site::prefer(snapshot.site(), &mut found, |(_, _, site, _)| site);
     found.sort_unstable();
-    let best = found.into_iter().filter(|(r, ..)| Some(*r) == best);
-    best.map(|(.., path)| path).collect()
+    found.into_iter().map(|(.., path)| path).collect()
 }
 
 pub(super) fn backend(member: &Member) -> Backend {

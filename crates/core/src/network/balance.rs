@@ -22,11 +22,11 @@ pub struct Balanced {
 }
 
 /// Returns the service addresses on the networks of this node's containers. Clients reach all ports
-/// of the tasks through them.
+/// of the tasks through them. If this node's site has ready tasks, only those get its connections.
 #[must_use]
 pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
     let here = super::overlay::networks_here(snapshot);
-    let index = Index::of(snapshot);
+    let (index, site) = (Index::of(snapshot), snapshot.site());
     let mut all = BTreeMap::new();
     for (key, vip) in snapshot
         .vips
@@ -42,10 +42,12 @@ pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
         let of_stack = |s: &&&crate::Stack| s.project.name == key.stack;
         let project = snapshot.stacks.iter().find(of_stack).map(|s| &s.project);
         let affinity = project.zip(service.definition);
+        let mut ready = service.ready();
+        crate::site::prefer(site, &mut ready, |task| &task.node.site);
         let balanced = Balanced {
             vip: vip.clone(),
             affinity: affinity.map_or(Affinity::None, |(p, s)| extension::affinity(p, s)),
-            backends: service.ready().into_iter().map(backend).collect(),
+            backends: ready.into_iter().map(backend).collect(),
         };
         all.insert(key.clone(), balanced);
     }

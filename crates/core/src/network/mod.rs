@@ -35,6 +35,7 @@ mod object;
 pub mod overlay;
 pub mod probe;
 pub mod publish;
+pub mod punch;
 mod service_ports;
 mod slice;
 mod snapshot;
@@ -50,7 +51,7 @@ pub use layout::{Addresses, Layout};
 pub use local::{
     BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, localize, single_host_networks,
 };
-pub use mtu::{link_mtu, mtu};
+pub use mtu::{link_mtu, mtu, tunnel_mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};
 pub use object::{
     Claims, NETWORK, Network, Networks, Pool, SLICE, Slice, Slices, VIP, slice_name, slice_of_name,

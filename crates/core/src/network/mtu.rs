@@ -16,7 +16,22 @@ const VXLAN_OVERHEAD: u32 = 50;
 /// and 32 bytes of its own), and 70 for VXLAN.
 const ENCRYPTED_OVERHEAD: u32 = 150;
 /// Smallest MTU with which a device supports IPv6 (RFC 8200 section 5).
-const MIN_MTU: u32 = 1_280;
+const MIN_IPV6_MTU: u16 = 1_280;
+/// Smallest MTU of a network without IPv6: the packet that every host must accept (RFC 791).
+const MIN_IPV4_MTU: u16 = 576;
+/// Bytes that WireGuard adds to the UDP payload. It also pads each packet to a multiple of 16 bytes.
+const WIREGUARD_OVERHEAD: u32 = 32;
+
+/// Returns the largest packet that fits through the encrypted tunnel, on a path that takes this UDP payload.
+#[must_use]
+pub fn tunnel_mtu(udp_payload: u32) -> u32 {
+    udp_payload.saturating_sub(WIREGUARD_OVERHEAD) / 16 * 16
+}
+
+/// The smallest MTU that a network can have. On a narrower link, its packets are fragmented between the hosts.
+pub(super) fn min_mtu(has_ipv6: bool) -> u16 {
+    if has_ipv6 { MIN_IPV6_MTU } else { MIN_IPV4_MTU }
+}
 
 /// Returns the usable MTU of a node's link, given what the node reports.
 #[must_use]
@@ -34,10 +49,7 @@ pub fn mtu(links: impl IntoIterator<Item = Option<u32>>, is_encrypted: bool) -> 
     } else {
         VXLAN_OVERHEAD
     };
-    let left = narrowest
-        .unwrap_or(ETHERNET_MTU)
-        .saturating_sub(added)
-        .max(MIN_MTU);
+    let left = narrowest.unwrap_or(ETHERNET_MTU).saturating_sub(added);
     u16::try_from(left).unwrap_or(u16::MAX)
 }
 
@@ -57,7 +69,8 @@ impl Network {
     pub fn mtu_fault(&self, link: Option<u32>) -> Option<String> {
         let (link, needed) = (link?, self.mtu() + VXLAN_OVERHEAD);
         let is_chosen = !self.options.contains_key(MTU_OPTION);
-        (is_chosen && needed > link).then(|| {
+        let can_shrink = self.mtu() > min_mtu(self.v6.is_some()).into();
+        (is_chosen && can_shrink && needed > link).then(|| {
             format!(
                 "its packets have up to {needed} bytes between nodes, but the link of this node carries only {link}: longer packets are fragmented or lost; \
                  recreate the network with `wharfie down` and `wharfie up`"
@@ -76,9 +89,10 @@ mod tests {
         assert_eq!(mtu([Some(9_000), Some(8_000)], false), 7_950);
         assert_eq!(mtu([Some(9_000), None], true), 1_350);
         assert_eq!(mtu([Some(1_460), None], true), 1_310);
-        // A loopback device, and a link that is too narrow for IPv6.
+        // A loopback device, and the link of a VPN.
         assert_eq!(mtu([Some(65_536)], false), 8_950);
-        assert_eq!(mtu([Some(1_300)], true), 1_280);
+        assert_eq!(mtu([Some(1_280)], true), 1_130);
+        assert_eq!((tunnel_mtu(1_446), tunnel_mtu(1_246)), (1_408, 1_200));
     }
 
     #[test]

@@ -91,7 +91,7 @@ pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
             remote: BTreeMap::new(),
         };
         for (node, on) in &nodes {
-            let Some(host) = node.address else {
+            let Some(host) = node.overlay_address() else {
                 continue;
             };
             let containers = on.get(name).into_iter().flatten();

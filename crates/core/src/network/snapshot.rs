@@ -69,6 +69,10 @@ pub struct Node {
     pub zone: String,
     /// The underlay address, to which other nodes send packets of containers.
     pub address: Option<IpAddr>,
+    /// The inner address, if the node of the snapshot cannot reach that underlay address.
+    pub inner: Option<IpAddr>,
+    /// Its site. Empty in a cluster on one LAN.
+    pub site: String,
     /// Whether it answers.
     pub live: bool,
     /// Whether it has reported its state.
@@ -79,6 +83,14 @@ pub struct Node {
     pub own: BTreeMap<String, Attachment>,
     /// Its containers.
     pub containers: Vec<NodeContainer>,
+}
+
+impl Node {
+    /// The address to which the node of the snapshot sends the packets for this node's containers.
+    #[must_use]
+    pub fn overlay_address(&self) -> Option<IpAddr> {
+        self.inner.or(self.address)
+    }
 }
 
 /// Marks superseded copies of tasks as about to be stopped. A node that was away still runs tasks
@@ -141,6 +153,16 @@ pub struct NetworkSnapshot<'a> {
     pub vips: &'a Vips,
     /// Services with HTTP routes, by stack and name. Every node reaches their tasks.
     pub routed: &'a BTreeSet<(String, String)>,
+}
+
+impl<'a> NetworkSnapshot<'a> {
+    /// The site of this node.
+    pub(super) fn site(&self) -> &'a str {
+        self.nodes
+            .iter()
+            .find(|node| node.id == self.me)
+            .map_or("", |node| &node.site)
+    }
 }
 
 /// Whether a task receives traffic for its service.

@@ -2,6 +2,7 @@
 
 use maud::{Markup, html};
 use wharfie_api::counted;
+use wharfie_api::nodes::NodePath;
 use wharfie_api::{Node, NodeState, bytes};
 use wharfie_client::status::{Status, Subject};
 use wharfie_time::now;
@@ -65,6 +66,7 @@ pub(super) async fn cards(view: &View, nodes: &[&Node]) -> Markup {
                         (meter("Memory", latest.map(|rates| rates[1]), memory))
                         (meter("Disk", node.report.iter().flat_map(|report| &report.disks).map(|disk| disk.used_percent.into()).max(), 100))
                         small { (counted(running, "container")) " · " (counted(cpus as usize, "core")) " · " (bytes::binary(memory)) }
+                        @if let Some(path) = &node.path { small { "Path: " (path.summary()) } }
                     } @else {
                         p.muted { "Since " (time(node.since)) ". Last known: " (counted(running, "running container")) "." }
                     }
@@ -102,6 +104,17 @@ pub(super) async fn node(view: &View, status: &Status) -> Rendered {
     );
     let details = facts([
         ("Addresses", code(&node.addresses.join(", "))),
+        ("Site", text(node.site())),
+        (
+            "Path",
+            text(
+                &node
+                    .path
+                    .as_ref()
+                    .map(NodePath::summary)
+                    .unwrap_or_default(),
+            ),
+        ),
         (
             "Processors",
             reported(|report| format!("{} ({})", report.cpus, report.arch)),

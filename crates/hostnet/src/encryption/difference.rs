@@ -5,6 +5,7 @@
 //! addresses for a moment. So a change contains none of these unless the device differs there.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 
 use ipnet::IpNet;
 use wharfie_tunnel::PublicKey;
@@ -55,8 +56,12 @@ fn peer_difference(observed: Option<&PeerState>, hosts: &[&EncryptedPeer]) -> Op
     if change.replace_allowed || desired.iter().any(|net| !allowed.contains(net)) {
         change.allowed = desired;
     }
-    // The device learns the endpoint from the peer's packets. That one stays until the peer moves.
-    if !change.allowed.is_empty() || observed.is_none_or(|peer| peer.endpoint.is_none()) {
+    // The device learns the endpoint from the peer's packets. That one stays until the peer moves, or a better one is
+    // verified. An endpoint on this host belongs to an agent, which may be gone.
+    let stays = |learned: SocketAddr| {
+        learned == first.endpoint || !(first.is_verified || learned.ip().is_loopback())
+    };
+    if !change.allowed.is_empty() || !observed.and_then(|peer| peer.endpoint).is_some_and(stays) {
         change.endpoint = Some(first.endpoint);
     }
     if observed.is_none_or(|peer| peer.keepalive != KEEPALIVE_SECONDS) {
@@ -74,12 +79,10 @@ mod tests {
     use super::*;
 
     fn peer(host: u8, key: u8) -> EncryptedPeer {
-        let address = IpAddr::from([192, 0, 2, host]);
-        EncryptedPeer {
-            address,
-            endpoint: (address, 4790).into(),
-            key: PublicKey([key; 32]),
-        }
+        EncryptedPeer::at(
+            (IpAddr::from([192, 0, 2, host]), 4790).into(),
+            PublicKey([key; 32]),
+        )
     }
 
     fn desired(peers: &[EncryptedPeer]) -> Encryption {
@@ -88,6 +91,7 @@ mod tests {
             port: 4790,
             overlay_port: 4789,
             link: 1500,
+            inner: None,
             peers: peers.to_vec(),
             blocked: vec![],
         }
@@ -179,5 +183,23 @@ mod tests {
             ..Set::default()
         };
         assert_eq!(difference(&device(&desired.peers), &desired), Some(key));
+    }
+
+    #[test]
+    fn a_verified_endpoint_replaces_a_learned_one() {
+        let at = |endpoint: &str, is_verified| {
+            [EncryptedPeer {
+                endpoint: endpoint.parse().unwrap(),
+                is_verified,
+                ..peer(2, 2)
+            }]
+        };
+        let moves = |from, to: [EncryptedPeer; 1]| {
+            let change = difference(&device(&at(from, false)), &desired(&to));
+            change.is_some_and(|change| change.peers[0].endpoint == Some(to[0].endpoint))
+        };
+        assert!(!moves("198.51.100.7:4790", at("127.0.0.1:40000", false)));
+        assert!(moves("198.51.100.7:4790", at("127.0.0.1:40000", true)));
+        assert!(moves("127.0.0.1:30000", at("127.0.0.1:40000", false)));
     }
 }

@@ -1,5 +1,6 @@
 //! Encrypts the overlay traffic between hosts with a WireGuard device that carries VXLAN packets
-//! and nothing else. Overlays are unaware of it: hosts keep their addresses.
+//! and nothing else. Hosts keep their addresses, unless NAT is between them: then each has an inner
+//! address, which only these routes know.
 //!
 //! Routing rules send VXLAN packets to a routing table of their own ([`routing`]). There each host
 //! has a route through the device and, with a higher metric, an unreachable route: without the
@@ -11,9 +12,10 @@ mod device;
 mod difference;
 mod kernel;
 mod routing;
+mod shared_port;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -24,6 +26,7 @@ use super::rtnetlink::Rtnetlink;
 use super::{Error, Namespace};
 use device::Kind;
 use routing::RoutingEntry;
+pub use shared_port::SharedPort;
 
 /// The name of the encryption device.
 pub const ENCRYPTION_DEVICE: &str = "wwg0";
@@ -47,6 +50,8 @@ pub struct Encryption {
     pub overlay_port: u16,
     /// The MTU of this host's link.
     pub link: u32,
+    /// This host's inner address, if any peer sends to it.
+    pub inner: Option<Ipv4Addr>,
     /// Hosts whose packets are encrypted.
     pub peers: Vec<EncryptedPeer>,
     /// Hosts that get no packets, because they could not be encrypted.
@@ -60,8 +65,29 @@ pub struct EncryptedPeer {
     pub address: IpAddr,
     /// The address and port that its encrypted packets are sent to.
     pub endpoint: SocketAddr,
+    /// Whether that endpoint is known to work, and replaces one that the device has learned.
+    pub is_verified: bool,
     /// Its public key.
     pub key: PublicKey,
+    /// The source address of VXLAN packets to it, unless their device has one.
+    pub source: Option<IpAddr>,
+    /// The largest VXLAN packet that its path takes, if that is less than the device does.
+    pub mtu: Option<u32>,
+}
+
+impl EncryptedPeer {
+    /// A host that is reached at its own address.
+    #[must_use]
+    pub fn at(endpoint: SocketAddr, key: PublicKey) -> Self {
+        Self {
+            address: endpoint.ip(),
+            endpoint,
+            is_verified: false,
+            key,
+            source: None,
+            mtu: None,
+        }
+    }
 }
 
 /// Manages the encryption on one host.
@@ -98,10 +124,10 @@ impl Encrypter {
         let state = user.or_else(|| kernel::get(&self.namespace, ENCRYPTION_DEVICE).ok())?;
         let peers = state.peers.iter().filter_map(|peer| {
             let address = peer.allowed.first()?.addr();
+            let endpoint = peer.endpoint.unwrap_or((address, ENCRYPTION_PORT).into());
             Some(EncryptedPeer {
                 address,
-                endpoint: peer.endpoint.unwrap_or((address, ENCRYPTION_PORT).into()),
-                key: peer.key,
+                ..EncryptedPeer::at(endpoint, peer.key)
             })
         });
         Some((state.private_key?, peers.collect()))

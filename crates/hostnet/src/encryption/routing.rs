@@ -9,18 +9,18 @@
 //! except those with the protocol `kernel` (networkd.conf(5), `ManageForeignRoutingPolicyRules`).
 //! So these have that protocol, and their mark is the number of the table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteMessage, RouteProtocol, RouteScope, RouteType,
+    RouteAddress, RouteAttribute, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use netlink_packet_route::{AddressFamily, IpProtocol, RouteNetlinkMessage};
 
 use super::super::Error;
 use super::super::rtnetlink::{Change, Rtnetlink, family, ip};
-use super::Encryption;
+use super::{EncryptedPeer, Encryption, OVERHEAD_BYTES};
 
 /// The routing table. Those of `reply_routes` have lower numbers.
 const TABLE: u32 = 0x5749_0001;
@@ -28,6 +28,10 @@ const TABLE: u32 = 0x5749_0001;
 const PRIORITY: u32 = 5690;
 /// The metrics of routes through the device, and of the unreachable routes behind them.
 const METRICS: [u32; 2] = [1, 1_000];
+/// The kernel's table of this host's own addresses, and the index of the loopback device. Our route there is known by its
+/// metric, which is [`TABLE`].
+const LOCAL_TABLE: u32 = 255;
+const LOOPBACK: u32 = 1;
 
 /// A routing rule or a route, with its protocol. Earlier versions used another one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -45,7 +49,14 @@ enum Kind {
         from_port: bool,
     },
     /// In that table a host is reached through the encryption device.
-    Encrypted { host: IpAddr, device: u32 },
+    Encrypted {
+        host: IpAddr,
+        device: u32,
+        source: Option<IpAddr>,
+        mtu: Option<u32>,
+    },
+    /// The host's inner address. As a route, unlike as the address of a device, no program lists or advertises it.
+    Inner { address: IpAddr },
     /// In that table a host is unreachable.
     Unreachable { host: IpAddr },
 }
@@ -53,7 +64,7 @@ enum Kind {
 /// All desired rules and routes, in the order in which to add them.
 pub(super) fn routing_entries(desired: &Encryption, device: Option<u32>) -> Vec<RoutingEntry> {
     let encrypted = desired.peers.iter().map(|peer| peer.address);
-    let all: BTreeSet<IpAddr> = encrypted.clone().chain(desired.blocked.clone()).collect();
+    let all: BTreeSet<IpAddr> = encrypted.chain(desired.blocked.clone()).collect();
     let mut entries: Vec<Kind> = all
         .iter()
         .map(|host| Kind::Unreachable { host: *host })
@@ -68,13 +79,21 @@ pub(super) fn routing_entries(desired: &Encryption, device: Option<u32>) -> Vec<
             }));
         }
     }
+    entries.extend(desired.inner.map(|address| Kind::Inner {
+        address: address.into(),
+    }));
     if let Some(device) = device {
-        let encrypted: BTreeSet<IpAddr> = encrypted.collect();
-        entries.extend(
-            encrypted
-                .into_iter()
-                .map(|host| Kind::Encrypted { host, device }),
-        );
+        let peers: BTreeMap<IpAddr, &EncryptedPeer> = desired
+            .peers
+            .iter()
+            .map(|peer| (peer.address, peer))
+            .collect();
+        entries.extend(peers.into_iter().map(|(host, peer)| Kind::Encrypted {
+            host,
+            device,
+            source: peer.source,
+            mtu: peer.mtu.filter(|mtu| mtu + OVERHEAD_BYTES < desired.link),
+        }));
     }
     entries.into_iter().map(RoutingEntry::new).collect()
 }
@@ -88,6 +107,7 @@ pub(super) fn apply_changes(
     rtnetlink.change(&changes, |index| match entries[index].kind {
         Kind::Rule { port, .. } => format!("the routing rule for the UDP port {port}"),
         Kind::Encrypted { host, .. } => format!("the encrypted route to {host}"),
+        Kind::Inner { address } => format!("the inner address {address}"),
         Kind::Unreachable { host } => {
             format!("the route that keeps packets to {host} from leaving")
         }
@@ -113,8 +133,9 @@ impl RoutingEntry {
     /// Whether adding this entry takes the place of an observed one, which then needs no removal. A
     /// rule with another protocol is another rule.
     pub(super) fn replaces(&self, observed: &Self) -> bool {
-        match self.kind {
-            Kind::Rule { .. } => self == observed,
+        match (self.kind, observed.kind) {
+            (Kind::Rule { .. }, _) => self == observed,
+            (Kind::Encrypted { host, .. }, Kind::Encrypted { host: other, .. }) => host == other,
             _ => self.kind == observed.kind,
         }
     }
@@ -145,29 +166,65 @@ impl RoutingEntry {
     }
 
     fn route(&self) -> RouteMessage {
-        let (host, device) = match &self.kind {
-            Kind::Encrypted { host, device } => (*host, Some(*device)),
-            Kind::Unreachable { host } => (*host, None),
-            Kind::Rule { .. } => return RouteMessage::default(),
+        let route = |table, host: IpAddr, metric, kind, scope| {
+            let mut message = RouteMessage::default();
+            message.header.address_family = family(host.is_ipv6());
+            message.header.destination_prefix_length = if host.is_ipv6() { 128 } else { 32 };
+            (
+                message.header.protocol,
+                message.header.kind,
+                message.header.scope,
+            ) = (self.protocol, kind, scope);
+            message.attributes = vec![
+                RouteAttribute::Table(table),
+                RouteAttribute::Destination(RouteAddress::from(host)),
+                RouteAttribute::Priority(metric),
+            ];
+            message
         };
-        let mut message = RouteMessage::default();
-        message.header.address_family = family(host.is_ipv6());
-        message.header.destination_prefix_length = if host.is_ipv6() { 128 } else { 32 };
-        message.header.protocol = self.protocol;
-        message.attributes = vec![
-            RouteAttribute::Table(TABLE),
-            RouteAttribute::Destination(RouteAddress::from(host)),
-            RouteAttribute::Priority(METRICS[usize::from(device.is_none())]),
-        ];
-        if let Some(device) = device {
-            message.header.kind = RouteType::Unicast;
-            message.header.scope = RouteScope::Link;
-            message.attributes.push(RouteAttribute::Oif(device));
-        } else {
-            message.header.kind = RouteType::Unreachable;
-            message.header.scope = RouteScope::Universe;
+        match self.kind {
+            Kind::Encrypted {
+                host,
+                device,
+                source,
+                mtu,
+            } => {
+                let mut message = route(
+                    TABLE,
+                    host,
+                    METRICS[0],
+                    RouteType::Unicast,
+                    RouteScope::Link,
+                );
+                message.attributes.push(RouteAttribute::Oif(device));
+                message
+                    .attributes
+                    .extend(source.map(|source| RouteAttribute::PrefSource(source.into())));
+                message
+                    .attributes
+                    .extend(mtu.map(|mtu| RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu)])));
+                message
+            }
+            Kind::Inner { address } => {
+                let mut message = route(
+                    LOCAL_TABLE,
+                    address,
+                    TABLE,
+                    RouteType::Local,
+                    RouteScope::Host,
+                );
+                message.attributes.push(RouteAttribute::Oif(LOOPBACK));
+                message
+            }
+            Kind::Unreachable { host } => route(
+                TABLE,
+                host,
+                METRICS[1],
+                RouteType::Unreachable,
+                RouteScope::Universe,
+            ),
+            Kind::Rule { .. } => RouteMessage::default(),
         }
-        message
     }
 
     fn from_message(message: &RouteNetlinkMessage) -> Option<Self> {
@@ -221,21 +278,33 @@ fn parse_rule(message: &RuleMessage) -> Option<RoutingEntry> {
 
 fn parse_route(message: &RouteMessage) -> Option<RoutingEntry> {
     let (mut table, mut host, mut device) = (None, None, None);
+    let (mut metric, mut source, mut mtu) = (None, None, None);
     for attribute in &message.attributes {
         match attribute {
             RouteAttribute::Table(value) => table = Some(*value),
             RouteAttribute::Oif(value) => device = Some(*value),
             RouteAttribute::Destination(address) => host = ip(address),
+            RouteAttribute::Priority(value) => metric = Some(*value),
+            RouteAttribute::PrefSource(address) => source = ip(address),
+            RouteAttribute::Metrics(metrics) => {
+                mtu = metrics.iter().find_map(|metric| match metric {
+                    RouteMetric::Mtu(mtu) => Some(*mtu),
+                    _ => None,
+                });
+            }
             _ => {}
         }
     }
-    let host = host.filter(|_| table == Some(TABLE))?;
-    let kind = match message.header.kind {
-        RouteType::Unicast => Kind::Encrypted {
+    let host = host?;
+    let kind = match (table?, message.header.kind) {
+        (TABLE, RouteType::Unicast) => Kind::Encrypted {
             host,
             device: device?,
+            source,
+            mtu,
         },
-        RouteType::Unreachable => Kind::Unreachable { host },
+        (TABLE, RouteType::Unreachable) => Kind::Unreachable { host },
+        (LOCAL_TABLE, RouteType::Local) if metric == Some(TABLE) => Kind::Inner { address: host },
         _ => return None,
     };
     let protocol = message.header.protocol;
@@ -251,7 +320,19 @@ mod tests {
         for host in ["192.0.2.1", "2001:db8::1"] {
             let host: IpAddr = host.parse().unwrap();
             for kind in [
-                Kind::Encrypted { host, device: 7 },
+                Kind::Encrypted {
+                    host,
+                    device: 7,
+                    source: None,
+                    mtu: None,
+                },
+                Kind::Encrypted {
+                    host,
+                    device: 7,
+                    source: Some(host),
+                    mtu: Some(1_200),
+                },
+                Kind::Inner { address: host },
                 Kind::Unreachable { host },
             ] {
                 let entry = RoutingEntry::new(kind);

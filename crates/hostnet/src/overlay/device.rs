@@ -176,7 +176,7 @@ impl Link {
         let desired = Vxlan {
             vni: overlay.vni,
             port: overlay.port,
-            local: Some(overlay.local),
+            local: Some(overlay.local).filter(|local| !local.is_unspecified()),
             learning: false,
         };
         self.vxlan.as_ref() == Some(&desired)

@@ -47,7 +47,8 @@ pub struct Overlay {
     pub mtu: u32,
     /// The UDP port, the same on all hosts: [`VXLAN_PORT`], unless another program uses that.
     pub port: u16,
-    /// The address of this host to which the other hosts send packets.
+    /// The address of this host to which the other hosts send packets. If it is unspecified, the route
+    /// to each host has the source address.
     pub local: IpAddr,
     /// The network's containers. Those whose `host` is this host need no entries and are skipped.
     pub endpoints: Vec<Endpoint>,

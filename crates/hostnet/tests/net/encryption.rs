@@ -46,11 +46,11 @@ impl<'a> EncryptedHost<'a> {
             port: ENCRYPTION_PORT,
             overlay_port: 4789,
             link: self.host.mtu(),
-            peers: vec![EncryptedPeer {
-                address,
-                endpoint: (address, ENCRYPTION_PORT).into(),
-                key: other.key.public(),
-            }],
+            inner: None,
+            peers: vec![EncryptedPeer::at(
+                (address, ENCRYPTION_PORT).into(),
+                other.key.public(),
+            )],
             blocked: vec![],
         }
     }

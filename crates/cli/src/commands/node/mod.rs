@@ -3,6 +3,7 @@
 mod add;
 mod back;
 mod firewall;
+mod ping;
 mod remove;
 mod upgrade;
 
@@ -11,6 +12,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wharfie_api::bytes;
+use wharfie_api::nodes::NodePath;
 use wharfie_api::routes;
 use wharfie_api::{Labels, Node as Member, NodeState};
 use wharfie_client::Client;
@@ -35,6 +37,7 @@ enum What {
     Add(add::Add),
     Ls(Ls),
     Inspect(Inspect),
+    Ping(ping::Ping),
     Label(Label),
     Drain(Drain),
     Undrain(Undrain),
@@ -110,6 +113,7 @@ impl Node {
             What::Upgrade(upgrade) => upgrade.run(context).await,
             What::RestoreState(restore) => restore.run(context),
             What::Ls(ls) => ls.run(&agent).await,
+            What::Ping(ping) => ping.run(&agent).await,
             What::Inspect(inspect) => {
                 let nodes = nodes(&agent).await?;
                 for wanted in &inspect.nodes {
@@ -218,6 +222,8 @@ impl Ls {
             "MEMORY",
             "ENGINE",
             "ADDRESS",
+            "SITE",
+            "PATH",
             "LABELS",
         ];
         let mut table = Table::new(0, headers);
@@ -247,6 +253,11 @@ impl Ls {
                 bytes::binary(report.memory),
                 report.engine,
                 node.addresses.first().cloned().unwrap_or_default(),
+                node.site().to_owned(),
+                node.path
+                    .as_ref()
+                    .map(NodePath::summary)
+                    .unwrap_or_default(),
                 labels.join(","),
             ]);
         }
@@ -281,6 +292,8 @@ fn row(node: &Member) -> Value {
         "Addresses": node.addresses,
         "Underlay": report.underlay,
         "MTU": report.mtu,
+        "Site": node.site(),
+        "Path": node.path,
         "Labels": node.labels,
     })
 }

@@ -180,7 +180,8 @@ impl<'a> Tracer<'a> {
                 return self.stop(place, format!("node {} says: {}", node.name, fault.what));
             }
         }
-        if let (Some(own), true) = (from.address, from.address == to.address) {
+        let is_same = from.address == to.address && from.inner.or(to.inner).is_none();
+        if let (Some(own), true) = (from.address, is_same) {
             let why = format!("both nodes report {own} as their own address");
             return self.stop(place, why);
         }
@@ -207,6 +208,7 @@ impl<'a> Tracer<'a> {
                 let (strict, other) = match reason {
                     Reason::OtherCannot => (from, to),
                     Reason::OwnCannot => (to, from),
+                    Reason::LeavesSite => return self.stop(place, reason.to_string()),
                 };
                 let why = format!(
                     "{} requires encryption (`network-encrypt`), and {} has no encryption key",

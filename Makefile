@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -75,6 +75,11 @@ test-delivery: ## let examples/shop follow Gitea through pushes and faults, and 
 	WHARFIE_GITEA=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/gitea PYTHONPATH=tests/shop \
 		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/delivery/run $(DELIVERY)
 
+test-sites: ## run clusters across clouds and homes behind NAT, with delay and loss (SITES="--help" lists the layouts)
+	@scripts/prerequisites test
+	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
+	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) PYTHONPATH=tests/shop tests/sites/run $(SITES)
+
 test-volumes: ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
 	@scripts/prerequisites volumes
 	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
@@ -128,6 +133,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/delivery/bench
+	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/sites/bench
 	@scripts/prerequisites volumes
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
 	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --minutes 0 --files 0

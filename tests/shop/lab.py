@@ -240,12 +240,20 @@ class Lab:
         labs = f"WHARFIE_LAB_DIR={self.directory}/lab"
         return ["env", "-u", "WHARFIE_LAB_NAME", labs, str(self.programs / "wharfie-lab"), *arguments]
 
-    def start(self, engines: list[str], hosts: int = 3) -> None:
+    def lan_namespace(self) -> str:
+        (lab,) = (path for path in (self.directory / "lab").iterdir() if path.is_dir())
+        return f"{lab.name}-lan"
+
+    def create(self, engines: list[str], hosts: int) -> None:
+        """Starts the hosts, without agents."""
         self.memory.mkdir(mode=0o700)
         run(["cc", "-shared", "-fPIC", "-o", str(self.slow_flush), str(Path(__file__).with_name("slow_flush.c"))])
         created = run(self.command("up", str(hosts), "--client", "c1", *(f"--engine={engine}" for engine in engines)))
         rows = [line.split() for line in created.splitlines()[1:]]
         self.hosts = {row[0]: Host(self, *row) for row in rows if row[0] != "c1"}
+
+    def start(self, engines: list[str], hosts: int = 3) -> None:
+        self.create(engines, hosts)
         for host in self.hosts.values():
             host.start_agent()
         first, *others = self.hosts.values()

@@ -323,6 +323,27 @@ def pauses_of_hosts(shop: Shop) -> None:
     spread_replicas(shop)
 
 
+@step
+def relay(shop: Shop) -> None:
+    """The database's host and another one lose each other. The third relays between them, and no task moves."""
+    one = shop.host_of("db")
+    other, third = shop.hosts(but=one)
+    rule = f"type filter hook input priority -300; ip saddr {other.address} drop;"
+
+    def has_path(kind: str, *, carried: bool) -> None:
+        path = json.loads(one.wharfie("node", "ping", other.name, "--format", "json"))["path"]
+        expect((path["kind"], path["carries_containers"]) == (kind, carried), f"the path is {path}")
+
+    with shop.in_place():
+        with shop.outage("two hosts have no path until they use the relay"):
+            one.run("nft", "-f", "-", stdin=f"table ip cut {{ chain input {{ {rule} }}; }}")
+            eventually(lambda: has_path("relayed", carried=True))
+        expect(f"relayed by {third.name}" in other.wharfie("node", "ls"), "`node ls` does not name the relay")
+        with shop.outage("both hosts return to their own addresses"):
+            one.run("nft", "delete", "table", "ip", "cut")
+            eventually(lambda: has_path("lan", carried=False))
+
+
 def roll_out_label(shop: Shop, label: str) -> None:
     """Replaces all replicas with ones that have a label. It builds, since the last build may be broken."""
     earlier = re.search(r"    labels: \{.*: test\}\n", (shop.lab.project / "compose.yaml").read_text())

@@ -43,6 +43,7 @@ SCENARIO: list[Callable[[Bed], None]] = [
     network.count_pings,
     network.ufw_reload,
     network.blocked_path,
+    network.nat,
     cluster.closed_port,
     systemd.docker_stop,
     systemd.dom0,

@@ -29,6 +29,30 @@ table ip stock {
 }
 """
 BLOCK_WIREGUARD = "table ip stock { chain input { type filter hook input priority -10; udp dport 4790 drop; }; }"
+# 1:1 NAT in front of vm2, for the ports of nodes. Its own address no longer answers there. In the default zone of
+# connection tracking, the existing flows would go on without translation.
+PUBLIC_ADDRESS = "198.18.0.52"
+NAT = f"""
+table ip stock_nat {{
+    chain hidden {{
+        type filter hook prerouting priority -300
+        ip daddr 10.99.0.52 udp dport {{ 7700, 4790 }} drop
+        iifname != "lo" udp dport {{ 7700, 4790 }} ct zone set 1
+    }}
+    chain tracked {{
+        type filter hook output priority -300
+        oifname != "lo" udp sport {{ 7700, 4790 }} ct zone set 1
+    }}
+    chain inbound {{
+        type nat hook prerouting priority -110
+        ip daddr {PUBLIC_ADDRESS} dnat to 10.99.0.52
+    }}
+    chain outbound {{
+        type nat hook postrouting priority 90
+        oifname != "lo" udp sport {{ 7700, 4790 }} snat to {PUBLIC_ADDRESS}
+    }}
+}}
+"""
 
 
 def public_key(vm: Vm) -> str:
@@ -142,4 +166,31 @@ def blocked_path(bed: Bed) -> None:
         note(bed.wharfie("status"))
     finally:
         bed.vm2.sh("nft delete table ip stock")
+    wait_until_well(bed)
+
+
+def nat(bed: Bed) -> None:
+    """The kernel's WireGuard passes NAT, with inner addresses; with its port closed, the agents carry its packets."""
+
+    def check_path(endpoint: str, path: str) -> None:
+        check_contains(bed.vm1.sh("wg show wwg0 endpoints"), endpoint)
+        check_contains(bed.vm1.sh("wharfie node ping vm2"), f"{path}; a probe was answered")
+        pings.wait_for_reply(bed.vm2, max(pings.replies(bed.vm2)) + pings.REORDER_MARGIN)
+
+    bed.vm1.sh(f"ip route add {PUBLIC_ADDRESS} via {bed.vm2.address}")
+    bed.vm2.sh("nft -f -", stdin=NAT)
+    try:
+        wait_until(partial(check_path, f"{PUBLIC_ADDRESS}:", "direct"))
+        check(re.search(r"\s24[0-7]\.", bed.vm1.sh("wg show wwg0 allowed-ips")), "vm2 has no inner address")
+        with pings.none_lost(bed):
+            check_traffic(bed)
+        bed.vm2.sh("nft -f -", stdin=BLOCK_WIREGUARD.replace("udp dport", 'iifname != "lo" udp dport'))
+        wait_until(partial(check_path, "127.0.0.1:", "through the agents"))
+        check_traffic(bed)
+        bed.vm2.sh("nft delete table ip stock")
+        wait_until(partial(check_path, f"{PUBLIC_ADDRESS}:", "direct"))
+    finally:
+        bed.vm2.sh("nft destroy table ip stock; nft delete table ip stock_nat")
+        bed.vm1.sh(f"ip route delete {PUBLIC_ADDRESS}")
+    wait_until(lambda: check_contains(bed.vm1.sh("wg show wwg0 allowed-ips"), bed.vm2.address))
     wait_until_well(bed)

@@ -1,0 +1,183 @@
+"""A cluster whose hosts are at several sites, with a web server on each."""
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
+from itertools import pairwise, permutations
+from pathlib import Path
+from typing import Any
+
+from internet import Conditions, Internet, Kind, Site
+from lab import Host, Lab, eventually, expect, run
+
+BIG_BYTES = 100_000
+LOG_LINES = 25
+
+SERVICE = """
+  on-{host}:
+    image: web:1
+    pull_policy: never
+    init: true
+    stop_grace_period: 0s
+    working_dir: /www
+    command: [sh, -c, "echo {host} {secret} >index.html; head -c {big} /dev/urandom >big; exec httpd -f"]
+    deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}
+    x-wharfie: {{ingress: {{host: {host}.example.org, port: 80, certificate: internal}}}}
+"""
+
+
+class Cluster:
+    def __init__(self, lab: Lab, internet: Internet) -> None:
+        self.lab, self.internet = lab, internet
+        self.hosts = list(lab.hosts.values())
+        self.secret = secrets.token_hex(8)
+        internet.secret = self.secret.encode()
+
+    def site_of(self, host: Host) -> Site:
+        return next(site for site in self.internet.sites if host in site.hosts)
+
+    def join(self) -> None:
+        """The first host must be reachable. Only behind NAT does it need help to say where."""
+        first, *others = self.hosts
+        site = self.site_of(first)
+        for host in others:
+            is_hidden = site.kind is Kind.CLOUD and host is others[len(site.hosts) - 1]
+            host.wharfie("join", *(["--at", site.public] if is_hidden else []), first.wharfie("token").strip())
+        for host, peer in permutations(self.hosts, 2):
+            eventually(partial(self.path, host, peer))
+
+    def path(self, host: Host, peer: Host) -> Any:
+        rows = [row for row in host.listing("node", "ls") if (row["Name"], row["State"]) == (peer.name, "up")]
+        expect(rows and rows[0]["Path"], f"{host.name} has no path to {peer.name}")
+        return rows[0]["Path"]
+
+    def expect_path(
+        self, host: Host, peer: Host, kind: str, *, relay: Host | None = None, carried: bool = False
+    ) -> None:
+        def check(one: Host, other: Host) -> None:
+            path = self.path(one, other)
+            seen = path["kind"], path["relay"], path["carries_containers"]
+            expect(seen == (kind, relay and relay.name, carried), f"the path from {one.name} to {other.name} is {path}")
+
+        eventually(partial(check, host, peer))
+        eventually(partial(check, peer, host))
+
+    def deploy(self, host: Host, more: str = "") -> None:
+        """Only this host has the image."""
+        root = self.lab.directory / "image"
+        if not root.exists():
+            (root / "bin").mkdir(parents=True)
+            shutil.copy(shutil.which("busybox") or "busybox", root / "bin")
+            for name in {*run(["busybox", "--list"]).split()} - {"busybox"}:
+                (root / "bin" / name).symlink_to("busybox")
+            host.run("sh", "-ec", f"tar -C {root} -c . | docker import - web:1")
+        services = (SERVICE.format(host=one.name, secret=self.secret, big=BIG_BYTES) for one in self.hosts)
+        (self.lab.project / "compose.yaml").write_text(f"name: sites\nservices:{''.join(services)}{more}")
+        host.wharfie("up", "-d", "--wait")
+
+    def in_container(self, host: Host, script: str) -> list[str]:
+        return self.lab.command(
+            "exec", host.name, "--", "docker", "exec", "-i", f"sites-on-{host.name}-1", "sh", "-c", script
+        )
+
+    def fetch(self, host: Host, peer: Host) -> None:
+        """Asks for a small and a large page, by the name of the service."""
+        url = f"http://on-{peer.name}"
+        answer = run(self.in_container(host, f"timeout 5 wget -qO- {url} && timeout 60 wget -qO- {url}/big | wc -c"))
+        expect(
+            answer.split() == [peer.name, self.secret, str(BIG_BYTES)], f"{host.name} got from {peer.name}: {answer}"
+        )
+
+    def expect_all_reach_each_other(self) -> None:
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(lambda pair: eventually(partial(self.fetch, *pair)), permutations(self.hosts, 2)))
+        expect(not self.internet.has_leaked, "a page has crossed the internet in clear text")
+
+    def expect_well(self, *hosts: Host) -> None:
+        for host in hosts or self.hosts:
+            eventually(partial(host.wharfie, "status"))
+
+    def container_ids(self) -> set[str]:
+        return {container.id for host in self.hosts for container in host.containers()}
+
+    def ping(self, host: Host, peer: Host) -> Any:
+        return json.loads(host.wharfie("node", "ping", peer.name, "--format", "json"))
+
+    @contextlib.contextmanager
+    def connection(self, host: Host, peer: Host, what: str) -> Iterator[None]:
+        """One TCP connection between two containers survives the block, and no container is replaced.
+
+        Prints how long pings between the two went unanswered.
+        """
+        before, port = self.container_ids(), 10_000 + secrets.randbelow(10_000)
+        address = run(self.in_container(peer, "hostname -i")).split()[0]
+        start = partial(subprocess.Popen, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
+        server = start(self.in_container(peer, f"exec nc -l -p {port} -e cat"))
+        eventually(lambda: run(self.in_container(peer, f"netstat -ltn | grep :{port}")))
+        client = start(self.in_container(host, f"exec timeout 300 nc {address} {port}"))
+        pings = start(self.in_container(host, f"ping -i 0.2 {address} & read -r _; kill -INT $!"))
+
+        def echo(text: str) -> None:
+            assert client.stdin and client.stdout
+            client.stdin.write(f"{text}\n")
+            expect(client.stdout.readline() == f"{text}\n", f"{what}: the connection was cut")
+
+        try:
+            echo("before")
+            yield
+            eventually(partial(self.fetch, host, peer))
+            echo("after")
+            answered = [
+                int(line.split("seq=")[1].split()[0])
+                for line in pings.communicate("\n")[0].splitlines()
+                if "seq=" in line
+            ]
+            gap = max((b - a - 1 for a, b in pairwise(answered)), default=0)
+            print(f"  {what}: pings went unanswered for at most {gap * 0.2:.1f} s", flush=True)
+        finally:
+            for process in (client, server, pings):
+                process.kill()
+                process.wait()
+        expect(self.container_ids() == before, f"{what}: containers were replaced")
+
+
+@contextlib.contextmanager
+def cluster_of(
+    *layout: tuple[Kind, int], link_mtu: int = 1500, conditions: Conditions | None = None
+) -> Iterator[Cluster]:
+    """Starts sites of these kinds and numbers of hosts, and joins the hosts."""
+    lab, internet = Lab(Path(os.environ["WHARFIE_BIN"]).resolve()), None
+    try:
+        lab.project.mkdir()
+        lab.create([], sum(count for _, count in layout))
+        hosts = iter(lab.hosts.values())
+        sites = [
+            Site(kind, [next(hosts) for _ in range(count)], n, link_mtu) for n, (kind, count) in enumerate(layout, 1)
+        ]
+        internet = Internet(sites, conditions or Conditions())
+        for host in lab.hosts.values():
+            host.start_agent()
+        cluster = Cluster(lab, internet)
+        cluster.join()
+        yield cluster
+        for host in cluster.hosts:
+            expect("panicked" not in host.log.read_text(), f"the agent of {host.name} has panicked")
+    except Exception:
+        for host in lab.hosts.values():
+            if host.log.exists():
+                print(f"\n== the agent of {host.name}", *host.log.read_text().splitlines()[-LOG_LINES:], sep="\n")
+        if os.environ.get("HOLD"):
+            print(f"The lab is in {lab.directory}. Ctrl-C removes it.", flush=True)
+            time.sleep(3600)
+        raise
+    finally:
+        if internet:
+            internet.end()
+        lab.remove()

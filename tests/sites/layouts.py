@@ -1,0 +1,186 @@
+"""The layouts of sites, and the faults that each must survive."""
+
+from functools import partial
+
+from cluster import Cluster, cluster_of
+from internet import Conditions, Kind
+from lab import Host, eventually, expect, run
+
+DATABASE = """
+  db:
+    image: web:1
+    pull_policy: never
+    init: true
+    stop_grace_period: 0s
+    command: [sh, -c, "head -c 50000 /dev/urandom >/data/rows; exec sleep 1d"]
+    volumes: ["data:/data"]
+volumes:
+  data: {x-wharfie: {standby: 1}}
+"""
+
+SPREAD = """
+  spread:
+    image: web:1
+    pull_policy: never
+    init: true
+    stop_grace_period: 0s
+    command: [sh, -c, "mkdir -p /www; hostname >/www/index.html; exec httpd -f -h /www"]
+    deploy: {replicas: 2, placement: {preferences: [{spread: node.labels.wharfie.site}]}}
+"""
+
+
+def use(cluster: Cluster, more: str = "") -> None:
+    """Deploys from the last host, which alone has the image, and uses names, a route and a standby copy."""
+    public, home = cluster.hosts[0], cluster.hosts[-1]
+    cluster.deploy(home, more + DATABASE)
+    cluster.expect_all_reach_each_other()
+    name, address = f"{home.name}.example.org", cluster.site_of(public).public
+    curl = partial(
+        home.run, "curl", "-fsSk", "--max-time", "20", "--resolve", f"{name}:443:{address}", f"https://{name}"
+    )
+    eventually(lambda: expect(curl().split() == [home.name, cluster.secret], "another task has answered"))
+    expect(
+        home.name in public.wharfie("exec", "-T", f"on-{home.name}", "cat", "/www/index.html"),
+        "exec reads another file",
+    )
+
+    def has_standby() -> None:
+        metrics = public.ask_agent("/metrics").splitlines()
+        expect(
+            'wharfie_volume_standby_copies{stack="sites",volume="sites_data"} 1' in metrics,
+            "the volume has no standby copy",
+        )
+
+    eventually(has_standby)
+    cluster.expect_well()
+
+
+def clouds() -> None:
+    """Two clouds behind 1:1 NAT, with the same private address; both agents restart."""
+    with cluster_of((Kind.CLOUD, 1), (Kind.CLOUD, 1)) as cluster:
+        h1, h2 = cluster.hosts
+        use(cluster)
+        cluster.expect_path(h1, h2, "direct")
+        with cluster.connection(h1, h2, "both agents are killed and started"):
+            h1.kill_agent()
+            eventually(lambda: expect("down" in h2.wharfie("node", "ls"), "h2 does not miss h1"))
+            h2.kill_agent()
+            h1.start_agent()
+            h2.start_agent()
+            cluster.expect_path(h1, h2, "direct")
+        cluster.expect_well()
+
+
+def homes() -> None:
+    """A public host and two homes, which punch through; a router changes its address, and one forgets its mappings."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.HOME, 1), (Kind.HOME, 1)) as cluster:
+        h1, h2, h3 = cluster.hosts
+        use(cluster)
+        cluster.expect_path(h2, h3, "direct")
+        for what, fault in (
+            ("a router changes its address", cluster.site_of(h2).change_address),
+            ("a router forgets its mappings", cluster.site_of(h3).forget_mappings),
+        ):
+            with cluster.connection(h2, h3, what):
+                fault()
+                cluster.expect_all_reach_each_other()
+                cluster.expect_path(h2, h3, "direct")
+                cluster.expect_path(h1, h2, "direct")
+        cluster.expect_well()
+
+
+def random_ports() -> None:
+    """Two homes whose NAT chooses random ports use a relay, until one forwards its ports."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.RANDOM, 1), (Kind.RANDOM, 1)) as cluster:
+        h1, h2, h3 = cluster.hosts
+        use(cluster)
+        cluster.expect_path(h2, h3, "relayed", relay=h1, carried=True)
+        expect("relayed by h1" in h2.wharfie("node", "ls"), "`node ls` does not name the relay")
+        answer = h2.wharfie("node", "ping", "h3")
+        expect("open 7700/udp and 4790/udp on h2 or h3" in answer and "a probe was answered" in answer, answer)
+        with cluster.connection(h2, h3, "a direct path appears"):
+            cluster.site_of(h3).forward(7700, 4790)
+            cluster.expect_path(h2, h3, "direct")
+        expect(cluster.ping(h2, h3)["advice"] is None, "`node ping` still has advice")
+
+
+def relay_dies() -> None:
+    """A router behind a relay changes its address; then one relay dies, and the other one too."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.PUBLIC, 1), (Kind.RANDOM, 1), (Kind.RANDOM, 1)) as cluster:
+        h1, h2, h3, h4 = cluster.hosts
+        cluster.deploy(h1)
+        cluster.expect_all_reach_each_other()
+        with cluster.connection(h3, h4, "a router changes its address"):
+            cluster.site_of(h3).change_address()
+        relay, other = (h1, h2) if cluster.path(h3, h4)["relay"] == "h1" else (h2, h1)
+        with cluster.connection(h3, h4, "the relay dies"):
+            cluster.site_of(relay).is_cut = True
+            cluster.expect_path(h3, h4, "relayed", relay=other, carried=True)
+        cluster.site_of(other).is_cut = True
+        problem = f"it has no connection to node h4: their relay {other.name} is down"
+        eventually(lambda: expect(problem in h3.wharfie("status", code=None), "`status` does not name the pair"))
+        cluster.site_of(relay).is_cut = cluster.site_of(other).is_cut = False
+        cluster.expect_all_reach_each_other()
+        cluster.expect_well()
+
+
+def narrow_link() -> None:
+    """Hosts whose links take 1,280 bytes, as those of a VPN do."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.HOME, 1), link_mtu=1280, conditions=Conditions(mtu=1280)) as cluster:
+        h1, h2 = cluster.hosts
+        use(cluster)
+        h1.wharfie("network", "trace", "on-h1", "on-h2", "--port", "80")
+        expect(run(cluster.in_container(h2, "cat /sys/class/net/eth0/mtu")) == "1130\n", "containers have another MTU")
+
+
+def narrow_path() -> None:
+    """The path between the sites drops packets of over 1,280 bytes without an error, also through the relay."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.RANDOM, 1), (Kind.RANDOM, 1), conditions=Conditions(mtu=1280)) as cluster:
+        h1, h2, h3 = cluster.hosts
+        use(cluster)
+        for peer in (h1, h3):
+            mtu = cluster.ping(h2, peer)["mtu"]
+            expect(1168 <= mtu <= 1220, f"the tunnel to {peer.name} has the MTU {mtu}")
+
+
+def two_lans() -> None:
+    """Two hosts at each of two sites: tasks spread over the sites, clients stay near, and an image crosses once."""
+    with cluster_of((Kind.CLOUD, 2), (Kind.HOME, 2)) as cluster:
+        h1, h2, h3, h4 = cluster.hosts
+        cloud, home = cluster.internet.sites
+        cluster.expect_path(h3, h4, "lan")
+
+        def has_sites() -> None:
+            sites = {row["Name"]: row["Site"] for row in h4.listing("node", "ls")}
+            expect(sites == {"h1": "h1", "h2": "h1", "h3": "h3", "h4": "h3"}, f"the sites are {sites}")
+
+        eventually(has_sites)
+        before = cluster.internet.sent(cloud, home)
+        cluster.deploy(h1, SPREAD + DATABASE)
+        size = int(h1.run("docker", "image", "inspect", "--format", "{{.Size}}", "web:1"))
+        copies = (cluster.internet.sent(cloud, home) - before) / size
+        print(f"  the image has crossed {copies:.2f} times, with all other traffic", flush=True)
+        expect(copies < 1.9, "both hosts at home have copied the image from the cloud")
+        cluster.expect_all_reach_each_other()
+
+        def stays_near(host: Host) -> None:
+            (near,) = (c.id for one in cluster.site_of(host).hosts for c in one.containers() if c.service == "spread")
+            answers = run(cluster.in_container(host, "for _ in 1 2 3 4; do timeout 5 wget -qO- spread; done")).split()
+            expect(answers == [near] * 4, f"a client on {host.name} got answers from {answers}")
+
+        for host in cluster.hosts:
+            eventually(partial(stays_near, host))
+        (primary,) = (host for host in cluster.hosts if any(c.service == "db" for c in host.containers()))
+        far = home if primary in cloud.hosts else cloud
+
+        def has_distant_standby() -> None:
+            ages = [
+                line for line in h2.ask_agent("/metrics").splitlines() if line.startswith("wharfie_volume_standby_age")
+            ]
+            expect(any(f'node="{host.name}"' in line for host in far.hosts for line in ages), f"the copies are {ages}")
+
+        eventually(has_distant_standby)
+        cluster.expect_well()
+
+
+LAYOUTS = [clouds, homes, random_ports, relay_dies, narrow_link, narrow_path, two_lans]

@@ -177,6 +177,8 @@ def nat(bed: Bed) -> None:
         check_contains(bed.vm1.sh("wharfie node ping vm2"), f"{path}; a probe was answered")
         pings.wait_for_reply(bed.vm2, max(pings.replies(bed.vm2)) + pings.REORDER_MARGIN)
 
+    # Connections are to reach the tasks of both servers, as in the other steps.
+    bed.vm1.sh("for node in vm1 vm2; do wharfie node label $node wharfie.site=one; done")
     bed.vm1.sh(f"ip route add {PUBLIC_ADDRESS} via {bed.vm2.address}")
     bed.vm2.sh("nft -f -", stdin=NAT)
     try:
@@ -193,4 +195,5 @@ def nat(bed: Bed) -> None:
         bed.vm2.sh("nft destroy table ip stock; nft delete table ip stock_nat")
         bed.vm1.sh(f"ip route delete {PUBLIC_ADDRESS}")
     wait_until(lambda: check_contains(bed.vm1.sh("wg show wwg0 allowed-ips"), bed.vm2.address))
+    bed.vm1.sh("for node in vm1 vm2; do wharfie node label $node wharfie.site-; done")
     wait_until_well(bed)

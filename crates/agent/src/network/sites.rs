@@ -2,7 +2,7 @@
 //! [`wharfie_core::site`] and [`wharfie_core::network::punch`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, SocketAddr, SocketAddrV4};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -86,11 +86,14 @@ fn tag(NodeId([a, b, c, d, e, f, g, h, ..]): NodeId) -> u64 {
 }
 
 fn link_facts(link: &PeerPath) -> LinkFacts {
+    let addresses = link.local.zip(link.address.map(|address| address.ip()));
+    // Within one subnet, long round trips come from a slow host.
+    let shares_subnet = matches!(addresses, Some((IpAddr::V4(own), IpAddr::V4(peer))) if own.octets()[..3] == peer.octets()[..3]);
     LinkFacts {
         is_relayed: link.relay.is_some(),
         is_translated: link.outer.is_some(),
-        is_distant: link.stats.is_distant(),
-        addresses: link.local.zip(link.address.map(|address| address.ip())),
+        is_distant: link.stats.is_distant() && !shares_subnet,
+        addresses,
         age_ms: i64::try_from(link.age.as_millis()).unwrap_or(i64::MAX),
     }
 }

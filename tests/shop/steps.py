@@ -328,20 +328,27 @@ def relay(shop: Shop) -> None:
     """The database's host and another one lose each other. The third relays between them, and no task moves."""
     one = shop.host_of("db")
     other, third = shop.hosts(but=one)
-    rule = f"type filter hook input priority -300; ip saddr {other.address} drop;"
+    rule = f"type filter hook input priority -300; ip saddr {{ {one.address}, {other.address} }} iifname eth0 drop;"
 
     def has_path(kind: str, *, carried: bool) -> None:
         path = json.loads(one.wharfie("node", "ping", other.name, "--format", "json"))["path"]
         expect((path["kind"], path["carries_containers"]) == (kind, carried), f"the path is {path}")
 
+    # Without the label, the two would count as different sites, and each proxy would prefer its own replica.
+    for host in shop.hosts():
+        third.wharfie("node", "label", host.name, "wharfie.site=shop")
     with shop.in_place():
         with shop.outage("two hosts have no path until they use the relay"):
-            one.run("nft", "-f", "-", stdin=f"table ip cut {{ chain input {{ {rule} }}; }}")
+            for host in (one, other):
+                host.run("nft", "-f", "-", stdin=f"table ip cut {{ chain input {{ {rule} }}; }}")
             eventually(lambda: has_path("relayed", carried=True))
         expect(f"relayed by {third.name}" in other.wharfie("node", "ls"), "`node ls` does not name the relay")
         with shop.outage("both hosts return to their own addresses"):
-            one.run("nft", "delete", "table", "ip", "cut")
+            for host in (one, other):
+                host.run("nft", "delete", "table", "ip", "cut")
             eventually(lambda: has_path("lan", carried=False))
+    for host in shop.hosts():
+        third.wharfie("node", "label", host.name, "wharfie.site-")
 
 
 def roll_out_label(shop: Shop, label: str) -> None:

@@ -127,6 +127,8 @@ class Internet:
 
     def connect_in_kernel(self) -> None:
         """Replaces the thread by a bridge in the lab's LAN namespace, which is as fast as the machine."""
+        self.is_over = True
+        self.thread.join()
         lan = self.sites[0].hosts[0].lab.lan_namespace()
         for number, site in enumerate(self.sites):
             run(

@@ -100,9 +100,10 @@ class Cluster:
             list(threads.map(lambda pair: eventually(partial(self.fetch, *pair)), permutations(self.hosts, 2)))
         expect(not self.internet.has_leaked, "a page has crossed the internet in clear text")
 
-    def expect_well(self, *hosts: Host) -> None:
-        for host in hosts or self.hosts:
-            eventually(partial(host.wharfie, "status"))
+    def expect_well(self) -> None:
+        for host in self.hosts:
+            # Only with this option does a problem change the exit code.
+            eventually(partial(host.wharfie, "status", "--quiet"))
 
     def container_ids(self) -> set[str]:
         return {container.id for host in self.hosts for container in host.containers()}

@@ -121,9 +121,8 @@ class Internet:
         self.thread = threading.Thread(target=self.switch, daemon=True)
         self.thread.start()
 
-    def sent(self, source: Site, to: Site | None = None) -> int:
-        pairs = list(self.bytes.items())
-        return sum(count for (a, b), count in pairs if a == source.public and (to is None or b == to.public))
+    def sent(self, source: Site, to: Site) -> int:
+        return self.bytes.get((source.public, to.public), 0)
 
     def connect_in_kernel(self) -> None:
         """Replaces the thread by a bridge in the lab's LAN namespace, which is as fast as the machine."""

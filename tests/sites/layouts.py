@@ -29,10 +29,10 @@ SPREAD = """
 """
 
 
-def use(cluster: Cluster, more: str = "") -> None:
+def use(cluster: Cluster) -> None:
     """Deploys from the last host, which alone has the image, and uses names, a route and a standby copy."""
     public, home = cluster.hosts[0], cluster.hosts[-1]
-    cluster.deploy(home, more + DATABASE)
+    cluster.deploy(home, DATABASE)
     cluster.expect_all_reach_each_other()
     name, address = f"{home.name}.example.org", cluster.site_of(public).public
     curl = partial(

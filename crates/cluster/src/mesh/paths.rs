@@ -286,7 +286,7 @@ impl Mesh {
         direct.map(|p| Arc::clone(&p.link)).collect()
     }
 
-    /// Tells the socket whom it may relay for. The address of a link changes when the peer's NAT does.
+    /// Gives the socket the members that it may relay for. The address of a link changes when the peer's NAT does.
     pub(super) fn update_neighbours(&self) {
         let Some(socket) = self.transport.relay_socket() else {
             return;

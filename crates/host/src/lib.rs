@@ -87,7 +87,7 @@ pub use process::ProcessState;
 pub use push::CommitOptions;
 pub use registry::RegistryAccess;
 pub use remote::{Address, Tls, ssh_arguments};
-pub use session::{ExecOptions, OneOff, Resizer, Session};
+pub use session::{ExecOptions, ExecStart, OneOff, Resizer, Session};
 pub use stats::Usage;
 pub use streams::{ContainerEvent, LogOptions, Output};
 pub use volume::LocalVolume;

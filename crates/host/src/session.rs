@@ -28,6 +28,14 @@ const THAW_TIMEOUT: Duration = Duration::from_secs(60);
 const START_TIMEOUT: Duration = Duration::from_secs(5);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// The result of an attempt to start a command.
+pub enum ExecStart {
+    /// It runs, or has run. A detached command has no session.
+    Started(Option<Box<Session>>),
+    /// The container is frozen for a snapshot, and the command has not run. Prepare it again.
+    Frozen,
+}
+
 /// A command to run inside a running container.
 #[derive(Debug, Clone, Default)]
 pub struct ExecOptions {
@@ -168,20 +176,38 @@ impl Engine {
         container: &str,
         options: &ExecOptions,
     ) -> Result<Option<Session>, Error> {
-        let deadline = Instant::now() + THAW_TIMEOUT;
+        let first_try = Instant::now();
         loop {
             let id = self.create_exec(container, options).await?;
-            let mut started = self.start_exec(container, id.clone(), options).await;
-            let was_frozen = match &mut started {
-                Ok(Some(session)) => self.has_met_freeze(&id, session).await,
-                Ok(None) => false,
-                Err(error) => error.to_string().contains(FROZEN),
-            };
-            if !was_frozen || Instant::now() > deadline {
-                return started;
+            match self.start_exec(container, id, options, first_try).await? {
+                ExecStart::Started(session) => return Ok(session.map(|session| *session)),
+                ExecStart::Frozen => tokio::time::sleep(START_POLL_INTERVAL).await,
             }
-            tokio::time::sleep(START_POLL_INTERVAL).await;
         }
+    }
+
+    /// Starts a prepared command. A minute after `first_try`, a freeze counts as the command's failure.
+    ///
+    /// # Errors
+    /// The Engine refuses.
+    #[compiled_here]
+    pub async fn start_exec(
+        &self,
+        container: &str,
+        id: String,
+        options: &ExecOptions,
+        first_try: Instant,
+    ) -> Result<ExecStart, Error> {
+        let mut started = self.attach_exec(container, id.clone(), options).await;
+        let was_frozen = match &mut started {
+            Ok(Some(session)) => self.has_met_freeze(&id, session).await,
+            Ok(None) => false,
+            Err(error) => error.to_string().contains(FROZEN),
+        };
+        if was_frozen && first_try.elapsed() < THAW_TIMEOUT {
+            return Ok(ExecStart::Frozen);
+        }
+        Ok(ExecStart::Started(started?.map(Box::new)))
     }
 
     /// Waits until a command runs or has output, and returns whether a freeze has kept it from running. The session loses no
@@ -239,12 +265,8 @@ impl Engine {
         Ok(created.map_err(|e| Error::from_engine(context(), e))?.id)
     }
 
-    /// Starts a prepared command. Returns `None` if it is detached.
-    ///
-    /// # Errors
-    /// The Engine refuses.
-    #[compiled_here]
-    pub async fn start_exec(
+    /// Asks the Engine to start a prepared command. Returns `None` if it is detached.
+    async fn attach_exec(
         &self,
         container: &str,
         id: String,

@@ -10,7 +10,9 @@ use wharfie_compose::job::format_instant;
 use wharfie_compose::units::format_duration;
 use wharfie_core::jobs::{self, Attempt, Job, Outcome, RunState};
 use wharfie_core::{State, labels};
-use wharfie_host::{Engine, Error, ExecOptions, LogOptions, Output, ProcessState, Session};
+use wharfie_host::{
+    Engine, Error, ExecOptions, ExecStart, LogOptions, Output, ProcessState, Session,
+};
 
 use super::JobManager;
 use super::journal::task_key;
@@ -249,12 +251,7 @@ impl TaskRunner {
                 user: job.settings.user.clone(),
                 ..ExecOptions::default()
             };
-            self.attempt.exec = engine.create_exec(&container.name, &options).await?;
-            self.attempt.started = now();
-            manager.record(&job.key, self.attempt.clone(), None).await?;
-            return Ok(engine
-                .start_exec(&container.name, self.attempt.exec.clone(), &options)
-                .await?);
+            return self.start_command(&container.name, &options).await;
         }
         let service = project.any_service(&job.service).map(jobs::as_task);
         let mut service = service.ok_or_else(|| AgentError::failed("the job was removed"))?;
@@ -290,6 +287,32 @@ impl TaskRunner {
         ))
         .await?;
         Ok(None)
+    }
+
+    /// Records a command for a running container, and then starts it, after the end of a snapshot's freeze.
+    async fn start_command(
+        &mut self,
+        container: &str,
+        options: &ExecOptions,
+    ) -> Result<Option<Session>, NotStarted> {
+        let (engine, first_try) = (self.engine().await, tokio::time::Instant::now());
+        loop {
+            let id = engine.create_exec(container, options).await?;
+            self.attempt.exec.clone_from(&id);
+            self.attempt.started = now();
+            self.manager
+                .record(&self.job.key, self.attempt.clone(), None)
+                .await?;
+            if let ExecStart::Started(session) =
+                engine.start_exec(container, id, options, first_try).await?
+            {
+                return Ok(session.map(|session| *session));
+            }
+            tokio::select! {
+                cancelled = self.cancellation() => return Err(NotStarted(cancelled)),
+                () = tokio::time::sleep(POLL_INTERVAL) => {}
+            }
+        }
     }
 
     /// Waits for the end of the process. Stops it at the time limit, or if the run is cancelled.

@@ -2,9 +2,11 @@
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use serde_json::Value;
+use wharfie_host::freezer::{Freezer, freeze};
 
 use crate::cluster::{Cluster, Node};
 use crate::stack::wait_until;
@@ -80,6 +82,51 @@ services:
       notify: http://127.0.0.1:9000/hook
   slow: {<<: *base, command: sleep 1000, x-wharfie: {schedule: {timeout: 1s}}}
 "#;
+
+#[test]
+fn commands_wait_for_the_end_of_a_freeze() {
+    let compose = "
+services:
+  app:
+    image: busybox
+    init: true
+    network_mode: none
+    command: sleep 1000
+    x-wharfie: {schedule: [{name: dump, exec: echo job}]}";
+    let Some(cluster) = Cluster::standalone(1, "thaw", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    let pid = h1.inspect("app-1")["State"]["Pid"].as_u64().unwrap();
+    let cgroup = wharfie_metrics::freezer_of(&h1.id("app-1"), pid.try_into().unwrap());
+    let freezers = [Freezer(cgroup.unwrap())];
+    assert!(freeze(&freezers, Instant::now() + Duration::from_secs(60)).unwrap());
+
+    let engine = format!("--host=unix://{}", h1.host.engine().socket().display());
+    let events = h1.spawn(
+        "docker",
+        &[&engine, "events", "--since=10m", "--format={{.Action}}"],
+    );
+    let commands = [
+        (h1.start("job run dump"), "job"),
+        (h1.start("exec -T app echo user"), "user"),
+    ];
+    wait_until(|| {
+        for (_, word) in &commands {
+            let attempts = events
+                .stdout()
+                .matches(&format!("exec_create: echo {word}"))
+                .count();
+            ensure!(attempts > 1, "`echo {word}` was not tried again");
+        }
+        Ok(())
+    });
+    freezers[0].thaw().unwrap();
+    for (command, word) in commands {
+        assert_eq!(command.wait_for_exit().has_code(0).lines(), [word]);
+    }
+}
 
 #[test]
 fn jobs_run_and_keep_their_results() {

@@ -46,6 +46,22 @@ pub(super) fn difference(observed: &State, desired: &Encryption) -> Option<Set> 
     (change != Set::default()).then_some(change)
 }
 
+/// The change that gives a new device the configuration of another one, with the endpoints that it has learned.
+pub(super) fn copy_of(device: State) -> Set {
+    let peers = device.peers.into_iter().map(|peer| PeerSet {
+        endpoint: peer.endpoint,
+        keepalive: Some(peer.keepalive),
+        allowed: peer.allowed,
+        ..PeerSet::new(peer.key)
+    });
+    Set {
+        private_key: device.private_key,
+        listen_port: Some(device.listen_port),
+        replace_peers: false,
+        peers: peers.collect(),
+    }
+}
+
 /// The change of one peer. `hosts` are the desired entries with its key, usually one.
 fn peer_difference(observed: Option<&PeerState>, hosts: &[&EncryptedPeer]) -> Option<PeerSet> {
     let first = hosts.first()?;

@@ -183,24 +183,31 @@ impl Encrypter {
     /// Creates the device if needed, in the kernel if that has WireGuard, or else with the tunnel
     /// process.
     fn ensure_device(&mut self, start: &mut dyn FnMut() -> io::Result<()>) -> Result<Kind, Error> {
+        let mut previous = None;
         if let Some(kind) = device::find(&mut self.rtnetlink, ENCRYPTION_DEVICE)? {
             let is_current = || self.client.version().is_ok_and(|v| v == self.version);
             if kind == Kind::Kernel || is_current() {
                 return Ok(kind);
             }
+            previous = self.client.get().ok();
             self.stop_process()?;
         } else if device::create(&mut self.rtnetlink, ENCRYPTION_DEVICE)? {
             return Ok(Kind::Kernel);
         }
         let failed = |e: io::Error| Error::system("start the tunnel", e);
         start().map_err(failed)?;
-        match wait_until(|| Ok(self.client.version().is_ok()))? {
-            true => Ok(Kind::User),
-            false => Err(failed(io::Error::new(
+        if !wait_until(|| Ok(self.client.version().is_ok()))? {
+            return Err(failed(io::Error::new(
                 io::ErrorKind::TimedOut,
                 "it does not answer",
-            ))),
+            )));
         }
+        // Only the previous process knows where peers behind NAT are. They would take 15 s to start a new session.
+        if let Some(copy) = previous.map(difference::copy_of) {
+            // That process frees its port a moment after its device. If it does not, `configure` reports the error.
+            wait_until(|| Ok(self.client.set(&copy).is_ok()))?;
+        }
+        Ok(Kind::User)
     }
 
     fn configure(&mut self, desired: &Encryption, kind: Kind) -> Result<bool, Error> {

@@ -55,8 +55,8 @@ pub fn name<'a>(labels: &'a BTreeMap<String, String>, report: Option<&'a SiteRep
 
 /// Keeps the candidates at a site, if it has any. `site_of` returns the site of a candidate. Nodes of earlier versions name
 /// none, and may well be near.
-pub fn prefer<'s, T>(site: &str, candidates: &mut Vec<T>, site_of: impl Fn(&T) -> &'s str) {
-    let is_near = |candidate: &T| [site, ""].contains(&site_of(candidate));
+pub fn prefer<T, S: AsRef<str>>(site: &str, candidates: &mut Vec<T>, site_of: impl Fn(&T) -> S) {
+    let is_near = |candidate: &T| [site, ""].contains(&site_of(candidate).as_ref());
     if !site.is_empty() && candidates.iter().any(is_near) {
         candidates.retain(is_near);
     }
@@ -77,11 +77,22 @@ pub struct LinkFacts {
     /// Whether the peer sees this node at an address that this host does not have.
     pub is_translated: bool,
     /// Whether its round trips are too long for a LAN.
-    pub is_distant: bool,
+    pub is_slow: bool,
     /// The addresses of this node and of the peer on a direct link.
     pub addresses: Option<(IpAddr, IpAddr)>,
     /// How long it has existed.
     pub age_ms: i64,
+}
+
+impl LinkFacts {
+    /// Whether the peer is far away. Within one /24, long round trips come from a slow host.
+    fn is_distant(&self) -> bool {
+        let shares_subnet = matches!(
+            self.addresses,
+            Some((IpAddr::V4(own), IpAddr::V4(peer))) if own.octets()[..3] == peer.octets()[..3]
+        );
+        self.is_slow && !shares_subnet
+    }
 }
 
 /// The relation between this node and a peer. It is stored, so that it holds while either agent restarts.
@@ -122,7 +133,7 @@ fn bypasses_underlay(link: &LinkFacts, underlay: Option<IpAddr>) -> bool {
         {
             matches!(underlay, Some(IpAddr::V4(own)) if own.is_private())
         }
-        Some(_) => link.is_distant && link.age_ms >= SETTLE_MS,
+        Some(_) => link.is_distant() && link.age_ms >= SETTLE_MS,
         None => false,
     }
 }
@@ -130,16 +141,8 @@ fn bypasses_underlay(link: &LinkFacts, underlay: Option<IpAddr>) -> bool {
 /// Judges the relation to a peer. `before` is the last judgement, which stays as far as the link tells nothing new. Both
 /// nodes come to the same [`Reach::uses_inner`] once they have each other's reports.
 #[must_use]
-pub fn judge(
-    before: Option<Reach>,
-    link: Option<&LinkFacts>,
-    me: End<'_>,
-    peer: End<'_>,
-) -> Option<Reach> {
+pub fn judge(before: Option<Reach>, link: &LinkFacts, me: End<'_>, peer: End<'_>) -> Reach {
     let last = before.unwrap_or_default();
-    let Some(link) = link else {
-        return before;
-    };
     let is_settled = link.age_ms >= SETTLE_MS;
     let is_hidden = if link.is_relayed {
         is_settled || before.is_none_or(|before| before.is_hidden || before.uses_inner)
@@ -153,17 +156,17 @@ pub fn judge(
         |end: End<'_>| end.can_tunnel && end.underlay.is_some_and(|address| address.is_ipv4());
     // Whoever sets both addresses has a network between them, such as a VPN.
     let is_configured = me.report.has_fixed_underlay && peer.report.has_fixed_underlay;
-    Some(Reach {
+    Reach {
         is_hidden,
         is_far: is_apart
             || if is_settled {
-                link.is_distant
+                link.is_distant()
             } else {
                 last.is_far
             },
         leaves_site: link.is_translated && link.addresses.map(|(_, peer)| peer) == peer.underlay,
         uses_inner: is_apart && can_tunnel(me) && can_tunnel(peer) && !is_configured,
-    })
+    }
 }
 
 /// Guesses the name of this node's site: the first by alphabet among the names of its nodes. `peers` has the names of the
@@ -210,7 +213,7 @@ mod tests {
 
     fn judged(before: Option<Reach>, link: LinkFacts) -> Reach {
         let none = SiteReport::default();
-        judge(before, Some(&link), end("a", &none), end("b", &none)).unwrap()
+        judge(before, &link, end("a", &none), end("b", &none))
     }
 
     #[test]
@@ -227,26 +230,16 @@ mod tests {
             ),
             FAR
         );
-        let routed = judged(
-            None,
-            LinkFacts {
-                is_distant: true,
-                ..lan
-            },
-        );
+        let slow = |link| LinkFacts {
+            is_slow: true,
+            ..link
+        };
+        assert_eq!(judged(None, slow(lan)), Reach::default());
+        let routed = judged(None, slow(direct("192.168.1.10", "192.168.2.11")));
         assert_eq!((routed.is_far, routed.uses_inner), (true, false));
         let public = direct("203.0.113.1", "198.51.100.1");
         assert_eq!(judged(None, public), Reach::default());
-        assert_eq!(
-            judged(
-                None,
-                LinkFacts {
-                    is_distant: true,
-                    ..public
-                }
-            ),
-            FAR
-        );
+        assert_eq!(judged(None, slow(public)), FAR);
         assert_eq!(
             judged(None, direct("2001:db8:1:1::1", "2001:db8:1:2::1")),
             Reach::default()
@@ -258,7 +251,7 @@ mod tests {
     fn a_new_link_does_not_overturn_a_judgement() {
         let relayed = LinkFacts {
             is_relayed: true,
-            is_distant: true,
+            is_slow: true,
             ..LinkFacts::default()
         };
         assert_eq!(judged(None, relayed), FAR);
@@ -273,11 +266,6 @@ mod tests {
             ),
             FAR
         );
-        let none = SiteReport::default();
-        assert_eq!(
-            judge(Some(FAR), None, end("a", &none), end("b", &none)),
-            Some(FAR)
-        );
     }
 
     #[test]
@@ -291,7 +279,7 @@ mod tests {
             has_fixed_underlay: true,
             ..SiteReport::default()
         };
-        let uses_inner = |me, peer| judge(None, Some(&link), me, peer).unwrap().uses_inner;
+        let uses_inner = |me, peer| judge(None, &link, me, peer).uses_inner;
         assert!(uses_inner(end("a", &none), end("b", &hidden)));
         assert!(!uses_inner(end("c", &none), end("b", &hidden)));
         assert!(!uses_inner(end("a", &hidden), end("b", &hidden)));
@@ -333,7 +321,7 @@ mod tests {
     #[test]
     fn candidates_of_other_sites_are_the_last_resort() {
         let preferred = |site, mut sites: Vec<&'static str>| {
-            prefer(site, &mut sites, |site| site);
+            prefer(site, &mut sites, |site| *site);
             sites
         };
         assert_eq!(preferred("a", vec!["b", "a", ""]), ["a", ""]);

@@ -1,5 +1,7 @@
 //! The Internet checksum (RFC 1071).
 
+use std::net::Ipv6Addr;
+
 /// Adds bytes to a sum. Only the last addition may have an odd number of bytes.
 pub(crate) fn add(sum: u64, bytes: &[u8]) -> u64 {
     // Sum in native byte order. The byte order only swaps the two bytes of the result, which `fold`
@@ -39,6 +41,17 @@ pub(crate) fn add_pseudo_header(ip: &[u8], protocol: u8, length: usize) -> u64 {
     #[allow(clippy::cast_possible_truncation)] // packets are shorter than 4 GiB
     let length = (length as u32).to_be_bytes();
     add(add(add(0, addresses), &length), &[0, 0, 0, protocol])
+}
+
+/// The checksum of a UDP datagram over IPv6, whose own field is still 0.
+#[must_use]
+pub fn udp_checksum(source: Ipv6Addr, destination: Ipv6Addr, datagram: &[u8]) -> u16 {
+    let ip = [&[0x60; 8][..], &source.octets(), &destination.octets()].concat();
+    // 0 would mean that there is none (RFC 768).
+    match !fold(add(add_pseudo_header(&ip, 17, datagram.len()), datagram)) {
+        0 => u16::MAX,
+        checksum => checksum,
+    }
 }
 
 /// Sums everything that the checksum of a tunnel's outer UDP header covers. The inner checksum must

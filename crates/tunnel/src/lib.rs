@@ -24,5 +24,6 @@ mod udp;
 mod vnet;
 mod wait;
 
+pub use checksum::udp_checksum;
 pub use key::{InvalidKey, PrivateKey, PublicKey};
 pub use serve::{Client, Settings, Tunnel};

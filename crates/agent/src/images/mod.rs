@@ -145,9 +145,7 @@ fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Sourc
         };
         let (mut having, not): (Vec<Node>, Vec<Node>) = others.partition(has);
         let site = nodes.site_of(&nodes.me());
-        if having.iter().any(|node| nodes.site_of(node) == site) {
-            having.retain(|node| site.is_empty() || nodes.site_of(node) == site);
-        }
+        wharfie_core::site::prefer(&site, &mut having, |node| nodes.site_of(node));
         if having.is_empty() { not } else { having }
     } else {
         let named = request.from.iter().map(|name| nodes.find(name));

@@ -2,10 +2,11 @@
 //! [`wharfie_core::site`] and [`wharfie_core::network::punch`].
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_all;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::time::Instant;
@@ -51,7 +52,7 @@ struct Search {
     /// Exists while there is no direct path. Packets that still came through it would make WireGuard leave that path.
     carrier: Option<Carrier>,
     /// The address at which the peer sees this node's probes.
-    seen_at: Option<SocketAddrV4>,
+    seen_at: Option<SocketAddr>,
 }
 
 impl Search {
@@ -73,8 +74,8 @@ struct SiteTracker {
     manager: Arc<NetworkManager>,
     started: Instant,
     me: u64,
-    /// Open only while there are searches, since the kernel shows it every UDP packet of the host.
-    port: Option<(SharedPort, UdpSocket)>,
+    /// Open only while there are searches, since the kernel shows them every UDP packet of the host.
+    ports: Vec<(SharedPort, UdpSocket)>,
     /// By the tag of their node.
     searches: BTreeMap<u64, Search>,
     last_links: BTreeMap<NodeId, LastLink>,
@@ -86,14 +87,11 @@ fn tag(NodeId([a, b, c, d, e, f, g, h, ..]): NodeId) -> u64 {
 }
 
 fn link_facts(link: &PeerPath) -> LinkFacts {
-    let addresses = link.local.zip(link.address.map(|address| address.ip()));
-    // Within one subnet, long round trips come from a slow host.
-    let shares_subnet = matches!(addresses, Some((IpAddr::V4(own), IpAddr::V4(peer))) if own.octets()[..3] == peer.octets()[..3]);
     LinkFacts {
         is_relayed: link.relay.is_some(),
         is_translated: link.outer.is_some(),
-        is_distant: link.stats.is_distant() && !shares_subnet,
-        addresses,
+        is_slow: link.stats.is_distant(),
+        addresses: link.local.zip(link.address.map(|address| address.ip())),
         age_ms: i64::try_from(link.age.as_millis()).unwrap_or(i64::MAX),
     }
 }
@@ -117,7 +115,7 @@ pub(crate) async fn track_sites(manager: Arc<NetworkManager>) {
         manager,
         started: Instant::now(),
         me: 0,
-        port: None,
+        ports: Vec::new(),
         searches: BTreeMap::new(),
         last_links: BTreeMap::new(),
     };
@@ -231,13 +229,11 @@ impl SiteTracker {
             }
         }
         if self.searches.is_empty() {
-            self.port = None;
+            self.ports.clear();
         }
-        state.endpoint = self
-            .searches
-            .values()
-            .find_map(|search| search.seen_at)
-            .map(SocketAddr::V4);
+        // Only NAT makes the endpoint differ from the addresses that the peers know.
+        let mut seen_at = self.searches.values().filter_map(|search| search.seen_at);
+        state.endpoint = seen_at.find(SocketAddr::is_ipv4);
         self.manager.set_network_faults(FAULT_SOURCE, faults);
         if state != *before {
             self.publish(&before, state).await;
@@ -254,10 +250,10 @@ impl SiteTracker {
                 .report
                 .as_deref()
                 .filter(|report| report.level > 0 && own.level > 0);
-            let judged = report.and_then(|report| {
+            let judged = report.zip(peer.link).map(|(report, link)| {
                 site::judge(
                     last,
-                    peer.link.map(link_facts).as_ref(),
+                    &link_facts(link),
                     end(&me, &own),
                     end(&peer.node.id, report),
                 )
@@ -304,10 +300,11 @@ impl SiteTracker {
     fn search(&mut self, mesh: &Mesh, peer: &Peer<'_>) -> std::io::Result<Tunnel> {
         let now = self.now();
         self.me = tag(mesh.me());
-        if self.port.is_none() {
-            let port = SharedPort::open(ENCRYPTION_PORT, PROBE_MAGIC)?;
-            let readiness = UdpSocket::from_std(port.readiness()?)?;
-            self.port = Some((port, readiness));
+        if self.ports.is_empty() {
+            for port in SharedPort::open(ENCRYPTION_PORT, PROBE_MAGIC)? {
+                let readiness = UdpSocket::from_std(port.readiness()?)?;
+                self.ports.push((port, readiness));
+            }
         }
         let search = self.searches.entry(tag(peer.id)).or_insert_with(|| Search {
             node: peer.id,
@@ -340,34 +337,32 @@ impl SiteTracker {
             is_verified,
             mtu: None,
         };
-        for address in addresses {
-            if let (SocketAddr::V4(address), Some(probe)) = (address, &probe) {
-                self.send(address, probe);
-            }
+        if let Some(probe) = probe {
+            addresses.into_iter().for_each(|to| self.send(to, &probe));
         }
         Ok(tunnel)
     }
 
-    fn send(&self, to: SocketAddrV4, probe: &Probe) {
-        if let Some((port, _)) = &self.port {
+    fn send(&self, to: SocketAddr, probe: &Probe) {
+        if let Some((port, _)) = self.ports.iter().find(|(port, _)| port.reaches(to)) {
             // A probe that cannot be sent is not answered.
             let _ = port.send(to, &probe.encode());
         }
     }
 
-    async fn receive(&self) -> Option<(SocketAddrV4, Probe)> {
-        let Some((port, readiness)) = &self.port else {
+    async fn receive(&self) -> Option<(SocketAddr, Probe)> {
+        if self.ports.is_empty() {
             return std::future::pending().await;
-        };
-        let (source, payload) = readiness
-            .async_io(Interest::READABLE, || port.receive())
-            .await
-            .ok()?;
+        }
+        let reads = self.ports.iter().map(|(port, readiness)| {
+            Box::pin(readiness.async_io(Interest::READABLE, || port.receive()))
+        });
+        let (source, payload) = select_all(reads).await.0.ok()?;
         Some((source, Probe::decode(&payload)?))
     }
 
     /// Handles a probe or an answer. Returns whether the path to its sender has changed.
-    fn handle(&mut self, source: SocketAddrV4, probe: &Probe) -> bool {
+    fn handle(&mut self, source: SocketAddr, probe: &Probe) -> bool {
         let now = self.now();
         let Some(search) = self
             .searches
@@ -388,7 +383,7 @@ impl SiteTracker {
                 seen_at: None,
                 ..answer
             };
-            let in_turn = search.paths.probed_from(source.into(), now).then_some(own);
+            let in_turn = search.paths.probed_from(source, now).then_some(own);
             in_turn
                 .iter()
                 .chain([&answer])
@@ -396,7 +391,7 @@ impl SiteTracker {
             return false;
         }
         if probe.nonce == search.nonce {
-            search.paths.answered_from(source.into(), now);
+            search.paths.answered_from(source, now);
             search.seen_at = probe.seen_at;
         }
         search.paths.path() != before
@@ -405,16 +400,18 @@ impl SiteTracker {
     /// The problems of nodes that this one has no link to, although they are up or have only lost their relay.
     fn unlinked(&mut self, peers: &[Peer<'_>]) -> BTreeSet<NetworkFault> {
         let (now, mut faults) = (Instant::now(), BTreeSet::new());
-        self.last_links
-            .retain(|id, _| peers.iter().any(|peer| peer.id == *id));
+        let nodes: BTreeMap<NodeId, &Node> =
+            peers.iter().map(|peer| (peer.id, peer.node)).collect();
+        self.last_links.retain(|id, _| nodes.contains_key(id));
         for peer in peers {
             let last = self.last_links.entry(peer.id).or_insert(LastLink {
                 seen: now,
                 relay: None,
             });
-            let relay = peers
-                .iter()
-                .find(|other| Some(other.id) == last.relay && !other.node.may_answer());
+            let relay = last
+                .relay
+                .and_then(|id| nodes.get(&id))
+                .filter(|relay| !relay.may_answer());
             let is_current = peer
                 .report
                 .as_ref()
@@ -433,7 +430,7 @@ impl SiteTracker {
                 let port = self.manager.context.settings.borrow().cluster.listen.port();
                 let why = relay
                     .map_or("no other node can relay between them".to_owned(), |relay| {
-                        format!("their relay {} is down", relay.node.name)
+                        format!("their relay {} is down", relay.name)
                     });
                 faults.insert(NetworkFault {
                     what: format!("it has no connection to node {}: {why}", peer.node.name),

@@ -120,7 +120,7 @@ fn best_paths(
     found.retain(|(readiness, ..)| *readiness <= TaskReadiness::Silent);
     let best = found.iter().map(|(readiness, ..)| *readiness).min();
     found.retain(|(readiness, ..)| Some(*readiness) == best);
-    crate::site::prefer(snapshot.site(), &mut found, |(_, _, site, _)| site);
+    crate::site::prefer(snapshot.site(), &mut found, |(_, _, site, _)| *site);
     found.sort_unstable();
     found.into_iter().map(|(.., path)| path).collect()
 }

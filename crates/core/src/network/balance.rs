@@ -43,7 +43,7 @@ pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
         let project = snapshot.stacks.iter().find(of_stack).map(|s| &s.project);
         let affinity = project.zip(service.definition);
         let mut ready = service.ready();
-        crate::site::prefer(site, &mut ready, |task| &task.node.site);
+        crate::site::prefer(site, &mut ready, |task| task.node.site.as_str());
         let balanced = Balanced {
             vip: vip.clone(),
             affinity: affinity.map_or(Affinity::None, |(p, s)| extension::affinity(p, s)),

@@ -3,7 +3,7 @@
 //! Both nodes send probes from WireGuard's own port to all addresses at which the other may be. That opens most kinds of NAT,
 //! keeps them open, and shows whether the path works without moving any traffic onto it. WireGuard ignores the probes.
 
-use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 /// Begins a probe. WireGuard's own messages begin with a byte from 1 to 4.
 pub const PROBE_MAGIC: [u8; 4] = *b"whp1";
@@ -28,22 +28,25 @@ pub struct Probe {
     /// Chosen by the node that probes, and repeated in the answer.
     pub nonce: u64,
     /// In an answer, the address that the probe came from.
-    pub seen_at: Option<SocketAddrV4>,
+    pub seen_at: Option<SocketAddr>,
 }
 
 impl Probe {
     /// The payload of its datagram.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let seen_at = self
-            .seen_at
-            .unwrap_or(SocketAddrV4::new(Ipv4Addr::UNSPECIFIED, 0));
+        let host = match self.seen_at.map(|at| at.ip()) {
+            Some(IpAddr::V4(host)) => host.to_ipv6_mapped(),
+            Some(IpAddr::V6(host)) => host,
+            None => Ipv6Addr::UNSPECIFIED,
+        };
+        let port = self.seen_at.map_or(0, |at| at.port());
         let numbers = [self.from, self.secret, self.nonce].map(u64::to_be_bytes);
         [
             &PROBE_MAGIC,
             numbers.as_flattened(),
-            &seen_at.ip().octets(),
-            &seen_at.port().to_be_bytes(),
+            &host.octets(),
+            &port.to_be_bytes(),
         ]
         .concat()
     }
@@ -51,18 +54,20 @@ impl Probe {
     /// Reads the payload of a datagram.
     #[must_use]
     pub fn decode(payload: &[u8]) -> Option<Self> {
-        let (&[from, secret, nonce], &[a, b, c, d, high, low]) =
+        let (&[from, secret, nonce, network, host], &[high, low]) =
             payload.strip_prefix(&PROBE_MAGIC)?.as_chunks()
         else {
             return None;
         };
-        let [from, secret, nonce] = [from, secret, nonce].map(u64::from_be_bytes);
-        let seen_at = SocketAddrV4::new([a, b, c, d].into(), u16::from_be_bytes([high, low]));
+        let [from, secret, nonce, network, host] =
+            [from, secret, nonce, network, host].map(u64::from_be_bytes);
+        let host = Ipv6Addr::from_bits(u128::from(network) << 64 | u128::from(host));
+        let port = u16::from_be_bytes([high, low]);
         Some(Self {
             from,
             secret,
             nonce,
-            seen_at: (seen_at.port() != 0).then_some(seen_at),
+            seen_at: (port != 0).then(|| SocketAddr::new(host.to_canonical(), port)),
         })
     }
 }
@@ -206,8 +211,8 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_whole_probes_are_read(from: u64, secret: u64, nonce: u64, seen_at: Option<SocketAddrV4>, length in 0..40_usize) {
-            let probe = Probe { from, secret, nonce, seen_at: seen_at.filter(|at| at.port() != 0) };
+        fn only_whole_probes_are_read(from: u64, secret: u64, nonce: u64, host: IpAddr, port in prop_oneof![Just(0), any::<u16>()], length in 0..50_usize) {
+            let probe = Probe { from, secret, nonce, seen_at: (port != 0).then(|| (host.to_canonical(), port).into()) };
             let mut payload = probe.encode();
             let is_whole = payload.len() == length;
             prop_assert_eq!(Probe::decode(&payload), Some(probe));

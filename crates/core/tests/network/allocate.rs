@@ -90,6 +90,20 @@ fn a_network_gets_a_subnet_of_the_pool_and_keeps_it() {
 }
 
 #[test]
+fn only_a_network_without_ipv6_gets_an_mtu_below_1280() {
+    let settings = Settings {
+        mtu: Some(1_130),
+        ..Settings::default()
+    };
+    for (has_ipv6, mtu) in [(false, 1_130), (true, 1_280)] {
+        let mut narrow = definition("n");
+        narrow.enable_ipv6 = Some(has_ipv6);
+        let network = allocate_with(&narrow, &Networks::new(), &[], &settings, 1).unwrap();
+        assert_eq!(network.mtu(), mtu);
+    }
+}
+
+#[test]
 fn configured_subnets_are_used_or_refused_with_a_reason() {
     let others = Networks::from([("blog_default".to_owned(), network("10.7.0.0/16", 5))]);
     let ok = allocate(&with_subnet("n", "10.8.0.0/16"), &others, &[]).unwrap();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use wharfie_hostnet::{
     ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, Endpoint, Isolation,
-    Isolator, Overlay, Overlays, purge, purgeable,
+    Isolator, Overlay, Overlays, SharedPort, purge, purgeable,
 };
 use wharfie_tunnel::{PrivateKey, Settings, Tunnel};
 
@@ -23,6 +23,7 @@ pub(crate) struct EncryptedHost<'a> {
     encrypter: Encrypter,
     key: PrivateKey,
     socket: PathBuf,
+    version: &'static str,
 }
 
 impl<'a> EncryptedHost<'a> {
@@ -36,6 +37,7 @@ impl<'a> EncryptedHost<'a> {
             encrypter,
             key: PrivateKey::generate(),
             socket,
+            version: VERSION,
         }
     }
 
@@ -62,7 +64,7 @@ impl<'a> EncryptedHost<'a> {
                 name: ENCRYPTION_DEVICE.to_owned(),
                 socket: socket.clone(),
                 vxlan: Some(4789),
-                version: VERSION.to_owned(),
+                version: self.version.to_owned(),
             };
             let file = std::fs::File::open(&path)?;
             std::thread::spawn(move || {
@@ -254,6 +256,64 @@ fn no_packet_is_lost_when_keys_peers_or_agents_change() {
     receive(&sockets[0]);
     other.apply(&other.encryption_to(&one));
     receive(&sockets[1]);
+}
+
+#[test]
+fn an_upgrade_keeps_the_endpoints_that_the_device_has_learned() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let (h1, h2) = (lan.host(), lan.host());
+    let (mut one, mut other) = (EncryptedHost::new(&h1), EncryptedHost::new(&h2));
+    // As behind NAT, the other host does not listen where it says.
+    let desired = one.encryption_to(&other);
+    one.apply(&desired);
+    other.apply(&Encryption {
+        port: 5000,
+        ..other.encryption_to(&one)
+    });
+    let port = |host: &EncryptedHost<'_>| host.encrypter.running().unwrap().1[0].endpoint.port();
+    wait_until("the endpoint is learned", || port(&one) == 5000);
+
+    // It could not be learned again.
+    drop(other);
+    one.version = "next";
+    one.encrypter = Encrypter::open(&h1.space.namespace(), &one.socket, one.version).unwrap();
+    one.apply(&desired);
+    assert_eq!(port(&one), 5000);
+}
+
+#[test]
+fn probes_share_a_port_in_both_address_families() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let host = lan.host();
+    host.space.inside(|| {
+        let ports = SharedPort::open(ENCRYPTION_PORT, *b"test").unwrap();
+        for loopback in ["127.0.0.1:0", "[::1]:0"] {
+            let peer = UdpSocket::bind(loopback).unwrap();
+            peer.set_read_timeout(Some(Duration::from_secs(20)))
+                .unwrap();
+            let address = peer.local_addr().unwrap();
+            let port = ports.iter().find(|port| port.reaches(address)).unwrap();
+            // The kernel checks the checksum for an ordinary socket.
+            port.send(address, b"odd").unwrap();
+            let (length, sender) = peer.recv_from(&mut [0; 9]).unwrap();
+            assert_eq!((length, sender.port()), (3, ENCRYPTION_PORT));
+
+            peer.send_to(b"not ours", sender).unwrap();
+            peer.send_to(b"test, ours", sender).unwrap();
+            wait_until("the probe arrives", || {
+                let received = port.receive();
+                received
+                    .map(|got| assert_eq!(got, (address, b"test, ours".to_vec())))
+                    .is_ok()
+            });
+        }
+    });
 }
 
 /// systemd-networkd deletes all rules and routes of other programs, except those with this protocol.

@@ -4,16 +4,14 @@ use std::net::{IpAddr, SocketAddr};
 
 use wharfie_client::failure::Failure;
 use wharfie_cluster::Token;
-
-/// The port of the cluster, for a token without addresses.
-const DEFAULT_PORT: u16 = 7700;
+use wharfie_settings::CLUSTER_PORT;
 
 /// The addresses of a host, which is a name or an address, with or without a port. The default port is the token's.
 pub(crate) async fn resolve(host: &str, token: &Token) -> Result<Vec<SocketAddr>, Failure> {
     let port = token
         .addresses
         .first()
-        .map_or(DEFAULT_PORT, SocketAddr::port);
+        .map_or(CLUSTER_PORT, SocketAddr::port);
     let found = if host.contains(':') && host.parse::<IpAddr>().is_err() {
         tokio::net::lookup_host(host).await.map(Vec::from_iter)
     } else {

@@ -8,7 +8,7 @@ use wharfie_api::Fault;
 use super::{Given, duration};
 
 /// Default UDP port for traffic between nodes.
-const DEFAULT_PORT: u16 = 7700;
+pub const DEFAULT_PORT: u16 = 7700;
 /// A shorter timeout would report busy nodes as down.
 const MIN_FAILURE_TIMEOUT_MS: i64 = 600;
 

@@ -17,6 +17,7 @@ use wharfie_core::heal::RepairTiming;
 use api::ApiSettings;
 use boot::BootSettings;
 use cluster::ClusterSettings;
+pub use cluster::DEFAULT_PORT as CLUSTER_PORT;
 use listen::Token;
 use network::NetworkSettings;
 use wharfie_api::Fault;

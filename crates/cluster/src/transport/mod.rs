@@ -15,7 +15,7 @@ mod runtime;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -33,6 +33,10 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// Largest datagram, in bytes. With the overhead of QUIC, it fits into a packet on every path.
 pub const MAX_DATAGRAM_BYTES: usize = 1_150;
+
+fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    of.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// A byte stream in both directions.
 pub trait Bidirectional: AsyncRead + AsyncWrite + Send + Unpin {}

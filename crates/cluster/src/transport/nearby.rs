@@ -4,10 +4,11 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use swarm_discovery::{Discoverer, DropGuard, Peer, SpawnError};
 
+use super::lock;
 use crate::id::NodeId;
 
 /// Service name on the LAN: `_wharfie._udp.local`.
@@ -40,10 +41,6 @@ struct Announcer {
 /// still unique.
 fn label(node: NodeId) -> String {
     node.to_string().chars().take(32).collect()
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Nearby {

@@ -5,7 +5,7 @@ use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
@@ -14,6 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::net::UdpSocket;
 
 use super::frame::{FRAME_HEADER_BYTES, Header, Kind, Payload, Tag};
+use super::lock;
 use crate::id::NodeId;
 
 /// A node answers through the relay that its peer uses, once nothing has come through its own for this long.
@@ -93,10 +94,6 @@ pub struct RelaySocket {
     routes: Mutex<Routes>,
     /// Packets for QUIC that were taken out of frames, or arrived in one buffer with frames.
     received: Mutex<VecDeque<(RecvMeta, Vec<u8>)>>,
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// An address without the IPv6 form that a socket for both families gives to IPv4.

@@ -1,0 +1,20 @@
+//! Reads arbitrary bytes as a datagram for a relay. Run it with `cargo fuzz run frame` in `crates/cluster`.
+#![no_main]
+
+use libfuzzer_sys::fuzz_target;
+
+// Frames are private to the transport, and need only the bytes of an id.
+#[allow(dead_code)]
+#[path = "../../src/transport/frame.rs"]
+mod frame;
+mod id {
+    pub struct NodeId(pub [u8; 32]);
+}
+
+fuzz_target!(|datagram: &[u8]| {
+    if let Some((header, payload)) = frame::Header::read(datagram) {
+        let mut written = Vec::new();
+        header.write(&mut written);
+        assert_eq!([&written, payload].concat(), datagram);
+    }
+});

@@ -86,6 +86,8 @@ class Host:
         self.memory = lab.memory / name
         self.log = self.disk / "agent.log"
         self.agent: subprocess.Popen[bytes] | None = None
+        self.program = lab.programs / "wharfie"
+        self.agent_options: tuple[str, ...] = ()
 
     def run(self, *command: str, stdin: str = "") -> str:
         return run(self.lab.command("exec", self.name, "--", *command), stdin=stdin)
@@ -100,7 +102,7 @@ class Host:
             "WHARFIE_CONFIG=/dev/null",
             f"DOCKER_CONFIG={self.disk}/docker",
             *environment,
-            str(self.lab.programs / "wharfie"),
+            str(self.program),
             *arguments,
         )
 
@@ -130,7 +132,7 @@ class Host:
             self.memory.mkdir()
             (self.disk / "boot_id").write_text(f"{uuid.uuid4()}\n")
         slow_flush = (f"LD_PRELOAD={self.lab.slow_flush}", f"SLOW_FLUSH={self.disk}/slow")
-        arguments = ("agent", "--node-name", self.name, "--engine", self.engine)
+        arguments = ("agent", "--node-name", self.name, "--engine", self.engine, *self.agent_options)
         command = self.wharfie_command(*arguments, environment=slow_flush)
         with self.log.open("a") as log:
             self.agent = subprocess.Popen(

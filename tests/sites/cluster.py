@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import lzma
 import os
 import secrets
 import shutil
@@ -29,6 +30,8 @@ SERVICE = """
     working_dir: /www
     command: [sh, -c, "echo {host} {secret} >index.html; head -c {big} /dev/urandom >big; exec httpd -f"]
     deploy: {{placement: {{constraints: [node.hostname == {host}]}}}}
+"""
+ROUTE = """\
     x-wharfie: {{ingress: {{host: {host}.example.org, port: 80, certificate: internal}}}}
 """
 
@@ -50,8 +53,19 @@ class Cluster:
         for host in others:
             is_hidden = site.kind is Kind.CLOUD and host is others[len(site.hosts) - 1]
             host.wharfie("join", *(["--at", site.public] if is_hidden else []), first.wharfie("token").strip())
-        for host, peer in permutations(self.hosts, 2):
-            eventually(partial(self.path, host, peer))
+
+    def expect_paths(self) -> None:
+        def has_paths(host: Host) -> None:
+            linked = [row["Name"] for row in host.listing("node", "ls") if row["State"] == "up" and row["Path"]]
+            expect(len(linked) == len(self.hosts) - 1, f"{host.name} has paths only to {linked}")
+
+        for host in self.hosts:
+            eventually(partial(has_paths, host))
+
+    def restart_agent(self, host: Host, *options: str) -> None:
+        host.kill_agent()
+        host.agent_options = options
+        host.start_agent()
 
     def path(self, host: Host, peer: Host) -> Any:
         rows = [row for row in host.listing("node", "ls") if (row["Name"], row["State"]) == (peer.name, "up")]
@@ -69,7 +83,7 @@ class Cluster:
         eventually(partial(check, host, peer))
         eventually(partial(check, peer, host))
 
-    def deploy(self, host: Host, more: str = "") -> None:
+    def deploy(self, host: Host, more: str = "", *, has_routes: bool = True) -> None:
         """Only this host has the image."""
         root = self.lab.directory / "image"
         if not root.exists():
@@ -78,7 +92,8 @@ class Cluster:
             for name in {*run(["busybox", "--list"]).split()} - {"busybox"}:
                 (root / "bin" / name).symlink_to("busybox")
             host.run("sh", "-ec", f"tar -C {root} -c . | docker import - web:1")
-        services = (SERVICE.format(host=one.name, secret=self.secret, big=BIG_BYTES) for one in self.hosts)
+        service = SERVICE + ROUTE if has_routes else SERVICE
+        services = (service.format(host=one.name, secret=self.secret, big=BIG_BYTES) for one in self.hosts)
         (self.lab.project / "compose.yaml").write_text(f"name: sites\nservices:{''.join(services)}{more}")
         host.wharfie("up", "-d", "--wait")
 
@@ -149,9 +164,21 @@ class Cluster:
         expect(self.container_ids() == before, f"{what}: containers were replaced")
 
 
+def released_program(directory: Path) -> Path:
+    """The latest release: `WHARFIE_RELEASED`, or the file beside the checkout, as for the end-to-end tests."""
+    if named := os.environ.get("WHARFIE_RELEASED"):
+        return Path(named).resolve()
+    packed = Path(__file__).resolve().parents[3] / "shared/released/ecb4499c/wharfie.xz"
+    expect(packed.exists(), f"there is no {packed}; set WHARFIE_RELEASED")
+    program = directory / "released"
+    program.write_bytes(lzma.decompress(packed.read_bytes()))
+    program.chmod(0o755)
+    return program
+
+
 @contextlib.contextmanager
 def cluster_of(
-    *layout: tuple[Kind, int], link_mtu: int = 1500, conditions: Conditions | None = None
+    *layout: tuple[Kind, int], link_mtu: int = 1500, conditions: Conditions | None = None, is_released: bool = False
 ) -> Iterator[Cluster]:
     """Starts sites of these kinds and numbers of hosts, and joins the hosts."""
     lab, internet = Lab(Path(os.environ["WHARFIE_BIN"]).resolve()), None
@@ -163,10 +190,14 @@ def cluster_of(
             Site(kind, [next(hosts) for _ in range(count)], n, link_mtu) for n, (kind, count) in enumerate(layout, 1)
         ]
         internet = Internet(sites, conditions or Conditions())
+        program = released_program(lab.directory) if is_released else None
         for host in lab.hosts.values():
+            host.program = program or host.program
             host.start_agent()
         cluster = Cluster(lab, internet)
         cluster.join()
+        if not is_released:
+            cluster.expect_paths()
         yield cluster
         for host in cluster.hosts:
             expect("panicked" not in host.log.read_text(), f"the agent of {host.name} has panicked")

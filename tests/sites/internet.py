@@ -15,6 +15,7 @@ import socket
 import struct
 import threading
 import time
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import Enum
@@ -41,6 +42,7 @@ class Conditions:
     loss: float = 0.01
     # Longer packets vanish, without an ICMP error.
     mtu: int = 1500
+    has_ipv6: bool = False
 
 
 def new_namespace() -> tuple[int, int]:
@@ -56,7 +58,7 @@ class Site:
     """A router, and the hosts behind it."""
 
     def __init__(self, kind: Kind, hosts: list[Host], number: int, link_mtu: int) -> None:
-        self.kind, self.hosts = kind, hosts
+        self.kind, self.hosts, self.number = kind, hosts, number
         self.public = f"198.18.{number}.10"
         self.is_cut = False
         self.forwards: list[int] = []
@@ -80,6 +82,24 @@ class Site:
     def sh(self, script: str, stdin: str = "") -> str:
         return run(["nsenter", f"--net={self.namespace}", "sh", "-ec", script], stdin=stdin)
 
+    def add_ipv6(self) -> None:
+        """Gives the hosts global addresses. Only the router of a home filters what comes in."""
+        self.sh(f"""
+            sysctl -qw net.ipv6.conf.all.forwarding=1
+            ip addr add 2001:db8:{self.number:x}::1/64 dev lan nodad; ip -6 route add default dev wan
+        """)
+        for index, host in enumerate(self.hosts):
+            address = f"ip addr add 2001:db8:{self.number:x}::{10 + index}/64 dev eth0 nodad"
+            host.run("sh", "-ec", f"{address}; ip -6 route add default via 2001:db8:{self.number:x}::1")
+        if self.kind in (Kind.HOME, Kind.RANDOM):
+            chain = "chain unasked { type filter hook forward priority 0; iifname wan ct state new drop; }"
+            self.sh("nft -f -", f"table ip6 router {{ {chain}; }}")
+
+    def receives(self, packet: bytes) -> bool:
+        if packet[0] >> 4 == 6:
+            return packet[24:30] == struct.pack("!3H", 0x2001, 0xDB8, self.number)
+        return socket.inet_ntoa(packet[16:20]) == self.public
+
     def load_rules(self) -> None:
         if self.kind is Kind.PUBLIC:
             return
@@ -87,7 +107,7 @@ class Site:
         ports = "fully-random" if self.kind is Kind.RANDOM else ""
         self.sh(
             "nft -f -",
-            f"""flush ruleset
+            f"""flush ruleset ip
             table ip router {{
                 chain inbound {{ type nat hook prerouting priority -100; iifname wan {inbound} dnat to {PRIVATE}.10; }}
                 chain outbound {{ type nat hook postrouting priority 100; oifname wan snat to {self.public} {ports}; }}
@@ -112,8 +132,10 @@ class Site:
 class Internet:
     def __init__(self, sites: list[Site], conditions: Conditions) -> None:
         self.sites, self.conditions = sites, conditions
-        # Bytes of IP packets, by the public addresses of sender and receiver.
-        self.bytes: dict[tuple[str, str], int] = {}
+        for site in sites if conditions.has_ipv6 else []:
+            site.add_ipv6()
+        # Bytes of IP packets, by sender and receiver.
+        self.bytes: Counter[tuple[Site, Site]] = Counter()
         # A text that must never be seen between the sites, and whether it was.
         self.secret = b""
         self.has_leaked = False
@@ -122,39 +144,23 @@ class Internet:
         self.thread.start()
 
     def sent(self, source: Site, to: Site) -> int:
-        return self.bytes.get((source.public, to.public), 0)
+        return self.bytes[source, to]
 
     def connect_in_kernel(self) -> None:
         """Replaces the thread by a bridge in the lab's LAN namespace, which is as fast as the machine."""
         self.is_over = True
         self.thread.join()
         lan = self.sites[0].hosts[0].lab.lan_namespace()
-        for number, site in enumerate(self.sites):
-            run(
-                [
-                    "ip",
-                    "-n",
-                    lan,
-                    "link",
-                    "add",
-                    f"site{number}",
-                    "type",
-                    "veth",
-                    "peer",
-                    "name",
-                    "fast",
-                    "netns",
-                    site.namespace,
-                ]
-            )
-            run(["ip", "-n", lan, "link", "set", f"site{number}", "master", "lan0", "up"])
+        for site in self.sites:
+            peer = ["peer", "name", "fast", "netns", site.namespace]
+            run(["ip", "-n", lan, "link", "add", f"site{site.number}", "type", "veth", *peer])
+            run(["ip", "-n", lan, "link", "set", f"site{site.number}", "master", "lan0", "up"])
             site.sh(f"""
                 ip link set wan down; ip link set wan name slow; ip link set fast name wan up
-                ip addr add 198.19.0.{number + 1}/24 dev wan
+                ip addr add 198.19.0.{site.number}/24 dev wan
             """)
-            for index, other in enumerate(self.sites):
-                if other is not site:
-                    site.sh(f"ip route add {other.public} via 198.19.0.{index + 1}")
+            others = (other for other in self.sites if other is not site)
+            site.sh("\n".join(f"ip route add {other.public} via 198.19.0.{other.number}" for other in others))
 
     def switch(self) -> None:
         by_device = {site.device: site for site in self.sites}
@@ -167,11 +173,10 @@ class Internet:
             for device in select.select(list(by_device), [], [], pause)[0]:
                 source, now = by_device[device], self.conditions
                 for packet in read_packets(device):
-                    address = socket.inet_ntoa(packet[16:20])
-                    to = next((site for site in self.sites if site.public == address), None)
-                    if packet[0] >> 4 != 4 or not to or source.is_cut or to.is_cut:
+                    to = next((site for site in self.sites if site.receives(packet)), None)
+                    if not to or source.is_cut or to.is_cut:
                         continue
-                    self.bytes[source.public, address] = self.bytes.get((source.public, address), 0) + len(packet)
+                    self.bytes[source, to] += len(packet)
                     self.has_leaked |= bool(self.secret) and self.secret in packet
                     if len(packet) > now.mtu or chance.random() < now.loss:
                         continue

@@ -1,6 +1,7 @@
 """The layouts of sites, and the faults that each must survive."""
 
 from functools import partial
+from itertools import combinations
 
 from cluster import Cluster, cluster_of
 from internet import Conditions, Kind
@@ -183,4 +184,52 @@ def two_lans() -> None:
         cluster.expect_well()
 
 
-LAYOUTS = [clouds, homes, random_ports, relay_dies, narrow_link, narrow_path, two_lans]
+def dual_stack() -> None:
+    """A cloud and two homes that have IPv6 too, which gives all a direct path."""
+    conditions = Conditions(has_ipv6=True)
+    with cluster_of((Kind.CLOUD, 1), (Kind.HOME, 1), (Kind.RANDOM, 1), conditions=conditions) as cluster:
+        _, h2, h3 = cluster.hosts
+        use(cluster)
+        for host, peer in combinations(cluster.hosts, 2):
+            cluster.expect_path(host, peer, "direct")
+        eventually(lambda: expect(cluster.path(h2, h3)["address"].startswith("[2001:db8:"), "the homes use IPv4"))
+
+
+def unencrypted() -> None:
+    """A host behind NAT is told never to encrypt: its containers are cut off, and `status` says why."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.HOME, 1)) as cluster:
+        h1, h2 = cluster.hosts
+        cluster.deploy(h1)
+        cluster.expect_all_reach_each_other()
+        cluster.restart_agent(h2, "--network-encrypt", "never")
+        advice = "`network-encrypt` must not be `never`"
+        eventually(lambda: expect(advice in h1.wharfie("status"), "`status` does not name the setting"))
+        for host, peer in (h1, h2), (h2, h1):
+            run(cluster.in_container(host, f"! timeout 3 wget -qO- on-{peer.name}"))
+        cluster.restart_agent(h2)
+        cluster.expect_all_reach_each_other()
+        cluster.expect_well()
+
+
+def upgrade() -> None:
+    """Two public hosts and a home run the released version, and are upgraded one by one under traffic."""
+    with cluster_of((Kind.PUBLIC, 1), (Kind.PUBLIC, 1), (Kind.HOME, 1), is_released=True) as cluster:
+        h1, h2, h3 = cluster.hosts
+        cluster.deploy(h1, has_routes=False)
+        cluster.expect_all_reach_each_other()
+        for host in (h1, h3, h2):
+            with (
+                cluster.connection(h1, h2, f"{host.name} is upgraded, between the public hosts"),
+                cluster.connection(h3, h1, f"{host.name} is upgraded, from home"),
+            ):
+                host.program = cluster.lab.programs / "wharfie"
+                cluster.restart_agent(host)
+                cluster.expect_all_reach_each_other()
+        cluster.expect_paths()
+        cluster.expect_well()
+
+
+LAYOUTS = [
+    *(clouds, homes, random_ports, relay_dies, narrow_link, narrow_path, two_lans),
+    *(dual_stack, unencrypted, upgrade),
+]

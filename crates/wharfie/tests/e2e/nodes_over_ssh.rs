@@ -200,6 +200,69 @@ fn three_servers_become_a_cluster() {
 
 #[test]
 #[ignore = "make test-nodes"]
+fn hosts_behind_nat_become_a_cluster() {
+    let Some(servers) = Servers::new(3) else {
+        return;
+    };
+    // The laptop is the router too. h1 is behind 1:1 NAT, and the others behind NAT with random ports.
+    let router = &servers.laptop.machine;
+    let [h1, h2, h3] = [1, 2, 3].map(|number| servers.host(number).machine.address());
+    let to_h1 = format!("ip daddr 198.18.1.10 dnat to {h1}");
+    let rules = format!(
+        "table ip router {{
+            chain inbound {{ type nat hook prerouting priority -100; {to_h1}; }}
+            chain own {{ type nat hook output priority -100; {to_h1}; }}
+            chain outbound {{
+                type nat hook postrouting priority 100
+                ip saddr {h1} snat to 198.18.1.10
+                ip saddr {h2} snat to 198.18.2.10 fully-random
+                ip saddr {h3} snat to 198.18.3.10 fully-random
+            }}
+        }}"
+    );
+    router.run("nft", [rules.as_str()]).unwrap();
+    router
+        .run("sysctl", ["-w", "net.ipv4.ip_forward=1"])
+        .unwrap();
+    router
+        .run(
+            "ip",
+            ["route", "add", "198.18.0.0/15", "via", &h1.to_string()],
+        )
+        .unwrap();
+    for (index, host) in servers.hosts.iter().enumerate() {
+        let route = [
+            "route",
+            "add",
+            "198.18.0.0/15",
+            "via",
+            &router.address().to_string(),
+        ];
+        host.machine.run("ip", route).unwrap();
+        for other in &servers.hosts[..index] {
+            host.host
+                .lab()
+                .partition(&[&host.machine], &[&other.machine])
+                .unwrap();
+        }
+    }
+
+    servers
+        .wharfie(0, "node add root@198.18.1.10 root@h2")
+        .says(["has 2 nodes"]);
+    // The cluster now knows the public address from the label of h1.
+    servers.wharfie(0, "node add root@h3").says(["has 3 nodes"]);
+    servers.wharfie(0, "up -d");
+    servers.host(2).wait_for("wharfie node ls", "relayed by h1");
+    wait_until(|| {
+        ensure!(servers.containers().iter().all(|ids| ids.len() == 1));
+        Ok(())
+    });
+    servers.wharfie(0, "status").says(["3 up of 3 nodes"]);
+}
+
+#[test]
+#[ignore = "make test-nodes"]
 fn hosts_that_cannot_be_added_stay_as_they_are() {
     let Some(servers) = Servers::new(3) else {
         return;

@@ -69,6 +69,9 @@ const MAX_UNVALIDATED_HANDSHAKES: usize = 64;
 const JOIN_WINDOW_BYTES: u32 = 1 << 20;
 /// Largest number of streams that a peer may have open at a time.
 const MAX_STREAMS: u32 = 4_096;
+/// That limit until the handshake is complete. quinn allocates an entry for each stream in advance, and most attempts at
+/// the private addresses of other sites get no answer.
+const FIRST_STREAMS: u32 = 64;
 /// Precision of the search for the MTU of a path, in bytes.
 const MTU_PRECISION_BYTES: u16 = 8;
 
@@ -127,7 +130,7 @@ fn transport_config(timing: Timing) -> Result<TransportConfig, quinn::VarIntBoun
         .max_idle_timeout(Some(IdleTimeout::try_from(timing.link_timeout())?))
         .keep_alive_interval(Some(timing.silence() / 3))
         .initial_rtt(INITIAL_RTT)
-        .max_concurrent_bidi_streams(VarInt::from_u32(MAX_STREAMS))
+        .max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(16 * STREAM_WINDOW_BYTES))
@@ -368,12 +371,7 @@ async fn complete_handshake(attempt: Incoming, policy: &PeerPolicy) -> Option<Qu
         connection.set_max_concurrent_bi_streams(VarInt::from_u32(1));
         connection.set_receive_window(VarInt::from_u32(JOIN_WINDOW_BYTES));
     }
-    Some(QuicLink {
-        connection,
-        peer,
-        purpose,
-        first_stream: Mutex::default(),
-    })
+    Some(QuicLink::new(connection, peer, purpose))
 }
 
 /// Number of handshakes in progress by remote address.
@@ -511,12 +509,7 @@ impl Transport for QuicTransport {
             };
             // Only after the handshake does the peer decide whether to accept this node. It then
             // closes the connection, or uses it.
-            Ok(Arc::new(QuicLink {
-                connection,
-                peer,
-                purpose,
-                first_stream: Mutex::default(),
-            }) as Arc<dyn Link>)
+            Ok(Arc::new(QuicLink::new(connection, peer, purpose)) as Arc<dyn Link>)
         })
     }
 
@@ -569,6 +562,18 @@ struct QuicLink {
 }
 
 impl QuicLink {
+    fn new(connection: Connection, peer: NodeId, purpose: Purpose) -> Self {
+        if purpose == Purpose::Member {
+            connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_STREAMS));
+        }
+        Self {
+            connection,
+            peer,
+            purpose,
+            first_stream: Mutex::default(),
+        }
+    }
+
     /// Waits until a member that has connected uses the link. A peer that tried several addresses
     /// keeps one connection and closes the others. Those must not replace the one that it uses.
     async fn wait_for_first_use(&self) -> bool {

@@ -181,8 +181,10 @@ impl RelaySocket {
         packets: impl IntoIterator<Item = &'p [u8]>,
     ) {
         let next_hop = lock(&self.routes).next_hop(self.me, peer, payload);
-        if let Some((to, header)) = next_hop {
-            self.send_frames(to, header, packets);
+        match next_hop {
+            Some((to, header)) => self.send_frames(to, header, packets),
+            // The iterator may read a socket, which would otherwise stay ready for ever.
+            None => packets.into_iter().for_each(drop),
         }
     }
 
@@ -397,11 +399,22 @@ mod tests {
         [&frame, payload].concat()
     }
 
+    fn relay_socket(me: NodeId) -> Arc<RelaySocket> {
+        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
+        RelaySocket::new(TokioRuntime.wrap_udp_socket(socket).unwrap(), me).unwrap()
+    }
+
+    #[tokio::test]
+    async fn packets_without_a_path_do_not_stay_in_their_queue() {
+        let mut queue = [&b"one"[..], b"two"].into_iter();
+        relay_socket(NodeId([2; 32])).send_to(NodeId([4; 32]).into(), Payload::Tunnel, &mut queue);
+        assert_eq!(queue.next(), None);
+    }
+
     #[tokio::test]
     async fn a_relay_forwards_only_between_members() {
         let [me, a, b, unknown] = [2, 4, 6, 8].map(|byte| NodeId([byte; 32]));
-        let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
-        let relay = RelaySocket::new(TokioRuntime.wrap_udp_socket(socket).unwrap(), me).unwrap();
+        let relay = relay_socket(me);
         let bind = async || UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let (of_a, of_b, stranger) = (bind().await, bind().await, bind().await);
         let neighbour = |socket: &UdpSocket| Neighbour {

@@ -332,7 +332,7 @@ def relay(shop: Shop) -> None:
 
     def has_path(kind: str, *, carried: bool) -> None:
         path = json.loads(one.wharfie("node", "ping", other.name, "--format", "json"))["path"]
-        expect((path["kind"], path["carries_containers"]) == (kind, carried), f"the path is {path}")
+        expect((path["kind"], path["containers_via_agents"]) == (kind, carried), f"the path is {path}")
 
     # Without the label, the two would count as different sites, and each proxy would prefer its own replica.
     for host in shop.hosts():

@@ -77,7 +77,7 @@ class Cluster:
     ) -> None:
         def check(one: Host, other: Host) -> None:
             path = self.path(one, other)
-            seen = path["kind"], path["relay"], path["carries_containers"]
+            seen = path["kind"], path["relay"], path["containers_via_agents"]
             expect(seen == (kind, relay and relay.name, carried), f"the path from {one.name} to {other.name} is {path}")
 
         eventually(partial(check, host, peer))

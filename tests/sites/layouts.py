@@ -26,6 +26,7 @@ SPREAD = """
     init: true
     stop_grace_period: 0s
     command: [sh, -c, "mkdir -p /www; hostname >/www/index.html; exec httpd -f -h /www"]
+    ports: ["8080:80"]
     deploy: {replicas: 2, placement: {preferences: [{spread: node.labels.wharfie.site}]}}
 """
 
@@ -96,7 +97,8 @@ def random_ports() -> None:
         h1, h2, h3 = cluster.hosts
         use(cluster)
         cluster.expect_path(h2, h3, "relayed", relay=h1, carried=True)
-        expect("relayed by h1" in h2.wharfie("node", "ls"), "`node ls` does not name the relay")
+        (row,) = (line for line in h2.wharfie("node", "ls").splitlines() if line.startswith("h3"))
+        expect("relayed by h1" in row and cluster.site_of(h3).public in row, f"`node ls` shows {row}")
         answer = h2.wharfie("node", "ping", "h3")
         expect("open 7700/udp and 4790/udp on h2 or h3" in answer and "a probe was answered" in answer, answer)
         with cluster.connection(h2, h3, "a direct path appears"):
@@ -120,8 +122,15 @@ def relay_dies() -> None:
         cluster.site_of(other).is_cut = True
         problem = f"it has no connection to node h4: their relay {other.name} is down"
         eventually(lambda: expect(problem in h3.wharfie("status", code=None), "`status` does not name the pair"))
+        expect("node rm h4" not in h3.wharfie("status", code=None), "`status` suggests removing a healthy node")
         cluster.site_of(relay).is_cut = cluster.site_of(other).is_cut = False
         cluster.expect_all_reach_each_other()
+        with cluster.connection(h3, h4, "the agents of both relays are killed and started"):
+            for host in (h1, h2):
+                host.kill_agent()
+            eventually(lambda: expect("their relay" in h3.wharfie("status", code=None), "h3 does not miss its relay"))
+            for host in (h1, h2):
+                host.start_agent()
         cluster.expect_well()
 
 
@@ -168,6 +177,8 @@ def two_lans() -> None:
             (near,) = (c.id for one in cluster.site_of(host).hosts for c in one.containers() if c.service == "spread")
             answers = run(cluster.in_container(host, "for _ in 1 2 3 4; do timeout 5 wget -qO- spread; done")).split()
             expect(answers == [near] * 4, f"a client on {host.name} got answers from {answers}")
+            answers = [host.run("curl", "-fsS", "--max-time", "5", f"{host.address}:8080").strip() for _ in range(4)]
+            expect(answers == [near] * 4, f"the published port of {host.name} leads to {answers}")
 
         for host in cluster.hosts:
             eventually(partial(stays_near, host))

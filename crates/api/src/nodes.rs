@@ -85,7 +85,7 @@ pub struct NodePath {
     /// Lost packets per thousand.
     pub loss_permille: u64,
     /// Whether the agents also carry the encrypted packets of containers, which have no direct path.
-    pub carries_containers: bool,
+    pub containers_via_agents: bool,
 }
 
 impl NodePath {

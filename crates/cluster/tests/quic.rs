@@ -93,7 +93,7 @@ async fn a_peer_with_another_key_is_rejected() {
     let ((a, _), (b, at)) = (bind(Ok(())).await, bind(Ok(())).await);
     let other = Identity::new().id();
     let error = soon(a.connect(other, vec![at], Purpose::Member)).await;
-    assert!(matches!(error, Err(Unreachable::Silent(_))));
+    assert!(matches!(error, Err(Unreachable::Silent(why)) if why == "another node answers there"));
     let none = tokio::time::timeout(Duration::from_millis(100), b.accept()).await;
     assert!(none.is_err(), "no link arrived");
 }

@@ -238,6 +238,9 @@ pub struct NetworkFault {
     pub between: bool,
     /// Description in one sentence.
     pub what: String,
+    /// Id of a node that is out of reach because its relay is down.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub behind_relay: String,
     /// Id of the other node, if the problem is that probes between the two get no answer.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub peer: String,

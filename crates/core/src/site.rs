@@ -49,6 +49,7 @@ impl SiteReport {
 pub fn name<'a>(labels: &'a BTreeMap<String, String>, report: Option<&'a SiteReport>) -> &'a str {
     labels
         .get(SITE_LABEL)
+        .filter(|label| !label.is_empty())
         .or(report.map(|report| &report.name))
         .map_or("", String::as_str)
 }

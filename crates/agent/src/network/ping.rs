@@ -27,7 +27,7 @@ impl NetworkManager {
         for _ in 0..ROUND_TRIPS {
             let began = Instant::now();
             nodes.open(&node, AGENT).await.map_err(|failure| {
-                failure.help(format!("check that its agent runs, and that it can reach {port}/udp of at least one node"))
+                failure.help(format!("check that its agent runs, and that it can reach {port}/udp of at least one node that is up"))
             })?;
             round_trips_us.push(u64::try_from(began.elapsed().as_micros()).unwrap_or(u64::MAX));
         }
@@ -62,16 +62,21 @@ impl NetworkManager {
 fn advice(path: &NodePath, cluster_port: u16, nodes: &str) -> Option<String> {
     let ports = [
         (path.kind == PathKind::Relayed, cluster_port),
-        (path.carries_containers, ENCRYPTION_PORT),
+        (path.containers_via_agents, ENCRYPTION_PORT),
     ];
     let closed: Vec<String> = ports
         .iter()
         .filter(|(is_closed, _)| *is_closed)
         .map(|(_, port)| format!("{port}/udp"))
         .collect();
+    let whose = if path.kind == PathKind::Relayed {
+        ""
+    } else {
+        " between containers"
+    };
     (!closed.is_empty()).then(|| {
         format!(
-            "for a direct path, open {} on {nodes}, and forward the same port at its router",
+            "for a direct path{whose}, open {} on {nodes}, and forward the same port at its router",
             closed.join(" and ")
         )
     })

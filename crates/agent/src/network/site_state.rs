@@ -107,14 +107,14 @@ impl NetworkManager {
             let path = NodePath {
                 kind: match link.relay {
                     Some(_) => PathKind::Relayed,
-                    None if state.reach(&id).is_far => PathKind::Direct,
+                    None if state.reach(&id).is_far || link.outer.is_some() => PathKind::Direct,
                     None => PathKind::Lan,
                 },
                 relay: relay.map(|relay| relay.name.clone()),
                 address: link.address.map(|address| address.to_string()),
                 round_trip_us: u64::try_from(link.stats.round_trip.as_micros()).unwrap_or(u64::MAX),
                 loss_permille: link.stats.loss_permille,
-                carries_containers: state
+                containers_via_agents: state
                     .tunnels
                     .get(&id)
                     .is_some_and(|tunnel| tunnel.path == TunnelPath::Carried),

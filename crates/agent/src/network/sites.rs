@@ -426,7 +426,7 @@ impl SiteTracker {
                 || (peer.node.state == NodeState::Down && relay.is_none())
             {
                 last.seen = now;
-            } else if now - last.seen >= MAX_UNLINKED {
+            } else if now - last.seen >= MAX_UNLINKED || peer.node.state == NodeState::Down {
                 let port = self.manager.context.settings.borrow().cluster.listen.port();
                 let why = relay
                     .map_or("no other node can relay between them".to_owned(), |relay| {
@@ -434,6 +434,7 @@ impl SiteTracker {
                     });
                 faults.insert(NetworkFault {
                     what: format!("it has no connection to node {}: {why}", peer.node.name),
+                    behind_relay: relay.map(|_| peer.node.id.clone()).unwrap_or_default(),
                     fix: format!(
                         "forward {port}/udp to one of the two, or start a node that both can reach"
                     ),

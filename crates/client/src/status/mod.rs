@@ -197,8 +197,10 @@ impl Status {
         let mut all = Vec::new();
         let mut add =
             |subject: Subject, text: String, fix: String| all.push(Problem { subject, text, fix });
+        let faults = Vec::from_iter(self.current_reports().flat_map(|(_, r)| &r.network_faults));
         for node in &self.nodes {
-            for (text, fix) in problems_of(node) {
+            let has_lost_relay = faults.iter().any(|fault| fault.behind_relay == node.id);
+            for (text, fix) in problems_of(node, has_lost_relay) {
                 add(Subject::Node(node.name.clone()), text, fix);
             }
         }
@@ -229,7 +231,6 @@ impl Status {
             }
         }
         // Admins also see the failed orders of certificates among the problems of the node that orders.
-        let faults = Vec::from_iter(self.current_reports().flat_map(|(_, r)| &r.network_faults));
         let is_new =
             |finding: &&RouteFinding| faults.iter().all(|f| !f.what.contains(&finding.text));
         for RouteFinding { stack, text, fix } in self.route_findings.iter().filter(is_new) {
@@ -316,13 +317,16 @@ pub fn verdict(problems: &[Problem]) -> String {
 }
 
 /// The problems of a node, each with its fix.
-fn problems_of(node: &Node) -> Vec<(String, String)> {
+fn problems_of(node: &Node, has_lost_relay: bool) -> Vec<(String, String)> {
     let name = &node.name;
     let doctor = || format!("run `wharfie doctor` on {name}");
     let mut problems = Vec::new();
     if node.state != NodeState::Up {
         let fix = match node.state {
             NodeState::Removed => format!("`wharfie join` on {name} makes it a member again"),
+            _ if has_lost_relay => {
+                "bring its relay back first: the node itself may still be running".to_owned()
+            }
             _ => format!(
                 "check the host, and start its agent with `systemctl start wharfie`. If it is gone for good: `wharfie node rm {name}`"
             ),

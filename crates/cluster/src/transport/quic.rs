@@ -13,8 +13,9 @@ use quinn::crypto::rustls::{HandshakeData, QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, IdleTimeout, Incoming,
     MtuDiscoveryConfig, RecvStream, Runtime, SendStream, ServerConfig, Side, TransportConfig,
-    VarInt,
+    TransportErrorCode, VarInt,
 };
+use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
@@ -246,6 +247,8 @@ impl QuicTransport {
         config: ClientConfig,
         addresses: Vec<SocketAddr>,
     ) -> Result<Connection, String> {
+        // rustls sends this alert when `keys` rejects the peer.
+        let wrong_key = TransportErrorCode::crypto(AlertDescription::AccessDenied.into());
         let mut calls = FuturesUnordered::new();
         let mut left = addresses.into_iter();
         let mut why = "no address is known".to_owned();
@@ -269,6 +272,9 @@ impl QuicTransport {
                     Some(Ok(connection)) => {
                         close_late_connections(calls);
                         return Ok(connection);
+                    }
+                    Some(Err(ConnectionError::TransportError(e))) if e.code == wrong_key => {
+                        why = "another node answers there".to_owned();
                     }
                     Some(Err(e)) => why = e.to_string(),
                     None if more => {}

@@ -164,7 +164,7 @@ pub fn standby_problems(
                     describe_age(copy.age)
                 ),
                 format!(
-                    "bring the node back, or start from the copy: `wharfie volume promote {name}`"
+                    "bring the node back. If it is off, and not just out of reach, start from the copy: `wharfie volume promote {name}`"
                 ),
             ),
             None => (

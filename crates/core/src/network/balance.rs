@@ -42,12 +42,10 @@ pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
         let of_stack = |s: &&&crate::Stack| s.project.name == key.stack;
         let project = snapshot.stacks.iter().find(of_stack).map(|s| &s.project);
         let affinity = project.zip(service.definition);
-        let mut ready = service.ready();
-        crate::site::prefer(site, &mut ready, |task| task.node.site.as_str());
         let balanced = Balanced {
             vip: vip.clone(),
             affinity: affinity.map_or(Affinity::None, |(p, s)| extension::affinity(p, s)),
-            backends: ready.into_iter().map(backend).collect(),
+            backends: service.ready_near(site).into_iter().map(backend).collect(),
         };
         all.insert(key.clone(), balanced);
     }

@@ -159,7 +159,7 @@ fn ports_of(stack: &Stack) -> impl Iterator<Item = (&str, PublishedPort)> {
 /// first by stack and name gets it.
 #[must_use]
 pub fn publish(snapshot: &NetworkSnapshot) -> Table {
-    let index = Index::of(snapshot);
+    let (index, site) = (Index::of(snapshot), snapshot.site());
     let mut table = Table::default();
     let mut stacks: Vec<&&Stack> = snapshot.stacks.iter().collect();
     stacks.sort_by_key(|s| &s.project.name);
@@ -173,11 +173,7 @@ pub fn publish(snapshot: &NetworkSnapshot) -> Table {
                 continue;
             };
             let members = index.service(network, &project.name, name);
-            let ready = || {
-                members
-                    .map(super::snapshot::ServiceMembers::ready)
-                    .unwrap_or_default()
-            };
+            let ready = || members.map(|all| all.ready_near(site)).unwrap_or_default();
             for (key, target) in ingress_ports(service) {
                 if let Some(holder) = table.ports.get(&key) {
                     table.clashes.push(format!(

@@ -231,6 +231,13 @@ impl<'a> ServiceMembers<'a> {
         let mut each = best.into_iter().map(|r| of(r).collect::<Vec<_>>());
         each.find(|tasks| !tasks.is_empty()).unwrap_or_default()
     }
+
+    /// Those of the [ready](Self::ready) tasks that get the connections from a site: its own, if it has any.
+    pub(super) fn ready_near(&self, site: &str) -> Vec<&Member<'a>> {
+        let mut ready = self.ready();
+        crate::site::prefer(site, &mut ready, |task| task.node.site.as_str());
+        ready
+    }
 }
 
 /// Names of a stack and of a service.

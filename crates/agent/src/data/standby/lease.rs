@@ -395,7 +395,12 @@ impl DataManager {
             self.context.nodes.me().name,
         );
         let name = term.members.first().map_or("", String::as_str);
-        Err(AgentError::failed(format!("only {agreeing} of {} nodes confirm that it is the primary", tally.voters))
+        let effect = if replica.is_held() {
+            ""
+        } else {
+            "; without a majority, its containers are cut off"
+        };
+        Err(AgentError::failed(format!("only {agreeing} of {} nodes confirm that it is the primary{effect}", tally.voters))
             .help(format!("bring the other nodes back. If none of them has taken over: `wharfie volume promote --to {me} {name}`")))
     }
 

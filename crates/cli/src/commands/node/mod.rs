@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 use wharfie_api::bytes;
-use wharfie_api::nodes::NodePath;
+use wharfie_api::nodes::{NodePath, PathKind};
 use wharfie_api::routes;
 use wharfie_api::{Labels, Node as Member, NodeState};
 use wharfie_client::Client;
@@ -243,6 +243,8 @@ impl Ls {
             let drained = if node.drained { ", drained" } else { "" };
             let here = if node.me { " (here)" } else { "" };
             let state = format!("{}{drained}{here}", state(node.state));
+            let distant = node.path.as_ref().filter(|path| path.kind != PathKind::Lan);
+            let outer = distant.and_then(|path| path.address.as_ref());
             table.row([
                 node.name.clone(),
                 node.id.chars().take(10).collect(),
@@ -252,7 +254,11 @@ impl Ls {
                 report.cpus.to_string(),
                 bytes::binary(report.memory),
                 report.engine,
-                node.addresses.first().cloned().unwrap_or_default(),
+                // Nodes at several sites may have the same private address.
+                outer
+                    .or(node.addresses.first())
+                    .cloned()
+                    .unwrap_or_default(),
                 node.site().to_owned(),
                 node.path
                     .as_ref()

@@ -11,7 +11,7 @@ use crate::output::{self, Listing};
 /// Tests the path to a node, and names the ports that would give a better one.
 ///
 /// The pings come from the node that answers your commands. The exit code is 1 if containers on the
-/// two nodes cannot reach each other.
+/// two nodes cannot reach each other, and 4 if the other agent does not answer.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node ping home")]
 pub(super) struct Ping {
@@ -55,7 +55,7 @@ fn describe(ping: &nodes::Ping) -> Vec<String> {
         .map(milliseconds)
         .collect();
     let route = match path.kind {
-        _ if !path.carries_containers => "direct",
+        _ if !path.containers_via_agents => "direct",
         PathKind::Relayed => "through the relay",
         _ => "through the agents",
     };
@@ -71,7 +71,7 @@ fn describe(ping: &nodes::Ping) -> Vec<String> {
         (
             "loss",
             Some(format!(
-                "{}.{} %",
+                "{}.{} % of all packets so far",
                 path.loss_permille / 10,
                 path.loss_permille % 10
             )),

@@ -236,8 +236,12 @@ impl<'a> Tracer<'a> {
         let members = self.snapshot.nodes.iter().filter(on);
         let nodes: BTreeSet<&str> = members.map(|n| n.name.as_str()).collect();
         let nodes: Vec<&str> = nodes.into_iter().collect();
+        let between = match from.inner.or(to.inner) {
+            Some(_) => format!("from the site of {} to that of {}", from.name, to.name),
+            None => format!("over {own} to {host}"),
+        };
         let why = format!(
-            "VXLAN {vni} over {own} to {host}, {how}, to {mac}; the network is on {}",
+            "VXLAN {vni} {between}, {how}, to {mac}; the network is on {}",
             nodes.join(", ")
         );
         self.path.pass(place, why);

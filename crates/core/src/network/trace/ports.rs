@@ -35,7 +35,12 @@ impl<'a> Tracer<'a> {
         };
         let key = PublishedPort { protocol, port };
         let snapshot = self.snapshot;
-        let Some(found) = publish(snapshot).ports.remove(&key) else {
+        // Each node prefers the tasks of its own site.
+        let there = crate::network::NetworkSnapshot {
+            me: &node.id,
+            ..*snapshot
+        };
+        let Some(found) = publish(&there).ports.remove(&key) else {
             return Ok(false);
         };
         let place = format!("port {key} of {}", node.name);

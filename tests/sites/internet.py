@@ -26,6 +26,8 @@ CLONE_NEWNET = 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
 # All sites behind NAT use the same addresses, as homes and clouds do.
 PRIVATE = "192.168.1"
+# The first byte of a datagram from a relay (crates/cluster/src/transport/frame.rs).
+DELIVERY_FRAMES = (b"\x12", b"\x13")
 
 
 class Kind(Enum):
@@ -136,6 +138,8 @@ class Internet:
             site.add_ipv6()
         # Bytes of IP packets, by sender and receiver.
         self.bytes: Counter[tuple[Site, Site]] = Counter()
+        # The part of that which each site has relayed for others.
+        self.relayed: Counter[Site] = Counter()
         # A text that must never be seen between the sites, and whether it was.
         self.secret = b""
         self.has_leaked = False
@@ -177,6 +181,7 @@ class Internet:
                     if not to or source.is_cut or to.is_cut:
                         continue
                     self.bytes[source, to] += len(packet)
+                    self.relayed[source] += len(packet) * (packet[28:29] in DELIVERY_FRAMES)
                     self.has_leaked |= bool(self.secret) and self.secret in packet
                     if len(packet) > now.mtu or chance.random() < now.loss:
                         continue

@@ -13,8 +13,6 @@ mod id {
 
 fuzz_target!(|datagram: &[u8]| {
     if let Some((header, payload)) = frame::Header::read(datagram) {
-        let mut written = Vec::new();
-        header.write(&mut written);
-        assert_eq!([&written, payload].concat(), datagram);
+        assert_eq!([&header.to_bytes(), payload].concat(), datagram);
     }
 });

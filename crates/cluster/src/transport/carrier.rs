@@ -1,23 +1,21 @@
 //! Carries the packets of the local WireGuard device to a peer that it cannot reach itself. The device takes a port on the
 //! loopback address for the peer's endpoint.
 
-use std::io;
+use std::future::poll_fn;
+use std::io::{self, IoSliceMut};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Arc, Weak};
 
-use tokio::net::UdpSocket;
+use quinn::udp::RecvMeta;
+use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::task::AbortHandle;
 
 use super::frame::Payload;
-use super::relay::RelaySocket;
+use super::relay::{RelaySocket, enlarge_receive_buffer};
 use crate::id::NodeId;
 
-/// Largest packet that is carried, in bytes. No path between sites takes longer ones.
-const MAX_PACKET_BYTES: usize = 1_500;
-/// Packets that are read before they are sent on.
-const BATCH_PACKETS: usize = 32;
-/// The device sends in bursts that exceed the default size of a socket's buffer.
-const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
+/// Most bytes of one read. The kernel joins packets of equal size up to this.
+const MAX_READ_BYTES: usize = 1 << 16;
 
 /// Carries packets between the device and one peer until it is dropped. There must be only one for each peer.
 #[derive(Debug)]
@@ -38,14 +36,12 @@ impl Carrier {
     ) -> io::Result<Self> {
         let socket = std::net::UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
         // A connected socket accepts nothing from other programs.
-        socket.connect((Ipv4Addr::LOCALHOST, device_port))?;
-        socket.set_nonblocking(true)?;
-        // Without the privilege, bursts lose packets.
-        let _ =
-            rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, RECEIVE_BUFFER_BYTES);
-        let socket = Arc::new(UdpSocket::from_std(socket)?);
+        let device = SocketAddr::from((Ipv4Addr::LOCALHOST, device_port));
+        socket.connect(device)?;
+        enlarge_receive_buffer(&socket);
+        let socket = TokioRuntime.wrap_udp_socket(socket)?;
         let endpoint = socket.local_addr()?;
-        relay.set_tunnel(peer, Some(Arc::clone(&socket)));
+        relay.set_tunnel(peer, Some((Arc::clone(&socket), device)));
         let relay = Arc::downgrade(relay);
         let task = tokio::spawn(carry(Weak::clone(&relay), peer, socket)).abort_handle();
         Ok(Self {
@@ -72,18 +68,19 @@ impl Drop for Carrier {
     }
 }
 
-async fn carry(relay: Weak<RelaySocket>, peer: NodeId, socket: Arc<UdpSocket>) {
-    let mut buffer = vec![0; BATCH_PACKETS * MAX_PACKET_BYTES];
-    while socket.readable().await.is_ok()
+async fn carry(relay: Weak<RelaySocket>, peer: NodeId, socket: Arc<dyn AsyncUdpSocket>) {
+    let (mut buffer, mut metas) = (vec![0; MAX_READ_BYTES], [RecvMeta::default()]);
+    // quinn skips the errors of a device that does not listen yet. Tokio's budget lets the failure detector run in between.
+    while poll_fn(|cx| socket.poll_recv(cx, &mut [IoSliceMut::new(&mut buffer)], &mut metas))
+        .await
+        .is_ok()
         && let Some(relay) = relay.upgrade()
     {
-        // An error says that the socket is empty, or that the device does not listen yet.
-        let packets = buffer.chunks_exact_mut(MAX_PACKET_BYTES).map_while(|room| {
-            let length = socket.try_recv(room).ok()?;
-            Some(&room[..length])
-        });
-        relay.send_to(peer.into(), Payload::Tunnel, packets);
-        // The failure detector shares this thread.
-        tokio::task::yield_now().await;
+        let [RecvMeta { len, stride, .. }] = metas;
+        relay.send_to(
+            peer.into(),
+            Payload::Tunnel,
+            buffer[..len].chunks(stride.max(1)),
+        );
     }
 }

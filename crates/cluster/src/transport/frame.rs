@@ -93,10 +93,11 @@ pub(super) struct Header {
 }
 
 impl Header {
-    pub(super) fn write(self, buffer: &mut Vec<u8>) {
+    pub(super) fn to_bytes(self) -> [u8; FRAME_HEADER_BYTES] {
         let earlier = Kind::ALL.into_iter().take_while(|kind| *kind != self.kind);
-        buffer.push(earlier.fold(Kind::FIRST_NUMBER, |number, _| number + 1));
-        buffer.extend_from_slice(self.node.as_bytes());
+        let number = earlier.fold(Kind::FIRST_NUMBER, |number, _| number + 1);
+        let Tag([a, b, c, d, e]) = self.node;
+        [number, a, b, c, d, e]
     }
 
     /// Splits a datagram into header and payload. `None` if it is no frame.
@@ -118,9 +119,7 @@ mod tests {
         #[test]
         fn frames_and_addresses_survive_encoding(id: [u8; 32], kind in 0..Kind::ALL.len(), payload: Vec<u8>) {
             let header = Header { kind: Kind::ALL[kind], node: NodeId(id).into() };
-            let mut datagram = Vec::new();
-            header.write(&mut datagram);
-            datagram.extend(&payload);
+            let datagram = [&header.to_bytes(), &payload[..]].concat();
             prop_assert_eq!(Header::read(&datagram), Some((header, &payload[..])));
             prop_assert_eq!(Tag::of_address(header.node.address()), Some(header.node));
         }

@@ -23,7 +23,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use super::frame::Tag;
 use super::keys::{Keys, node_of};
 use super::nearby::Nearby;
-use super::relay::{Neighbour, RelaySocket, canonical};
+use super::relay::{Neighbour, RelaySocket, canonical, enlarge_receive_buffer};
 use super::runtime::FixedRuntime;
 use super::{
     BoxFuture, CloseReason, Ended, Link, LinkStats, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose,
@@ -111,6 +111,7 @@ pub struct QuicTransport {
     /// Weak, so that [`Transport::close`] frees the address.
     socket: Weak<RelaySocket>,
     keys: Keys,
+    /// For outgoing connections.
     config: Arc<TransportConfig>,
     policy: PeerPolicy,
     /// Addresses of this host that the transport listens on. Updated regularly.
@@ -119,8 +120,13 @@ pub struct QuicTransport {
     accepted: Mutex<mpsc::Receiver<Arc<dyn Link>>>,
 }
 
-/// QUIC parameters of all connections.
-fn transport_config(timing: Timing) -> Result<TransportConfig, quinn::VarIntBoundsExceeded> {
+/// QUIC parameters of one side of a connection.
+fn transport_config(
+    timing: Timing,
+    side: Side,
+) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
+    // With equal intervals, the keep-alives of distant peers cross, and both sides send twice as many packets.
+    let keep_alive = timing.silence() / if side.is_client() { 3 } else { 2 };
     let mut mtu_discovery = MtuDiscoveryConfig::default();
     mtu_discovery.minimum_change(MTU_PRECISION_BYTES);
     let mut config = TransportConfig::default();
@@ -129,14 +135,14 @@ fn transport_config(timing: Timing) -> Result<TransportConfig, quinn::VarIntBoun
         // The shorter timeout of the two peers applies (RFC 9000, 10.1). Released nodes ask for
         // `timing.silence()`.
         .max_idle_timeout(Some(IdleTimeout::try_from(timing.link_timeout())?))
-        .keep_alive_interval(Some(timing.silence() / 3))
+        .keep_alive_interval(Some(keep_alive))
         .initial_rtt(INITIAL_RTT)
         .max_concurrent_bidi_streams(VarInt::from_u32(FIRST_STREAMS))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(16 * STREAM_WINDOW_BYTES))
         .send_window(u64::from(8 * STREAM_WINDOW_BYTES));
-    Ok(config)
+    Ok(Arc::new(config))
 }
 
 /// Binds a UDP socket. An unspecified IPv6 address accepts both families, or only IPv4 if the host
@@ -170,17 +176,19 @@ impl QuicTransport {
             reason: e.to_string(),
         };
         let keys = Keys::new(key).map_err(|e| bad(&e))?;
-        let config = Arc::new(transport_config(listen.timing).map_err(|e| bad(&e))?);
+        let config_of = |side| transport_config(listen.timing, side).map_err(|e| bad(&e));
+        let config = config_of(Side::Client)?;
         let server = keys
             .server(&[MEMBER_ALPN, JOIN_ALPN])
             .map_err(|e| bad(&e))?;
         let server = QuicServerConfig::try_from(server).map_err(|e| bad(&e))?;
         let mut server = ServerConfig::with_crypto(Arc::new(server));
-        server.transport_config(Arc::clone(&config));
+        server.transport_config(config_of(Side::Server)?);
         let socket = socket(address).map_err(|e| match e.kind() {
             std::io::ErrorKind::AddrInUse => BindError::InUse(address),
             _ => bad(&e),
         })?;
+        enlarge_receive_buffer(&socket);
         let at = socket.local_addr().map_err(|e| bad(&e))?;
         let mut endpoint_config = EndpointConfig::default();
         // Frames of relays are told from QUIC by that bit.

@@ -5,22 +5,24 @@ use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::slice::Chunks;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use tokio::net::UdpSocket;
 
-use super::frame::{FRAME_HEADER_BYTES, Header, Kind, Payload, Tag};
+use super::frame::{Header, Kind, Payload, Tag};
 use super::lock;
 use crate::id::NodeId;
 
 /// A node answers through the relay that its peer uses, once nothing has come through its own for this long.
 const FOLLOW_RELAY_AFTER: Duration = Duration::from_secs(1);
 /// Most bytes in one system call. A UDP datagram that the kernel splits can have 65,507.
-const MAX_BATCH_BYTES: usize = 60_000;
+const MAX_BATCH_BYTES: usize = 65_000;
+/// Containers send in bursts that exceed the default size of a socket's buffer.
+const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
 
 /// The end of a direct link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,8 +48,8 @@ struct Routes {
     neighbours: HashMap<Tag, Neighbour>,
     senders: HashMap<SocketAddr, NodeId>,
     relayed: HashMap<Tag, Relayed>,
-    /// The sockets that pass each peer's packets to the local WireGuard device.
-    tunnels: HashMap<Tag, Arc<UdpSocket>>,
+    /// The sockets that pass each peer's packets to the local WireGuard device, with the device's address.
+    tunnels: HashMap<Tag, (Arc<dyn AsyncUdpSocket>, SocketAddr)>,
 }
 
 impl Routes {
@@ -99,6 +101,47 @@ pub struct RelaySocket {
 /// An address without the IPv6 form that a socket for both families gives to IPv4.
 pub(super) fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
+}
+
+/// Prepares a socket for the traffic of containers. Without the privilege to do so, bursts lose packets.
+pub(super) fn enlarge_receive_buffer(socket: &std::net::UdpSocket) {
+    let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(socket, RECEIVE_BUFFER_BYTES);
+}
+
+/// Sends a datagram for each payload, after a prefix. Those of equal size share a system call. A full socket drops them, as a
+/// router does.
+fn send_in_batches<'p>(
+    socket: &dyn AsyncUdpSocket,
+    to: Neighbour,
+    prefix: &[u8],
+    payloads: impl IntoIterator<Item = &'p [u8]>,
+) {
+    let (mut batch, mut size) = (Vec::with_capacity(MAX_BATCH_BYTES), 0);
+    let flush = |batch: &mut Vec<u8>, size: usize| {
+        if !batch.is_empty() {
+            let _ = socket.try_send(&Transmit {
+                destination: to.address,
+                ecn: None,
+                contents: batch,
+                segment_size: (batch.len() > size).then_some(size),
+                src_ip: to.local,
+            });
+        }
+        batch.clear();
+    };
+    let max_segments = socket.max_transmit_segments();
+    for payload in payloads {
+        let length = prefix.len() + payload.len();
+        // Only the last datagram of a batch may be shorter.
+        let fits = length <= size && batch.len().is_multiple_of(size);
+        if !fits || batch.len() + length > MAX_BATCH_BYTES.min(max_segments * size) {
+            flush(&mut batch, size);
+            size = length;
+        }
+        batch.extend_from_slice(prefix);
+        batch.extend_from_slice(payload);
+    }
+    flush(&mut batch, size);
 }
 
 impl RelaySocket {
@@ -165,7 +208,11 @@ impl RelaySocket {
     }
 
     /// Sets or removes the socket that gets a peer's packets of [`Payload::Tunnel`].
-    pub(super) fn set_tunnel(&self, peer: NodeId, socket: Option<Arc<UdpSocket>>) {
+    pub(super) fn set_tunnel(
+        &self,
+        peer: NodeId,
+        socket: Option<(Arc<dyn AsyncUdpSocket>, SocketAddr)>,
+    ) {
         let tunnels = &mut lock(&self.routes).tunnels;
         match socket {
             Some(socket) => tunnels.insert(peer.into(), socket),
@@ -174,17 +221,10 @@ impl RelaySocket {
     }
 
     /// Sends packets to a peer, through its relay if there is no direct link. Without a path they are lost.
-    pub(super) fn send_to<'p>(
-        &self,
-        peer: Tag,
-        payload: Payload,
-        packets: impl IntoIterator<Item = &'p [u8]>,
-    ) {
+    pub(super) fn send_to(&self, peer: Tag, payload: Payload, packets: Chunks<'_, u8>) {
         let next_hop = lock(&self.routes).next_hop(self.me, peer, payload);
-        match next_hop {
-            Some((to, header)) => self.send_frames(to, header, packets),
-            // The iterator may read a socket, which would otherwise stay ready for ever.
-            None => packets.into_iter().for_each(drop),
+        if let Some((to, header)) = next_hop {
+            self.send_frames(to, header, packets);
         }
     }
 
@@ -196,37 +236,18 @@ impl RelaySocket {
         }
     }
 
-    /// Sends a frame for each payload, those of equal size in one system call. A full socket drops them, as a router does.
+    /// Sends a frame for each payload.
     fn send_frames<'p>(
         &self,
         to: Neighbour,
         header: Header,
         payloads: impl IntoIterator<Item = &'p [u8]>,
     ) {
-        let (mut batch, mut size) = (Vec::new(), 0);
-        let flush = |batch: &mut Vec<u8>, size: usize| {
-            if !batch.is_empty() {
-                let _ = self.socket.try_send(&Transmit {
-                    destination: self.native(to.address),
-                    ecn: None,
-                    contents: batch,
-                    segment_size: (batch.len() > size).then_some(size),
-                    src_ip: to.local,
-                });
-            }
-            batch.clear();
+        let to = Neighbour {
+            address: self.native(to.address),
+            ..to
         };
-        let max_segments = self.socket.max_transmit_segments();
-        for payload in payloads {
-            let length = FRAME_HEADER_BYTES + payload.len();
-            if length != size || batch.len() + length > MAX_BATCH_BYTES.min(max_segments * size) {
-                flush(&mut batch, size);
-                size = length;
-            }
-            header.write(&mut batch);
-            batch.extend_from_slice(payload);
-        }
-        flush(&mut batch, size);
+        send_in_batches(&*self.socket, to, &header.to_bytes(), payloads);
     }
 
     /// Handles datagrams of one sender, of which some are frames.
@@ -302,8 +323,12 @@ impl RelaySocket {
                         ..RecvMeta::default()
                     };
                     lock(&self.received).extend(payloads.map(|packet| (meta, packet.to_vec())));
-                } else if let Some(socket) = routes.tunnels.get(&node) {
-                    payloads.for_each(|packet| drop(socket.try_send(packet)));
+                } else if let Some((socket, address)) = routes.tunnels.get(&node) {
+                    let device = Neighbour {
+                        address: *address,
+                        local: None,
+                    };
+                    send_in_batches(&**socket, device, &[], payloads);
                 }
             }
         }
@@ -386,17 +411,13 @@ mod tests {
     use std::net::Ipv4Addr;
 
     use quinn::{Runtime, TokioRuntime};
+    use tokio::net::UdpSocket;
 
     use super::*;
 
     fn frame(kind: Kind, node: NodeId, payload: &[u8]) -> Vec<u8> {
-        let mut frame = Vec::new();
-        Header {
-            kind,
-            node: node.into(),
-        }
-        .write(&mut frame);
-        [&frame, payload].concat()
+        let node = node.into();
+        [&Header { kind, node }.to_bytes(), payload].concat()
     }
 
     fn relay_socket(me: NodeId) -> Arc<RelaySocket> {
@@ -405,10 +426,28 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn packets_without_a_path_do_not_stay_in_their_queue() {
-        let mut queue = [&b"one"[..], b"two"].into_iter();
-        relay_socket(NodeId([2; 32])).send_to(NodeId([4; 32]).into(), Payload::Tunnel, &mut queue);
-        assert_eq!(queue.next(), None);
+    async fn batches_keep_the_bounds_and_the_order_of_their_datagrams() {
+        let receiver = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+        let to = Neighbour {
+            address: receiver.local_addr().unwrap(),
+            local: None,
+        };
+        let sender = Arc::clone(&relay_socket(NodeId([2; 32])).socket);
+        let mut poller = Arc::clone(&sender).create_io_poller();
+        std::future::poll_fn(|cx| poller.as_mut().poll_writable(cx))
+            .await
+            .unwrap();
+        let sizes = [9, 9, 4, 4, 9, 12, 1].into_iter().chain([2; 70]);
+        let payloads: Vec<Vec<u8>> = sizes
+            .zip(0..)
+            .map(|(size, number)| vec![number; size])
+            .collect();
+        send_in_batches(&*sender, to, b"ab", payloads.iter().map(Vec::as_slice));
+        for payload in payloads {
+            let mut buffer = [0; 64];
+            let length = receiver.recv(&mut buffer).await.unwrap();
+            assert_eq!(buffer[..length], [b"ab", &payload[..]].concat());
+        }
     }
 
     #[tokio::test]

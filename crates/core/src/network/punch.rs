@@ -9,10 +9,10 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 pub const PROBE_MAGIC: [u8; 4] = *b"whp1";
 
 /// Interval of probes while a path works, and while an answer is overdue.
-const KEEPALIVE_MS: i64 = 2_000;
+const KEEPALIVE_MS: i64 = 3_000;
 const RETRY_MS: i64 = 500;
 /// A path is given up after this time without an answer.
-const EXPIRY_MS: i64 = 4_000;
+const EXPIRY_MS: i64 = 5_000;
 /// After this time without a path, probes become rare. NAT forgets an unused mapping after 30 s at the earliest.
 const QUICK_SEARCH_MS: i64 = 10_000;
 const SLOW_SEARCH_MS: i64 = 10_000;
@@ -187,7 +187,7 @@ mod tests {
         search.answered_from(address(2), 80);
         search.answered_from(address(1), 90);
         assert_eq!(search.tick(1_000, true, &candidates), []);
-        assert_eq!(search.tick(2_100, true, &candidates), [address(2)]);
+        assert_eq!(search.tick(3_100, true, &candidates), [address(2)]);
         search.tick(60_000, false, &candidates);
         search.tick(60_500, true, &candidates);
         assert_eq!(search.path(), TunnelPath::Direct(address(2)));
@@ -204,8 +204,8 @@ mod tests {
         assert!(!search.probed_from(address(7), 120));
         search.answered_from(address(7), 200);
         assert_eq!(search.path(), TunnelPath::Direct(address(1)));
-        assert_eq!(search.tick(2_600, true, &[]), [address(1), address(7)]);
-        search.answered_from(address(7), 2_700);
+        assert_eq!(search.tick(3_600, true, &[]), [address(1), address(7)]);
+        search.answered_from(address(7), 3_700);
         assert_eq!(search.path(), TunnelPath::Direct(address(7)));
     }
 

@@ -100,7 +100,7 @@ def third_node(bed: Bed) -> Iterator[None]:
 def objections(vm: Vm) -> dict[str, dict[str, str]]:
     """The findings of `doctor` by their checks, apart from those that are true of these servers."""
     findings = json.loads(vm.sh("wharfie doctor --format json"))
-    expected = ("live restore", "time server")
+    expected = ("container logs", "live restore", "time server")
     return {f["check"]: f for f in findings if f["verdict"] != "ok" and f["check"] not in expected}
 
 

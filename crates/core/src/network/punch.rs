@@ -140,7 +140,8 @@ impl PathSearch {
             addresses.dedup();
         }
         let pause = match silence {
-            _ if !is_linked => KEEPALIVE_MS,
+            // When the peer's agent is back, a probe is due before the path expires.
+            _ if !is_linked => (EXPIRY_MS - KEEPALIVE_MS) / 2,
             ..QUICK_SEARCH_MS => RETRY_MS,
             _ => SLOW_SEARCH_MS,
         };
@@ -189,7 +190,7 @@ mod tests {
         assert_eq!(search.tick(1_000, true, &candidates), []);
         assert_eq!(search.tick(3_100, true, &candidates), [address(2)]);
         search.tick(60_000, false, &candidates);
-        search.tick(60_500, true, &candidates);
+        assert_eq!(search.tick(61_000, true, &candidates), candidates);
         assert_eq!(search.path(), TunnelPath::Direct(address(2)));
         assert_eq!(search.tick(62_000, true, &candidates), candidates);
         assert_eq!(search.path(), TunnelPath::Carried);

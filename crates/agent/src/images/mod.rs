@@ -7,7 +7,7 @@ mod provide;
 mod spare;
 mod supply;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -48,6 +48,8 @@ pub(crate) struct ImageManager {
     transfer: Mutex<Option<ImageTransfer>>,
     /// Ids of the fetched builds that have no fingerprint, by image name. This Engine may have other ids for them.
     fetched_ids: Mutex<BTreeMap<String, String>>,
+    /// Fingerprints of the builds that were copied for no task. They get their name with their first task.
+    spares: Mutex<BTreeSet<String>>,
 }
 
 #[derive(Clone)]
@@ -63,6 +65,7 @@ impl ImageManager {
             context,
             transfer: Mutex::default(),
             fetched_ids: Mutex::default(),
+            spares: Mutex::default(),
         }
     }
 

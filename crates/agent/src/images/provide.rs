@@ -1,7 +1,7 @@
 //! Brings the images of tasks to this node.
 
-use std::collections::BTreeMap;
-use std::sync::PoisonError;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 use tracing::warn;
@@ -107,6 +107,7 @@ impl ImageManager {
             engine.keep_image(&image.id, &image.fingerprint).await?;
             return Ok(image.id);
         }
+        self.spares().insert(build.fingerprint.clone());
         let image = self.fetch_build(&engine, name, build, &mut reasons).await?;
         let image = image.ok_or_else(|| unavailable(name, build, &reasons))?;
         self.claim(&image.id, name).await;
@@ -117,8 +118,12 @@ impl ImageManager {
     async fn provide_build(&self, wanted: Wanted<'_>) -> Result<(), AgentError> {
         let Wanted { name, build, .. } = wanted;
         let engine = self.context.engine().map_err(AgentError::from)?;
-        if let Some(image) = self.find_here(&engine, name, build).await? {
-            return Ok(engine.keep_image(&image.id, &image.fingerprint).await?);
+        let found = self.find_here(&engine, name, build).await?;
+        let is_spare = self.spares().remove(&build.fingerprint);
+        match found {
+            Some(image) if is_spare => return self.adopt_copy(&engine, wanted, &image).await,
+            Some(image) => return Ok(engine.keep_image(&image.id, &image.fingerprint).await?),
+            None => {}
         }
         let platform = engine.platform().await?;
         if build.fingerprint.is_empty() {
@@ -138,6 +143,21 @@ impl ImageManager {
         let Some(image) = image else {
             return Err(unavailable(name, build, &reasons));
         };
+        self.adopt_copy(&engine, wanted, &image).await
+    }
+
+    fn spares(&self) -> MutexGuard<'_, BTreeSet<String>> {
+        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Keeps a build that was copied or pulled, and gives it the name.
+    async fn adopt_copy(
+        &self,
+        engine: &Engine,
+        wanted: Wanted<'_>,
+        image: &Image,
+    ) -> Result<(), AgentError> {
+        let Wanted { name, build, .. } = wanted;
         self.claim(&image.id, name).await;
         engine.keep_image(&image.id, &image.fingerprint).await?;
         // Other services with the same name have not asked for the update.

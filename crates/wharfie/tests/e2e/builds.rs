@@ -63,6 +63,44 @@ fn remove_unused_images(stack: &Stack) {
 }
 
 #[test]
+fn a_spare_copy_gets_the_name_with_its_first_task() {
+    let compose = "
+services:
+  web:
+    image: only/here:1
+    pull_policy: never
+    init: true
+    command: sleep 1000
+    stop_grace_period: 0s
+    deploy: {placement: {constraints: [node.hostname == h1]}}
+";
+    let Some(cluster) = Cluster::new(2, "spare", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    let named = || {
+        h2.host
+            .run(
+                "docker",
+                ["run", "--rm", "--network=none", "only/here:1", "cat", "/v"],
+            )
+            .unwrap()
+    };
+    build_on(h2, "old");
+    build_on(h1, "new");
+    h1.ok("up -d");
+    wait_until(|| {
+        ensure!(h2.log().contains("keeping a spare copy"));
+        Ok(())
+    });
+    assert_eq!(named(), "old");
+    h1.write("compose.yaml", &compose.replace("== h1", "== h2"));
+    h1.ok("up -d");
+    wait_for_versions(&[h1, h2], &["new"]);
+    assert_eq!(named(), "new");
+}
+
+#[test]
 fn a_build_is_the_same_on_nodes_with_both_stores() {
     let lab = Lab::builder().hosts(3).engine_of(3, EngineKind::Debian);
     let compose = BUILT.replace("replicas: 2", "replicas: 3");

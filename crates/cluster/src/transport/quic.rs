@@ -70,8 +70,8 @@ const MAX_UNVALIDATED_HANDSHAKES: usize = 64;
 const JOIN_WINDOW_BYTES: u32 = 1 << 20;
 /// Largest number of streams that a peer may have open at a time.
 const MAX_STREAMS: u32 = 4_096;
-/// That limit until the handshake is complete. quinn allocates an entry for each stream in advance, and most attempts at
-/// the private addresses of other sites get no answer.
+/// Limit of open streams until the handshake is complete. quinn allocates an entry for each stream in advance, and most
+/// attempts to connect to the private addresses of other sites get no answer.
 const FIRST_STREAMS: u32 = 64;
 /// Precision of the search for the MTU of a path, in bytes.
 const MTU_PRECISION_BYTES: u16 = 8;

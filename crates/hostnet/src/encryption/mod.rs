@@ -204,7 +204,7 @@ impl Encrypter {
         }
         // Only the previous process knows where peers behind NAT are. They would take 15 s to start a new session.
         if let Some(copy) = previous.map(difference::copy_of) {
-            // That process frees its port a moment after its device. If it does not, `configure` reports the error.
+            // The previous process frees its UDP port a moment after its device. If the port stays busy, `configure` fails.
             wait_until(|| Ok(self.client.set(&copy).is_ok()))?;
         }
         Ok(Kind::User)

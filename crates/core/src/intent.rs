@@ -137,6 +137,13 @@ impl Intent {
         matches!(self, Self::Up { .. } | Self::Restore { .. })
     }
 
+    /// Whether the request fails if a node is lost while it does its part: `up --wait` promises healthy tasks. Commits are
+    /// exempt, because one that has failed is never deployed again.
+    #[must_use]
+    pub fn needs_confirmation(&self) -> bool {
+        matches!(self, Self::Up { options, .. } if options.wait && options.commit.is_none())
+    }
+
     /// Whether the intent takes over the containers of another program.
     #[must_use]
     pub fn adopts(&self) -> bool {

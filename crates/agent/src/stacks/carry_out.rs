@@ -125,7 +125,7 @@ impl StackManager {
 
         let (nodes, parts) = (accepted.involved.clone(), accepted.for_others(parallel));
         let answers = self.ask_others(name, nodes, &parts, tell).await;
-        let elsewhere = Self::hear_others(answers, tell, cancel.clone());
+        let elsewhere = Self::hear_others(answers, &accepted.intent, tell, cancel.clone());
         let replication = self.start_replication(&state, &accepted.written, replicated);
         let replication = replication.await.map_err(one)?;
 

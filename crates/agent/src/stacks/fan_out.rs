@@ -130,12 +130,24 @@ impl StackManager {
     /// Forwards the progress of other nodes to the client. Returns their failures.
     pub(super) async fn hear_others(
         answers: Vec<(Node, Response)>,
+        intent: &Intent,
         tell: &UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,
     ) -> Vec<Fault> {
-        let heard = answers
-            .into_iter()
-            .map(|(node, answer)| hear(node, answer, tell));
+        let heard = answers.into_iter().map(|(node, answer)| async move {
+            match hear(&node.name, answer, tell).await {
+                Ok(faults) => faults,
+                Err(Lost { why }) if intent.needs_confirmation() => {
+                    let error = AgentError::failed(format!("{why}, so its tasks may not be ready"))
+                        .help("the change stays in effect: run the command again to wait for it");
+                    vec![error.into()]
+                }
+                Err(Lost { why }) => {
+                    let _ = tell.send(Message::Noted { why });
+                    Vec::new()
+                }
+            }
+        });
         tokio::select! {
             faults = join_all(heard) => faults.into_iter().flatten().collect(),
             // This drops the responses. The other nodes then cancel their work, since their client has disconnected.
@@ -214,12 +226,17 @@ impl StackManager {
     }
 }
 
+/// A node has accepted its part of a request, but has not said how it ended.
+struct Lost {
+    why: String,
+}
+
 /// Forwards the progress of another node to the client. Returns its failures.
-async fn hear(node: Node, answer: Response, tell: &UnboundedSender<Message>) -> Vec<Fault> {
-    let noted = |why: String| {
-        let _ = tell.send(Message::Noted { why });
-        Vec::new()
-    };
+async fn hear(
+    node: &str,
+    answer: Response,
+    tell: &UnboundedSender<Message>,
+) -> Result<Vec<Fault>, Lost> {
     let mut pieces = answer.into_body().into_data_stream();
     let mut line = Vec::new();
     while let Some(Ok(piece)) = pieces.next().await {
@@ -230,7 +247,7 @@ async fn hear(node: Node, answer: Response, tell: &UnboundedSender<Message>) -> 
             }
             let message = serde_json::from_slice(&line);
             line.clear();
-            let node = node.name.clone();
+            let node = node.to_owned();
             match message {
                 Ok(Message::Plan { plan, .. }) => {
                     let _ = tell.send(Message::Plan { plan, node });
@@ -239,23 +256,23 @@ async fn hear(node: Node, answer: Response, tell: &UnboundedSender<Message>) -> 
                     let _ = tell.send(Message::Step { node, step, event });
                 }
                 Ok(Message::Failed { failures }) => {
-                    return failures
-                        .into_iter()
-                        .map(|fault| Fault {
-                            what: format!("node {node}: {}", fault.what),
-                            ..fault
-                        })
-                        .collect();
+                    let named = failures.into_iter().map(|fault| Fault {
+                        what: format!("node {node}: {}", fault.what),
+                        ..fault
+                    });
+                    return Ok(named.collect());
                 }
-                Ok(Message::Done { .. }) => return Vec::new(),
+                Ok(Message::Done { .. }) => return Ok(Vec::new()),
                 Ok(Message::Waiting | Message::Noted { .. } | Message::Rollout { .. }) => {}
                 Err(e) => {
-                    return noted(format!("node {node}: its answer cannot be read: {e}"));
+                    let why = format!("node {node}: its answer cannot be read: {e}");
+                    return Err(Lost { why });
                 }
             }
         }
     }
-    noted(format!("node {} went away", node.name))
+    let why = format!("node {node} went away");
+    Err(Lost { why })
 }
 
 /// `POST /v1/stacks/{name}/share`: does this node's part of a request. The response has one message per line.
@@ -285,4 +302,56 @@ pub(crate) async fn share(
         let _ = tell.send(last);
         drop(active_request);
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+    use tokio::sync::mpsc::unbounded_channel;
+    use wharfie_core::reconcile::UpOptions;
+
+    use super::*;
+
+    /// The failures of an `up` whose other node gives this answer, and what its client is told meanwhile.
+    async fn up(options: UpOptions, answer: &'static str) -> (Vec<String>, Vec<Message>) {
+        let node = json!({"id": "b", "name": "beta", "me": false, "state": "up", "since": 0});
+        let node = serde_json::from_value(node).unwrap();
+        let intent = Intent::Up {
+            project: Box::default(),
+            options,
+        };
+        let (tell, mut told) = unbounded_channel();
+        let (_cancel, cancelled) = watch::channel(false);
+        let answers = vec![(node, Response::new(Body::from(answer)))];
+        let faults = StackManager::hear_others(answers, &intent, &tell, cancelled).await;
+        (
+            faults.into_iter().map(|fault| fault.what).collect(),
+            std::iter::from_fn(|| told.try_recv().ok()).collect(),
+        )
+    }
+
+    #[tokio::test]
+    async fn a_lost_node_fails_only_an_up_that_waits() {
+        let waiting = || UpOptions {
+            wait: true,
+            ..UpOptions::default()
+        };
+        let (faults, _) = up(waiting(), "").await;
+        assert_eq!(
+            faults,
+            ["node beta went away, so its tasks may not be ready"]
+        );
+        let (faults, _) = up(waiting(), "garbled\n").await;
+        assert!(faults[0].contains("cannot be read"), "{faults:?}");
+
+        let of_commit = UpOptions {
+            commit: Some(Box::default()),
+            ..waiting()
+        };
+        for options in [UpOptions::default(), of_commit] {
+            let (faults, told) = up(options, "").await;
+            assert_eq!(faults, [""; 0]);
+            assert!(matches!(&told[..], [Message::Noted { why }] if why == "node beta went away"));
+        }
+    }
 }

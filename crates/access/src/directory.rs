@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use wharfie_compose::Invalid;
+use wharfie_sort::CollectMap;
 
 use crate::session::{PASSWORD, Password, SESSION, Session};
 use crate::{Owners, Principal, Role};
@@ -188,7 +189,7 @@ impl Directory {
         ) -> BTreeMap<String, T> {
             let all = with_prefix(objects, prefix);
             all.filter_map(|(name, object)| Some((name, object?)))
-                .collect()
+                .collect_map()
         }
         // Without an entry everybody would see the stack.
         let owners = with_prefix(objects, OWNER).map(|(stack, o)| (stack, o.unwrap_or_default()));
@@ -198,7 +199,7 @@ impl Directory {
             sockets: readable(objects, SOCKET),
             passwords: readable(objects, PASSWORD),
             sessions: readable(objects, SESSION),
-            owners: Arc::new(Owners(owners.collect())),
+            owners: Arc::new(Owners(owners.collect_map())),
         }
     }
 

@@ -16,6 +16,7 @@ use tokio::sync::{AcquireError, Notify, OwnedSemaphorePermit, Semaphore, watch};
 use tracing::{debug, warn};
 use wharfie_access::{Caller, Principal, Role};
 use wharfie_edge::ConnectionLimiter;
+use wharfie_spawn::spawn;
 
 use crate::error::AgentError;
 use crate::handler::{Origin, error_response, with_extensions};
@@ -75,7 +76,7 @@ impl LimitedServer {
             };
             let service = with_extensions(router.clone(), (source, Origin::User));
             let connection = open.watch(http.serve_connection(TokioIo::new(stream), service));
-            tokio::spawn(async move {
+            spawn(async move {
                 let done = match lifetime {
                     Some(lifetime) => tokio::time::timeout(lifetime, connection).await,
                     None => Ok(connection.await),
@@ -155,7 +156,7 @@ pub(crate) async fn serve_local(
         let service = with_extensions(router.clone(), (local_caller(&stream), Origin::Socket));
         let connection = http.serve_connection(TokioIo::new(stream), service);
         let mut ended = ended.clone();
-        tokio::spawn(async move {
+        spawn(async move {
             let mut connection = std::pin::pin!(connection.with_upgrades());
             let over = async { drop(ended.wait_for(|ended| *ended).await) };
             let done = tokio::select! {
@@ -194,7 +195,7 @@ pub(crate) async fn refuse_while_refilling(listener: &UnixListener) -> Infallibl
             Ok((stream, _)) => {
                 let mut http = http1::Builder::new();
                 let (io, service) = (TokioIo::new(stream), service_fn(refuse));
-                tokio::spawn(http.keep_alive(false).serve_connection(io, service));
+                spawn(http.keep_alive(false).serve_connection(io, service));
             }
             Err(_) => tokio::time::sleep(ACCEPT_RETRY_PAUSE).await,
         }

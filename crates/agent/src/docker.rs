@@ -20,6 +20,7 @@ use wharfie_api::{FetchImage, Fetching};
 use wharfie_core::schedule;
 use wharfie_docker::{Cluster, Connection, Node, OnNode, StackImage};
 use wharfie_settings::Settings;
+use wharfie_spawn::spawn;
 
 use crate::context::Context;
 use crate::error::AgentError;
@@ -45,7 +46,7 @@ pub(crate) fn checked_engine(
     node: &str,
 ) -> wharfie_host::BoxedStream {
     let (client, server) = tokio::io::duplex(crate::nodes::PIPE_BYTES);
-    tokio::spawn(serve_as(
+    spawn(serve_as(
         Box::new(server),
         router.clone(),
         (caller, OnNode(node.to_owned())),
@@ -233,7 +234,7 @@ impl DockerSocket {
         // With fewer files, clients wait for each other sooner.
         let _ = setrlimit(Resource::Nofile, files);
         let end = Arc::clone(&self.end);
-        tokio::spawn(accept::serve_local(
+        spawn(accept::serve_local(
             listener,
             router,
             accept::LOCAL_IDLE_TIMEOUT,

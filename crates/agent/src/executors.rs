@@ -12,6 +12,7 @@ use sd_notify::NotifyState;
 use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
 use tokio::time::Instant;
 use tracing::warn;
+use wharfie_spawn::spawn_blocking;
 
 /// Names of the executors and of their threads.
 const MAIN: &str = "main";
@@ -128,7 +129,7 @@ impl Executors {
             for executor in self.all() {
                 let _ = executor.handle.spawn(async {}).await;
             }
-            let sent = tokio::task::spawn_blocking(|| sd_notify::notify(&[NotifyState::Watchdog]));
+            let sent = spawn_blocking(|| sd_notify::notify(&[NotifyState::Watchdog]));
             if let Ok(Err(e)) = sent.await {
                 warn!("cannot reach systemd's watchdog: {e}");
             }

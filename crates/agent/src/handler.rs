@@ -12,6 +12,7 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{Request, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, on};
+use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use http_body_util::LengthLimitError;
 use hyper::body::Incoming;
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use wharfie_api::Fault;
 use wharfie_api::routes::{Method, Route};
+use wharfie_spawn::spawn;
 
 use crate::error::AgentError;
 use crate::json::Json;
@@ -46,28 +48,59 @@ pub(crate) enum Origin {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct IfRevision(pub(crate) Option<u64>);
 
-/// Adds handlers of declared routes to a router.
-pub(crate) trait Serve<S>: Sized {
-    fn serve<R, B, Q, const PARAMS: usize, T: 'static>(
-        self,
-        route: Route<R, B, Q, PARAMS>,
-        handler: impl Handler<T, S>,
-    ) -> Self;
+/// Handlers of declared routes that share a state.
+pub(crate) struct Routes<S> {
+    state: Arc<S>,
+    router: Router,
 }
 
-impl<S: Clone + Send + Sync + 'static> Serve<S> for Router<S> {
-    fn serve<R, B, Q, const PARAMS: usize, T: 'static>(
-        self,
+impl<S: Send + Sync + 'static> Routes<S> {
+    pub(crate) fn new(state: &Arc<S>) -> Self {
+        Self {
+            state: Arc::clone(state),
+            router: Router::new(),
+        }
+    }
+
+    pub(crate) fn serve<R, B, Q, const PARAMS: usize, T>(
+        mut self,
         route: Route<R, B, Q, PARAMS>,
-        handler: impl Handler<T, S>,
+        handler: impl Handler<T, Arc<S>>,
     ) -> Self {
-        let method = match route.method() {
+        let state = Arc::clone(&self.state);
+        let handler = BoxedHandler(Arc::new(move |request| {
+            Box::pin(handler.clone().call(request, Arc::clone(&state)))
+        }));
+        self.router = handler.add_to(self.router, route.method(), route.target());
+        self
+    }
+
+    pub(crate) fn into_router(self) -> Router {
+        self.router
+    }
+}
+
+/// A handler with its state. axum compiles its layers of services for each type of both, so it gets only this one.
+#[derive(Clone)]
+struct BoxedHandler(Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response> + Send + Sync>);
+
+impl BoxedHandler {
+    fn add_to(self, router: Router, method: Method, path: &str) -> Router {
+        let method = match method {
             Method::Get => MethodFilter::GET,
             Method::Post => MethodFilter::POST,
             Method::Put => MethodFilter::PUT,
             Method::Delete => MethodFilter::DELETE,
         };
-        self.route(route.target(), on(method, handler))
+        router.route(path, on::<_, (), ()>(method, self))
+    }
+}
+
+impl Handler<(), ()> for BoxedHandler {
+    type Future = BoxFuture<'static, Response>;
+
+    fn call(self, request: Request<Body>, (): ()) -> Self::Future {
+        self.0(request)
     }
 }
 
@@ -174,7 +207,7 @@ where
 {
     let (tell, told) = unbounded_channel();
     let (cancel, cancelled) = watch::channel(false);
-    tokio::spawn(crate::traces::inherit(work(tell, cancelled)));
+    spawn(crate::traces::inherit(work(tell, cancelled).boxed()));
     let ends = Ends(cancel);
     let lines = UnboundedReceiverStream::new(told).map(move |message: M| {
         let _ends = &ends;

@@ -18,7 +18,7 @@ use wharfie_api::{Info, Node};
 
 use crate::agent::Agent;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, reply};
 use crate::json::Json;
 use crate::nodes::proxy;
@@ -31,7 +31,7 @@ const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The routes.
 pub(crate) fn router(agent: Arc<Agent>) -> Router {
-    let routes = Router::new()
+    let routes = Routes::new(&agent)
         .serve(routes::AGENT_INFO, info)
         .serve(routes::AGENT_RELOAD, reload)
         .serve(routes::AGENT_STOP, stop)
@@ -40,8 +40,8 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .serve(routes::LOST_LS, overwritten)
         .serve(routes::RESTORE, restore)
         .serve(routes::SECRET_ROTATE_KEYS, rotate_keys)
-        .merge(members::routes())
-        .with_state(Arc::clone(&agent))
+        .into_router()
+        .merge(members::routes(&agent))
         .merge(images::routes(&agent.images))
         .merge(crate::bundles::routes(&agent.context))
         .merge(crate::git::routes(&agent.git))

@@ -67,6 +67,7 @@ use wharfie_api::routes;
 use wharfie_cluster::swim::Timing;
 use wharfie_cluster::{Cluster, Config, NodeId, Replica, Store, now_millis};
 use wharfie_settings::{Settings, Start};
+use wharfie_spawn::spawn;
 
 use crate::access::AccessManager;
 use crate::agent::Agent;
@@ -318,7 +319,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     let over = Arc::new(Notify::new());
     let mut served = {
         let over = Arc::clone(&over);
-        tokio::spawn(accept::serve_local(
+        spawn(accept::serve_local(
             listener,
             api,
             accept::LOCAL_IDLE_TIMEOUT,

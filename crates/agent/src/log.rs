@@ -51,7 +51,8 @@ pub(crate) struct Log {
     lines: reload::Handle<LineLayer, FilteredRegistry>,
 }
 
-/// Libraries log only warnings and errors, except at the level `trace`.
+/// Libraries log only warnings and errors, except at the level `trace`. So do our own frequent lines, whose target does
+/// not begin with `wharfie`: `trace!` itself is compiled out.
 fn filter(level: Level) -> Targets {
     let own = match level {
         Level::Error => LevelFilter::ERROR,

@@ -14,7 +14,7 @@ use wharfie_cluster::{Cluster, ClusterError, NodeId, Token};
 
 use crate::agent::Agent;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::error_response;
 use crate::json::Json;
 
@@ -22,12 +22,13 @@ use crate::json::Json;
 const MAX_TOKEN_SECONDS: u64 = 7 * 24 * 3600;
 
 /// The routes.
-pub(crate) fn routes() -> Router<Arc<Agent>> {
-    Router::new()
+pub(crate) fn routes(agent: &Arc<Agent>) -> Router {
+    Routes::new(agent)
         .serve(routes::JOIN_TOKEN, token)
         .serve(routes::JOIN, join)
         .serve(routes::NODE_LABEL, label)
         .serve(routes::NODE_RM, remove)
+        .into_router()
 }
 
 /// Status code and reason of an error response.

@@ -9,6 +9,7 @@ use tracing::{info, warn};
 use wharfie_core::Stack;
 use wharfie_core::director::Owner;
 use wharfie_core::ingress::sleep::{self, Phase, SLEEP_LEVEL, Sleep};
+use wharfie_sort::CollectMap;
 
 use crate::context::{Context, ServiceName, now};
 use crate::kinds::{AnyObjects, SLEEP};
@@ -99,7 +100,7 @@ impl Sleepers {
             let (stack, service) = name.split_once('/')?;
             Some(((stack.to_owned(), service.to_owned()), object.clone()))
         });
-        each.collect()
+        each.collect_map()
     }
 
     /// The stored phase of a service.

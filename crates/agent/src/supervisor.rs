@@ -5,8 +5,10 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
+use wharfie_spawn::spawn;
 
 /// Starts loops, and remembers the first one that has stopped.
 #[derive(Debug, Default)]
@@ -37,8 +39,12 @@ impl Supervisor {
         name: impl Into<String>,
         work: impl Future<Output = ()> + Send + 'static,
     ) -> AbortHandle {
-        let (name, stopped) = (name.into(), self.0.clone());
-        let task = tokio::spawn(async move {
+        self.spawn_boxed(name.into(), work.boxed())
+    }
+
+    fn spawn_boxed(&self, name: String, work: BoxFuture<'static, ()>) -> AbortHandle {
+        let stopped = self.0.clone();
+        let task = spawn(async move {
             let has_panicked = AssertUnwindSafe(work).catch_unwind().await.is_err();
             stopped.send_modify(|first| {
                 first.get_or_insert(StoppedLoop { name, has_panicked });

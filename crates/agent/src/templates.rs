@@ -12,18 +12,18 @@ use wharfie_api::template;
 use crate::context::Context;
 use crate::dockermod::templates::Templates;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{error_response, reply};
 use crate::json::Json;
 
 /// The routes.
 pub(crate) fn routes(context: &Arc<Context>) -> Router {
-    Router::new()
+    Routes::new(context)
         .serve(routes::TEMPLATE_LS, list)
         .serve(routes::TEMPLATE_SHOW, show)
         .serve(routes::TEMPLATE_PUT, put)
         .serve(routes::TEMPLATE_RM, remove)
-        .with_state(Arc::clone(context))
+        .into_router()
 }
 
 fn templates(context: &Context) -> Templates {

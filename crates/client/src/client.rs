@@ -18,7 +18,7 @@ use wharfie_host::{BoxedStream, Dialer, Engine, http1};
 use crate::failure::{Failure, Message as Words};
 use wharfie_api::bundles::BundleCheck;
 use wharfie_api::nodes::{ENGINE, PROTOCOL};
-use wharfie_api::routes::{self, Lines, Method, NoBody, Route, Upgrade};
+use wharfie_api::routes::{self, Decoder, Lines, Method, NoBody, Route, Upgrade};
 use wharfie_api::secrets::ProtectedProject;
 use wharfie_api::{Fault, FaultKind, Info, Message, Node, Planned, Request};
 use wharfie_settings::listen::Token;
@@ -154,7 +154,7 @@ impl Client {
         route: Route<Reply, NoBody, Query>,
     ) -> Result<Reply, Failure> {
         let answer = self.collect(route.method(), route.target(), Vec::new());
-        from_json(&answer.await?)
+        decode(route.decoder(), &answer.await?)
     }
 
     /// Calls a route that takes no body. `None` if the object does not exist, or if the agent is too old for the route.
@@ -163,7 +163,8 @@ impl Client {
         route: Route<Reply, NoBody, Query>,
     ) -> Result<Option<Reply>, Failure> {
         let answer = self.exchange(route.method(), route.target(), Vec::new());
-        self.reply_if_found(answer.await).await
+        let body = self.body_if_found(answer.await).await?;
+        body.map(|body| decode(route.decoder(), &body)).transpose()
     }
 
     /// Calls a route with a body. `None` as for [`Self::call_if_found`].
@@ -173,13 +174,14 @@ impl Client {
         body: &Body,
     ) -> Result<Option<Reply>, Failure> {
         let answer = self.exchange(route.method(), route.target(), to_json(body)?);
-        self.reply_if_found(answer.await).await
+        let body = self.body_if_found(answer.await).await?;
+        body.map(|body| decode(route.decoder(), &body)).transpose()
     }
 
-    async fn reply_if_found<Reply: DeserializeOwned>(
+    async fn body_if_found(
         &self,
         answer: Result<Response<Incoming>, RequestError>,
-    ) -> Result<Option<Reply>, Failure> {
+    ) -> Result<Option<Bytes>, Failure> {
         let answer = answer.map_err(|e| self.failure(e))?;
         if answer.status() == StatusCode::NOT_FOUND {
             return Ok(None);
@@ -189,7 +191,7 @@ impl Client {
         }
         let body = answer.into_body().collect().await;
         let body = body.map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))?;
-        from_json(&body.to_bytes()).map(Some)
+        Ok(Some(body.to_bytes()))
     }
 
     /// Calls a route with a body.
@@ -199,7 +201,7 @@ impl Client {
         body: &Body,
     ) -> Result<Reply, Failure> {
         let answer = self.collect(route.method(), route.target(), to_json(body)?);
-        from_json(&answer.await?)
+        decode(route.decoder(), &answer.await?)
     }
 
     /// Calls a route that answers with lines of JSON, and reads them until `last` returns a value.
@@ -219,7 +221,8 @@ impl Client {
             buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
-                if let Some(last) = last(from_json(&line)?) {
+                let Lines(message) = decode(route.decoder(), &line)?;
+                if let Some(last) = last(message) {
                     return Ok(last);
                 }
             }
@@ -279,7 +282,7 @@ impl Client {
         let bytes = bytes.map(http_body_util::Collected::to_bytes);
         let bytes = bytes.unwrap_or_default();
         if status.is_success() {
-            return from_json(&bytes).map(Some);
+            return decode(route.decoder(), &bytes).map(Some);
         }
         match serde_json::from_slice::<Fault>(&bytes) {
             Ok(fault) => Err(fault.into()),
@@ -435,8 +438,8 @@ fn to_json(body: &impl Serialize) -> Result<Vec<u8>, Failure> {
     serde_json::to_vec(body).map_err(|e| Failure::failed(format!("cannot encode the request: {e}")))
 }
 
-fn from_json<T: DeserializeOwned>(answer: &[u8]) -> Result<T, Failure> {
-    serde_json::from_slice(answer).map_err(|e| invalid_answer(&e))
+fn decode<T>(decoder: Decoder<T>, answer: &[u8]) -> Result<T, Failure> {
+    decoder(answer).map_err(|e| invalid_answer(&e))
 }
 
 fn invalid_answer(error: &serde_json::Error) -> Failure {

@@ -14,6 +14,7 @@ use foca::{
 };
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
+use wharfie_sort::CollectMap;
 
 use crate::id::NodeId;
 use crate::transport::MAX_DATAGRAM_BYTES;
@@ -412,7 +413,7 @@ impl Swim {
                 };
                 (m.id().node, (*m.id(), liveness))
             })
-            .collect()
+            .collect_map()
     }
 
     /// Whether any member may have changed since the last call.

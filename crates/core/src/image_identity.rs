@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use wharfie_compose::model::ImageBuild;
+use wharfie_sort::Sort;
 
 /// Repository of the names that keep images from being deleted. No registry can have this domain (RFC 2606).
 const KEEP_REPOSITORY: &str = "wharfie.invalid/kept";
@@ -39,7 +40,7 @@ pub fn fingerprint(image: &Value) -> String {
     }
     let config = &image["Config"];
     let mut labels: Vec<_> = config["Labels"].as_object().into_iter().flatten().collect();
-    labels.sort_by_key(|(name, _)| *name);
+    labels.order_by_key(|(name, _)| *name);
     let content = json!([
         or_null(&image["Os"]),
         or_null(&image["Architecture"]),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
+use wharfie_sort::CollectMap;
 
 use crate::attachment::{Attachment, Mac};
 use crate::boot_report::BootReport;
@@ -295,7 +296,7 @@ pub fn fingerprints_by_id<'a>(
 ) -> BTreeMap<&'a str, &'a str> {
     let images = reports.flat_map(|report| &report.images);
     let known = images.filter(|image| !image.fingerprint.is_empty());
-    known.map(|i| (&*i.id, &*i.fingerprint)).collect()
+    known.map(|i| (&*i.id, &*i.fingerprint)).collect_map()
 }
 
 /// An image's name as Engines list it: without `docker.io/library/`, and with a tag.

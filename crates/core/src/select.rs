@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::model::{Project, Service};
+use wharfie_sort::CollectMap;
 
 use crate::refusal::Refusal;
 
@@ -22,7 +23,7 @@ pub fn selection<'a>(
             .services
             .iter()
             .map(|(n, s)| (n.as_str(), s))
-            .collect());
+            .collect_map());
     }
     let mut out = BTreeMap::new();
     let mut open: Vec<&str> = names.iter().map(String::as_str).collect();

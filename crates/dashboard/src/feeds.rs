@@ -14,6 +14,7 @@ use wharfie_access::Principal;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_client::status::Status;
+use wharfie_spawn::spawn;
 use wharfie_time::now;
 
 use crate::sse::{self, Update};
@@ -160,7 +161,7 @@ pub(crate) fn follow(view: &View, page: &'static pages::Route, address: &str) ->
     let key = (rights_of(&view.who), address.to_owned());
     let start = || {
         let sender = watch::Sender::default();
-        tokio::spawn(feed(view.clone(), page, key.clone(), sender.clone()));
+        spawn(feed(view.clone(), page, key.clone(), sender.clone()));
         sender
     };
     let mut latest = lock(&view.app.feeds.pages)

@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use maud::Markup;
 use tokio::sync::mpsc;
 use wharfie_client::failure::Failure;
+use wharfie_spawn::spawn;
 
 use crate::html;
 
@@ -85,7 +86,7 @@ pub(crate) fn stream<F: Future<Output = ()> + Send + 'static>(
 ) -> Response {
     let (sender, receiver) = mpsc::channel(1);
     let work = work(Sink(sender.clone()));
-    tokio::spawn(async move {
+    spawn(async move {
         tokio::select! {
             () = work => {}
             () = sender.closed() => {}

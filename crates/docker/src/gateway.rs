@@ -13,6 +13,7 @@ use axum::response::Response;
 use http_body_util::BodyExt;
 use hyper::upgrade::OnUpgrade;
 use wharfie_access::{CLIENT_LEFT, Caller, Role};
+use wharfie_spawn::spawn;
 
 use crate::api::create::Reservation;
 use crate::api::events::Hub;
@@ -137,7 +138,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
 fn discard(mut body: Body) {
     if !body.is_end_stream() {
         let read = async move { while let Some(Ok(_)) = body.frame().await {} };
-        tokio::spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
+        spawn(tokio::time::timeout(DISCARD_TIMEOUT, read));
     }
 }
 

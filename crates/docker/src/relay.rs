@@ -17,6 +17,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Semaphore, mpsc};
+use wharfie_spawn::spawn;
 
 use crate::cluster::Node;
 use crate::error::{Error, Result};
@@ -237,7 +238,7 @@ pub(crate) async fn respond(
             .await
             .map_err(|e| lost(&node.name, &e))?;
         let stream = Stream::new(engines, node, format);
-        tokio::spawn(async move {
+        spawn(async move {
             // If this fails, the client is gone.
             if let Ok(client) = client.await {
                 join(TokioIo::new(client), TokioIo::new(engine), stream).await;
@@ -269,7 +270,7 @@ pub(crate) async fn respond(
     let (client, body) = channel();
     *response.body_mut() = body;
     let (engines, node) = (engines.clone(), node.clone());
-    tokio::spawn(async move {
+    spawn(async move {
         copy(&engines, &node, answer, format, &client).await;
         drop(guard);
     });

@@ -15,6 +15,7 @@ use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::sync::Semaphore;
 use tokio::task::AbortHandle;
+use wharfie_spawn::spawn;
 
 use crate::cluster::{Cluster, Node};
 use crate::error::{Error, Result};
@@ -172,7 +173,7 @@ impl Engines {
         });
         if !had_timer {
             let (engines, node) = (self.clone(), node.to_owned());
-            tokio::spawn(async move {
+            spawn(async move {
                 tokio::time::sleep(IDLE_TIMEOUT).await;
                 engines.with_known(&node, |known| {
                     (known.idle, known.has_timer) = (Vec::new(), false)
@@ -193,7 +194,7 @@ impl Engines {
         let (sender, connection) = handshake(TokioIo::new(stream))
             .await
             .map_err(|e| lost(&node.name, &e))?;
-        let task = tokio::spawn(connection.with_upgrades()).abort_handle();
+        let task = spawn(connection.with_upgrades()).abort_handle();
         Ok(Link { sender, task })
     }
 

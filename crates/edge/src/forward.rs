@@ -22,6 +22,8 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::debug;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 
 pub use self::header::ClientHeader;
 use crate::relay::{self, Relay};
@@ -105,7 +107,7 @@ impl Targets {
         let mut all = self.all.clone();
         match self.affinity {
             // Rendezvous hashing: if a target disappears, only its own clients move to another one.
-            true => all.sort_by_cached_key(|target| {
+            true => all.order_by_cached_key(|target| {
                 let mut hasher = DefaultHasher::new();
                 client.to_canonical().hash(&mut hasher);
                 match target {
@@ -206,10 +208,10 @@ impl Forward {
         let (targets, known) = watch::channel(Arc::new(targets.clone()));
         let listener = if port.udp {
             let socket = UdpSocket::from_std(socket.try_clone()?.into())?;
-            tokio::spawn(relay_packets(Arc::new(socket), known))
+            spawn(relay_packets(Arc::new(socket), known))
         } else {
             let listener = TcpListener::from_std(socket.try_clone()?.into())?;
-            tokio::spawn(relay_connections(listener, known, Arc::clone(users)))
+            spawn(relay_connections(listener, known, Arc::clone(users)))
         };
         Ok(Self {
             targets,
@@ -267,7 +269,7 @@ async fn relay_connections(
         let order = known.order(from.ip(), turn);
         turn = turn.wrapping_add(1);
         let user = Arc::clone(&users);
-        tokio::spawn(async move {
+        spawn(async move {
             let other = current.wait_for(|new| new.generation != known.generation);
             tokio::select! {
                 () = relay_connection(client, from, &order, known.header) => {}
@@ -327,14 +329,14 @@ impl UdpSession {
                 let task_socket = Arc::new(connect_udp(*address).await?);
                 Self {
                     outlet: Outlet::Socket(Arc::clone(&task_socket)),
-                    answers: tokio::spawn(relay_answers(task_socket, socket, client)),
+                    answers: spawn(relay_answers(task_socket, socket, client)),
                 }
             }
             Destination::Relay(relay) => {
                 let (sender, frames) = mpsc::channel(MAX_QUEUED_PACKETS);
                 Self {
                     outlet: Outlet::Relay(sender),
-                    answers: tokio::spawn(relay_frames(relay.clone(), frames, socket, client)),
+                    answers: spawn(relay_frames(relay.clone(), frames, socket, client)),
                 }
             }
         })

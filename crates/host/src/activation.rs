@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 
-use tokio::task::spawn_blocking;
+use wharfie_spawn::spawn_blocking;
 
 use crate::port_owner::{open_socket, process_ids};
 use crate::{Engine, compiled_here};

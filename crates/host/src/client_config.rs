@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use wharfie_sort::CollectMap;
 
 use crate::Error;
 use crate::remote::{Address, Tls};
@@ -53,7 +54,7 @@ fn proxies_in(config: &Value, host: &str) -> BTreeMap<String, String> {
         let value = own[key].as_str().filter(|v| !v.is_empty())?;
         Some([name.to_owned(), name.to_lowercase()].map(|name| (name, value.to_owned())))
     });
-    set.flatten().collect()
+    set.flatten().collect_map()
 }
 
 /// The context that `docker context use` selected; `None` if it is this host's Engine.

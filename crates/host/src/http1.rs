@@ -9,6 +9,7 @@ use hyper::body::{Body, Incoming};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
 use tokio::task::AbortHandle;
+use wharfie_spawn::spawn;
 
 use crate::BoxedStream;
 
@@ -61,7 +62,7 @@ fn exchange(
         let (mut sender, driver) =
             hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
         // If the connection breaks, the response fails too.
-        let task = tokio::spawn(driver.with_upgrades());
+        let task = spawn(driver.with_upgrades());
         let connection = Connection(Some(task.abort_handle()));
         Ok((sender.send_request(request).await?, connection))
     })

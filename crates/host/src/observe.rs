@@ -14,6 +14,7 @@ use wharfie_core::observed::{
     Container, Health, Image, Network, Observed, PortBinding, State, Volume,
 };
 use wharfie_core::{labels, names};
+use wharfie_sort::{CollectMap, Sort};
 
 use crate::compiled_here;
 use crate::{Engine, Error, podman};
@@ -112,7 +113,7 @@ impl Engine {
             (id, started.ok().flatten())
         });
         let started: BTreeMap<String, Option<jiff::Timestamp>> =
-            join_all(started).await.into_iter().collect();
+            join_all(started).await.into_iter().collect_map();
         let of = |id: &String| started.get(id).copied().flatten();
         for container in containers.iter_mut().filter(|c| joined(c)) {
             let times = of(&container.id).zip(of(&container.joined));
@@ -138,7 +139,7 @@ impl Engine {
         let filters = filter("label", format!("{}={project}", labels::PROJECT));
         let mut containers = self.list_of_projects(&filters, size).await?;
         containers
-            .sort_by(|a, b| (&a.service, a.number, &a.name).cmp(&(&b.service, b.number, &b.name)));
+            .order_by(|a, b| (&a.service, a.number, &a.name).cmp(&(&b.service, b.number, &b.name)));
         Ok(containers)
     }
 
@@ -149,7 +150,7 @@ impl Engine {
     #[compiled_here]
     pub async fn all_containers(&self, size: bool) -> Result<Vec<Container>, Error> {
         let mut containers = self.list(&HashMap::new(), size).await?;
-        containers.sort_by(|a, b| a.id.cmp(&b.id));
+        containers.order_by(|a, b| a.id.cmp(&b.id));
         Ok(containers)
     }
 
@@ -214,7 +215,7 @@ impl Engine {
             .filter_map(|n| {
                 let name = n.name?;
                 let labels: BTreeMap<String, String> =
-                    n.labels.unwrap_or_default().into_iter().collect();
+                    n.labels.unwrap_or_default().into_iter().collect_map();
                 let ours = labels
                     .get(labels::PROJECT)
                     .is_some_and(|p| p == scope.name());
@@ -224,7 +225,7 @@ impl Engine {
                 };
                 (ours || wanted(&name)).then_some((name, network))
             })
-            .collect())
+            .collect_map())
     }
 
     async fn volumes(&self, scope: Scope<'_>) -> Result<BTreeMap<String, Volume>, Error> {
@@ -238,14 +239,14 @@ impl Engine {
             .await
             .map_err(|e| Error::from_engine("cannot list volumes", e))?;
         let volume = |v: bollard::models::Volume| Volume {
-            labels: v.labels.into_iter().collect(),
+            labels: v.labels.into_iter().collect_map(),
         };
         let mut volumes: BTreeMap<String, Volume> = list
             .volumes
             .unwrap_or_default()
             .into_iter()
             .map(|v| (v.name.clone(), volume(v)))
-            .collect();
+            .collect_map();
         // Volumes with a name that the project uses, but without its label.
         let others: Vec<&str> = scope
             .project()
@@ -284,7 +285,7 @@ impl Engine {
             .into_iter()
             .zip(found)
             .filter_map(|(name, image)| Some((name, image?)))
-            .collect())
+            .collect_map())
     }
 
     /// Ports that an image declares, such as `6379/tcp`.
@@ -378,7 +379,8 @@ pub(crate) fn attachment(endpoint: &EndpointSettings) -> Attachment {
 }
 
 fn container(summary: ContainerSummary) -> Container {
-    let labels: BTreeMap<String, String> = summary.labels.unwrap_or_default().into_iter().collect();
+    let labels: BTreeMap<String, String> =
+        summary.labels.unwrap_or_default().into_iter().collect_map();
     let label = |key: &str| labels.get(key).cloned().unwrap_or_default();
     let status = summary.status.unwrap_or_default();
     let name = summary
@@ -412,18 +414,18 @@ fn container(summary: ContainerSummary) -> Container {
             .iter()
             .filter_map(|(name, e)| Some((name.clone(), e.ip_address.clone()?)))
             .filter(|(_, address)| !address.is_empty())
-            .collect(),
+            .collect_map(),
         attachments: endpoints
             .iter()
             .map(|(name, e)| (name.clone(), attachment(e)))
             .filter(|(_, at)| *at != Attachment::default())
-            .collect(),
+            .collect_map(),
         joined: joined.unwrap_or_default(),
         stranded: false,
         networks: endpoints
             .into_iter()
             .map(|(name, e)| (name, e.network_id.unwrap_or_default()))
-            .collect(),
+            .collect_map(),
         depends_on: labels::dependencies(&label(labels::DEPENDS_ON))
             .map(str::to_owned)
             .collect(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use wharfie_core::observed::{Container, State};
+use wharfie_spawn::spawn_blocking;
 
 use crate::Engine;
 
@@ -51,7 +52,7 @@ impl Engine {
 
 /// Runs file operations on a separate thread, so that they block nothing else.
 async fn run_blocking<T: Send + 'static>(files: impl FnOnce() -> T + Send + 'static) -> Option<T> {
-    let looking = tokio::task::spawn_blocking(files);
+    let looking = spawn_blocking(files);
     tokio::time::timeout(FILE_TIMEOUT, looking).await.ok()?.ok()
 }
 

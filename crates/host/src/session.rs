@@ -13,6 +13,7 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Observed;
+use wharfie_sort::CollectMap;
 
 use crate::compiled_here;
 use crate::streams::Output;
@@ -390,7 +391,7 @@ impl Engine {
         });
         let request = ContainerSpec {
             bundle_paths: Default::default(),
-            given: given.collect(),
+            given: given.collect_map(),
             project: one_off.project,
             service: one_off.service,
             number: 1,

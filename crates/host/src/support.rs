@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 use serde_json::Value;
 use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::{Operation, Plan};
+use wharfie_sort::Sort;
 
 use crate::build::Builder;
 use crate::{ApiVersion, translate};
@@ -375,9 +376,9 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
             );
         }
     }
-    findings.refused.sort_by(|a, b| a.path.cmp(&b.path));
+    findings.refused.order_by(|a, b| a.path.cmp(&b.path));
     findings.refused.dedup();
-    findings.notices.sort_by(|a, b| a.path.cmp(&b.path));
+    findings.notices.order_by(|a, b| a.path.cmp(&b.path));
     findings.notices.dedup();
     findings
 }

@@ -8,6 +8,7 @@ use crate::compiled_here;
 use crate::{Engine, Error, LocalNetwork};
 use wharfie_core::network::CleanupReport;
 use wharfie_hostnet::{self as net, Namespace, Purged};
+use wharfie_spawn::spawn_blocking;
 
 /// Scope of a cleanup on this host.
 pub struct CleanupScope<'a> {
@@ -81,7 +82,7 @@ async fn purge_namespace(
         true => net::purgeable(&namespace),
         false => net::purge(&namespace),
     };
-    let done = tokio::task::spawn_blocking(work).await;
+    let done = spawn_blocking(work).await;
     let done = done.map_err(|e| Error::Local(e.to_string()))?;
     let purged = match done {
         Ok(purged) => purged,

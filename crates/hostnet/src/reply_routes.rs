@@ -16,6 +16,7 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use wharfie_sort::CollectMap;
 
 use super::nft::{
     Chain, Data, Direction, Family, Field, Hook, HookPoint, LiveTable, Load, Rule, Set, Table,
@@ -273,7 +274,7 @@ fn table(ids: &BTreeMap<Mac, u32>) -> Table {
         let mark = Value::Bytes(concat(&[Field::Mark(MARK | id)]));
         (concat(&[Field::Mac(*mac)]).into(), mark)
     };
-    gateways.elements = ids.iter().map(element).collect();
+    gateways.elements = ids.iter().map(element).collect_map();
     table.sets.insert("gateways".into(), gateways);
     let mark = Rule::new()
         .direction(Direction::Original)

@@ -17,6 +17,7 @@ use std::path::{Path, PathBuf};
 use wharfie_core::ingress::certificates::Credentials;
 use wharfie_core::ingress::traefik::{Labelled, Setup, default_rule, list};
 use wharfie_core::ingress::{AccessLog, CertificateFiles, LabelKind, Settings, expression};
+use wharfie_sort::CollectMap;
 
 pub use self::acme::{Certificate, read_acme_json, read_key_file};
 pub use self::flatten::{Flat, flatten, is_static};
@@ -152,12 +153,12 @@ impl Traefik {
             arguments: texts(&described["Args"]),
             variables: variables
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect(),
+                .collect_map(),
             directory: Path::new("/").join(text(&config["WorkingDir"])),
             labels: entries(&config["Labels"])
                 .map(|(name, value)| (name, text(&value)))
-                .collect(),
-            published: (host["NetworkMode"] != "host").then(|| published.collect()),
+                .collect_map(),
+            published: (host["NetworkMode"] != "host").then(|| published.collect_map()),
             mounts: mounts
                 .map(|mount| {
                     (
@@ -165,7 +166,7 @@ impl Traefik {
                         text(&mount["Source"]).into(),
                     )
                 })
-                .collect(),
+                .collect_map(),
             gateways: gateways.filter(|address| !address.is_empty()).collect(),
             extra_hosts: texts(&host["ExtraHosts"]),
             ..Self::default()
@@ -297,7 +298,7 @@ impl Translation<'_> {
         setup.labels = own
             .filter(|_| !setup.ignores_labels)
             .map(|(label, value)| (label.clone(), value.clone()))
-            .collect();
+            .collect_map();
 
         let any = Labelled {
             stack: "stack",

@@ -4,6 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use wharfie_sort::{CollectMap, Sort};
+
 use crate::cadvisor;
 use crate::cgroup::{Files, Location, OPEN_FILES};
 use crate::file::Reader;
@@ -198,7 +200,7 @@ impl Collector {
                 .is_some_and(|at| is_outdated(at, LIMITS_MAX_AGE_MS, now))
         };
         let mut due: Vec<&mut Watched> = self.watched.values_mut().filter(is_due).collect();
-        due.sort_by_key(|watched| watched.limits_read);
+        due.order_by_key(|watched| watched.limits_read);
         for watched in due.into_iter().take(LIMITS_PER_READING) {
             watched.limits_read = None;
         }
@@ -266,7 +268,7 @@ impl Collector {
             load: procfs::load(&self.text("proc/loadavg")),
             host,
             file_systems: self.read_file_systems(),
-            devices: paths.collect(),
+            devices: paths.collect_map(),
             containers: self.read_containers(now),
         }
     }

@@ -7,6 +7,7 @@ use std::sync::{Mutex, OnceLock, PoisonError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use wharfie_core::ingress::filter::BasicAuth;
+use wharfie_spawn::spawn_blocking;
 
 /// Logins that are remembered, because checking a password takes long on purpose.
 const MAX_REMEMBERED: usize = 10_000;
@@ -40,7 +41,7 @@ pub(crate) async fn user(basic: &BasicAuth, authorization: Option<&[u8]>) -> Opt
             return Some(name.clone());
         }
         let (given, hash) = (password.clone(), hash.to_owned());
-        let matches = tokio::task::spawn_blocking(move || verify(&given, &hash)).await;
+        let matches = spawn_blocking(move || verify(&given, &hash)).await;
         if matches.unwrap_or(false) {
             let mut logins = lock();
             if logins.len() >= MAX_REMEMBERED {

@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
 use wharfie_edge::forward::Port;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 use crate::config::{Config, Listen};
 use crate::counters::RouteCounts;
@@ -86,9 +88,15 @@ pub async fn ask(socket: &Path, request: &Request) -> io::Result<Reply> {
         tokio::io::BufReader::new(stream)
             .read_line(&mut reply)
             .await?;
-        Ok(serde_json::from_str(&reply)?)
+        Ok(decode_reply(reply.as_bytes())?)
     };
     tokio::time::timeout(REQUEST_TIMEOUT, asked).await?
+}
+
+/// Everything with a [`Config`] is read from bytes, and in this crate: its decoder is large, and is compiled only once.
+#[inline(never)]
+fn decode_reply(json: &[u8]) -> serde_json::Result<Reply> {
+    serde_json::from_slice(json)
 }
 
 /// What a proxy gets from the one before it.
@@ -115,14 +123,15 @@ fn take_over(socket: &Path) -> io::Result<Inherited> {
     // A configuration of another version may be unreadable. The agent sends one at once, so only the sockets matter.
     let mut reply: serde_json::Value = serde_json::from_str(&reply)?;
     let config = reply.get_mut("config").map(serde_json::Value::take);
-    let reply: Reply = serde_json::from_value(reply)?;
+    let reply = decode_reply(&serde_json::to_vec(&reply)?)?;
     let mut sockets = sockets.into_iter();
     Ok(Inherited {
         config: config
-            .and_then(|c| serde_json::from_value(c).ok())
+            .and_then(|config| serde_json::to_vec(&config).ok())
+            .and_then(|json| serde_json::from_slice(&json).ok())
             .unwrap_or_default(),
         listeners: reply.listeners.into_iter().zip(&mut sockets).collect(),
-        forwards: reply.forwards.into_iter().zip(sockets).collect(),
+        forwards: reply.forwards.into_iter().zip(sockets).collect_map(),
     })
 }
 
@@ -172,7 +181,7 @@ async fn pass_on(stream: &UnixStream, sockets: &[BorrowedFd<'_>]) -> io::Result<
 /// The socket cannot be opened.
 pub async fn run(socket: PathBuf, version: String) -> io::Result<()> {
     let former = socket.clone();
-    let taken = tokio::task::spawn_blocking(move || take_over(&former)).await;
+    let taken = spawn_blocking(move || take_over(&former)).await;
     let inherited = taken.map_err(io::Error::other)??;
     let mut server = Server::start(inherited.config, inherited.listeners)?;
     server.inherit_forwards(inherited.forwards);

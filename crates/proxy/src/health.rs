@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use wharfie_core::ingress::{HealthCheck, Protocol, Target};
+use wharfie_spawn::spawn;
 
 use crate::reader::HeadError;
 use crate::service::Backend;
@@ -50,7 +51,7 @@ pub(crate) async fn check_tasks(shared: Arc<Shared>) {
         });
         for (key, backend) in desired {
             running.entry(key).or_insert_with_key(|(_, target)| {
-                let checks = tokio::spawn(repeat(Arc::clone(&backend), target.clone()));
+                let checks = spawn(repeat(Arc::clone(&backend), target.clone()));
                 (backend, checks)
             });
         }

@@ -18,6 +18,8 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use wharfie_edge::ConnectionLimiter;
 use wharfie_edge::forward::{Forwards, Port, Targets};
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn;
 
 use self::accept::{Context, Listener, serve_http3};
 use crate::config::{Config, Listen};
@@ -130,9 +132,9 @@ impl Server {
                 .build()?;
             let shared = Arc::clone(&server.context.shared);
             let work = async move {
-                tokio::spawn(crate::sleep::close_unused(shared));
+                spawn(crate::sleep::close_unused(shared));
                 while let Some(job) = jobs.recv().await {
-                    tokio::spawn(job);
+                    spawn(job);
                 }
             };
             std::thread::Builder::new()
@@ -188,7 +190,7 @@ impl Server {
             };
             (port, targets)
         });
-        let failed = self.forwards.set(&desired.collect());
+        let failed = self.forwards.set(&desired.collect_map());
         failed
             .into_iter()
             .map(|(port, error)| (port.number, error))

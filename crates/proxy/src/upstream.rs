@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use h2::client::SendRequest;
+use wharfie_spawn::spawn;
 
 pub(crate) use self::dial::{Dial, ProxyHeader};
 pub(crate) use self::socket::{ReadHalf, WriteHalf};
@@ -124,7 +125,7 @@ pub(crate) fn keep(dial: &Dial<'_>, mut connection: Connection) {
         !std::mem::replace(&mut pool.swept, true)
     });
     if sweep {
-        tokio::spawn(remove_old());
+        spawn(remove_old());
     }
 }
 
@@ -183,7 +184,7 @@ pub(crate) async fn http2(dial: &Dial<'_>) -> io::Result<SendRequest<Bytes>> {
         .initial_window_size(WINDOW_BYTES)
         .initial_connection_window_size(4 * WINDOW_BYTES);
     let (sender, connection) = builder.handshake(stream).await.map_err(failed)?;
-    tokio::spawn(async move {
+    spawn(async move {
         // Each request notices a failure itself.
         let _ = connection.await;
         if is_shared {

@@ -81,6 +81,6 @@ impl Batch {
 /// Sends datagrams, and drops them on errors. Senders retransmit, as they do after any packet loss.
 pub(crate) fn send_best_effort(socket: &Socket, to: SocketAddr, contents: &[u8], size: usize) {
     if let Err(e) = socket.send(to, contents, size) {
-        tracing::trace!(%to, bytes = contents.len(), "not sent: {e}");
+        tracing::debug!(target: "packets", %to, bytes = contents.len(), "not sent: {e}");
     }
 }

@@ -182,7 +182,7 @@ fn handle_datagram<'a>(
             }
         }
         TunnResult::Done => locked.from = Some(from),
-        TunnResult::Err(e) => tracing::trace!(%from, "{e:?}"),
+        TunnResult::Err(e) => tracing::debug!(target: "packets", %from, "{e:?}"),
     }
     locked.bytes += u64::try_from(datagram.len()).unwrap_or_default();
 }
@@ -217,7 +217,7 @@ impl DecryptedPackets {
             let each = group.parts.iter();
             parts.extend(each.map(|part| IoSlice::new(&self.arena[part.clone()])));
             if let Err(e) = queue.write(&parts) {
-                tracing::trace!("cannot write to the device: {e}");
+                tracing::debug!(target: "packets", "cannot write to the device: {e}");
             }
         }
         self.used = 0;

@@ -234,6 +234,36 @@ fn core_does_not_read_the_clock() {
     assert_eq!(uses, [""; 0]);
 }
 
+/// The files in a directory that contain a text outside of their tests.
+fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
+    let of_file = |path: PathBuf| {
+        if path.is_dir() {
+            return files_with(&path, text);
+        }
+        let content = fs::read_to_string(&path).unwrap_or_default();
+        let code = content.split("#[cfg(test)]\nmod tests {").next().unwrap();
+        Vec::from_iter(code.contains(text).then_some(path))
+    };
+    let product = entries(dir).filter(|path| !OF_TESTS.contains(&stem(path).as_str()));
+    product.flat_map(of_file).collect()
+}
+
+#[test]
+fn the_program_sorts_and_spawns_with_shared_code() {
+    let exempt = ["lab", "sim", "sort", "spawn"];
+    let replacements = [
+        ("tokio::spawn(", "wharfie_spawn"),
+        ("task::spawn_blocking", "wharfie_spawn"),
+        (".sort_by", "wharfie_sort"),
+    ];
+    for dir in entries(&crates()).filter(|dir| !exempt.contains(&stem(dir).as_str())) {
+        for (call, better) in replacements {
+            let files = files_with(&dir.join("src"), call);
+            assert!(files.is_empty(), "use {better}, not {call}, in {files:?}");
+        }
+    }
+}
+
 #[test]
 fn every_form_of_an_import_is_noticed() {
     let file = "use crate::{a::{x, y}, b};\nuse super::super::c::z;\nuse super::own;\n// crate::comment\nfn f() { crate::d::g() }";

@@ -7,6 +7,7 @@ use axum::response::Response;
 use futures_util::future::join_all;
 use wharfie_api::access::{AuditEntry, AuditQuery, AuditTrail, MAX_AUDIT_ENTRIES};
 use wharfie_api::routes;
+use wharfie_spawn::spawn_blocking;
 
 use super::{AccessManager, Manager};
 use crate::context::keep_latest;
@@ -58,7 +59,7 @@ pub(super) async fn of_cluster(
 impl AccessManager {
     async fn own_entries(&self, query: AuditQuery) -> Result<Vec<AuditEntry>, AgentError> {
         let log = Arc::clone(&self.context.access.log);
-        let read = tokio::task::spawn_blocking(move || log.read(&query)).await;
+        let read = spawn_blocking(move || log.read(&query)).await;
         let read = read.unwrap_or_else(|e| Err(e.into()));
         read.map_err(|e| AgentError::internal(format!("the audit trail cannot be read: {e}")))
     }

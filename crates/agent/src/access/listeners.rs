@@ -16,6 +16,7 @@ use tokio_rustls::TlsAcceptor;
 use tracing::{debug, info, warn};
 use wharfie_access::directory::{CredentialKind, Proof};
 use wharfie_edge::ConnectionLimiter;
+use wharfie_spawn::spawn;
 
 use super::AccessManager;
 use super::session::{Connection, Transport};
@@ -228,12 +229,12 @@ impl AccessManager {
     ) -> Result<JoinHandle<()>, AgentError> {
         let manager = Arc::clone(self);
         Ok(match place {
-            Place::Rest(address) => tokio::spawn(manager.accept_tls(
+            Place::Rest(address) => spawn(manager.accept_tls(
                 bind_tcp("api-listen", *address).await?,
                 apis.rest.clone(),
                 Some(apis.dashboard.clone()),
             )),
-            Place::Docker(address) => tokio::spawn(manager.accept_tls(
+            Place::Docker(address) => spawn(manager.accept_tls(
                 bind_tcp("docker-listen", *address).await?,
                 apis.docker.clone(),
                 None,
@@ -242,7 +243,7 @@ impl AccessManager {
                 let path = self.socket_path(name);
                 let failed =
                     |e| AgentError::failed(format!("cannot listen on {}: {e}", path.display()));
-                tokio::spawn(manager.accept_local(
+                spawn(manager.accept_local(
                     bind_socket(&path).map_err(failed)?,
                     name.clone(),
                     apis.docker.clone(),
@@ -263,7 +264,7 @@ impl AccessManager {
                 transport: Transport::Private,
                 guard: Box::new(permit),
             };
-            tokio::spawn(Arc::clone(&self).serve(connection, router.clone(), None));
+            spawn(Arc::clone(&self).serve(connection, router.clone(), None));
         }
     }
 
@@ -283,7 +284,7 @@ impl AccessManager {
             };
             let (manager, router, dashboard) =
                 (Arc::clone(&self), router.clone(), dashboard.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 let handshake =
                     manager.handshake(stream, dashboard.is_some(), Box::new((place, permit)));
                 match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {

@@ -14,6 +14,7 @@ use wharfie_access::session::{
 };
 use wharfie_api::access::{IssuedLink, NewLink, SetPassword};
 use wharfie_dashboard::Credentials;
+use wharfie_spawn::spawn_blocking;
 
 use super::attempts::Attempts;
 use super::listeners::Place;
@@ -55,7 +56,7 @@ impl PasswordAttempts {
     ) -> Option<T> {
         // The thread holds the permit, since it goes on if the client leaves.
         let permit = Arc::clone(&self.hashing).acquire_owned().await;
-        let done = tokio::task::spawn_blocking(move || (work(), permit)).await;
+        let done = spawn_blocking(move || (work(), permit)).await;
         done.ok()?.0.ok()
     }
 }

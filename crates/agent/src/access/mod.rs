@@ -19,7 +19,7 @@ use wharfie_api::routes;
 
 use crate::context::Context;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::ingress::CertificateManager;
 
 pub(crate) use listeners::{Apis, listen};
@@ -60,7 +60,7 @@ impl AccessManager {
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<AccessManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::WHOAMI, users::whoami)
         .serve(routes::USER_LS, users::list)
         .serve(routes::USER_ADD, users::add)
@@ -81,7 +81,7 @@ pub(crate) fn routes(manager: &Arc<AccessManager>) -> Router {
         .serve(routes::SOCKET_RM, credentials::remove_socket)
         .serve(routes::AUDIT, audit::of_cluster)
         .serve(routes::AUDIT_LOCAL, audit::of_node)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 type Manager = axum::extract::State<Arc<AccessManager>>;

@@ -12,16 +12,16 @@ use wharfie_core::ingress::ambassador::{AMBASSADOR, Ambassador, check_added};
 
 use super::Ambassadors;
 use crate::error::AgentError;
-use crate::handler::{Serve, reply};
+use crate::handler::{Routes, reply};
 use crate::json::Json;
 use crate::kinds::INGRESS;
 
 pub(crate) fn routes(ambassadors: &Arc<Ambassadors>) -> Router {
-    Router::new()
+    Routes::new(ambassadors)
         .serve(routes::AMBASSADOR_LS, list)
         .serve(routes::AMBASSADOR_SET, set)
         .serve(routes::AMBASSADOR_RM, remove)
-        .with_state(Arc::clone(ambassadors))
+        .into_router()
 }
 
 async fn list(State(ambassadors): State<Arc<Ambassadors>>) -> Json<BTreeMap<String, Ambassador>> {

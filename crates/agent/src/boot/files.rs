@@ -12,6 +12,8 @@ use tracing::{info, warn};
 use wharfie_core::boot::ReportedFile;
 use wharfie_core::boot::files::{Fingerprint, Removal, needs_up, removal};
 use wharfie_settings::Settings;
+use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::spawn_blocking;
 
 use super::records::{self, Attempt, LocalFile};
 use super::scan::{StackFile, scan};
@@ -107,7 +109,7 @@ impl Follower {
         self.watcher.watch(&dir);
         self.scan_problems.clear();
         let scanned = match dir.metadata() {
-            Ok(_) => tokio::task::spawn_blocking(move || scan(&dir)).await,
+            Ok(_) => spawn_blocking(move || scan(&dir)).await,
             Err(e) => Ok(Err(e)),
         };
         self.files = match scanned.unwrap_or_else(|e| Err(io::Error::other(e))) {
@@ -129,7 +131,7 @@ impl Follower {
                 file.stack.clone_from(stack);
             }
         }
-        files.sort_by_key(|file| {
+        files.order_by_key(|file| {
             let followed = self.records.get(&file.stack).map(|record| &record.path);
             (followed != Some(&file.path), file.loaded.is_err())
         });
@@ -353,7 +355,7 @@ impl Follower {
             };
             (stack.clone(), reported)
         });
-        files.collect()
+        files.collect_map()
     }
 }
 

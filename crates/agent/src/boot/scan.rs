@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use wharfie_compose::{LoadOptions, Project};
 use wharfie_core::boot::files::{Fingerprint, project_name, stack_of_file};
+use wharfie_sort::Sort;
 
 use super::command;
 
@@ -42,7 +43,7 @@ pub(super) fn scan(dir: &Path) -> io::Result<Vec<StackFile>> {
             loaded,
         });
     }
-    files.sort_by(|a, b| a.path.cmp(&b.path));
+    files.order_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 

@@ -28,6 +28,8 @@ pub(crate) use backup::{SavedBundle, restore, save};
 pub(crate) use keep::keep_bundles;
 pub(crate) use routes::routes;
 use store::Store;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 /// Time for the copy of one bundle from another node.
 const COPY_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,7 +41,7 @@ async fn with_store<T: Send + 'static>(
     work: impl FnOnce(Store) -> io::Result<T> + Send + 'static,
 ) -> Result<T, AgentError> {
     let store = Store::of(&context.state_dir(), stack);
-    let done = tokio::task::spawn_blocking(move || work(store?)).await;
+    let done = spawn_blocking(move || work(store?)).await;
     done.unwrap_or_else(|e| Err(io::Error::other(e)))
         .map_err(|e| match e.kind() {
             io::ErrorKind::InvalidInput => AgentError::invalid(e.to_string()),
@@ -242,7 +244,7 @@ fn keepers(context: &Context, stack: &str, count: usize) -> Vec<Node> {
         .members()
         .into_iter()
         .map(|node| (node.id.clone(), node))
-        .collect();
+        .collect_map();
     duty::ranked(&snapshot, stack)
         .into_iter()
         .take(count)

@@ -15,10 +15,11 @@ use wharfie_api::bundles::{BundleCheck, BundlePart};
 use wharfie_api::routes;
 use wharfie_core::bundles::{self, COPIES};
 use wharfie_core::report::DELIVERY_LEVEL;
+use wharfie_spawn::spawn;
 
 use super::{fetch, is_new, keepers, with_store};
 use crate::context::Context;
-use crate::handler::{Serve, error_response, reply};
+use crate::handler::{Routes, error_response, reply};
 use crate::json::Json;
 
 /// How long an upload waits for its copies. They go on afterwards.
@@ -27,13 +28,13 @@ const COPY_WAIT: Duration = Duration::from_secs(10);
 type OfBundle = Path<(String, String)>;
 
 pub(crate) fn routes(context: &Arc<Context>) -> Router {
-    Router::new()
+    Routes::new(context)
         .serve(routes::BUNDLE_CHECK, check)
         .serve(routes::BUNDLE_PUT, put)
         .serve(routes::BUNDLE_READ, read)
         .serve(routes::BUNDLE_COPY, copy)
         .serve(routes::BACKUP_OMISSIONS, omissions)
-        .with_state(Arc::clone(context))
+        .into_router()
 }
 
 async fn omissions(State(context): State<Arc<Context>>) -> Json<Vec<String>> {
@@ -76,7 +77,7 @@ async fn put(
     let stored = stored.await;
     if stored.is_ok() && is_last {
         // This host may be lost right after `up`.
-        let _ = tokio::time::timeout(COPY_WAIT, tokio::spawn(spread(context, stack, digest))).await;
+        let _ = tokio::time::timeout(COPY_WAIT, spawn(spread(context, stack, digest))).await;
     }
     reply(stored)
 }

@@ -12,6 +12,7 @@ use wharfie_api::access::Revoked;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
+use wharfie_sort::CollectMap;
 
 use super::Context;
 use super::audit::AuditLog;
@@ -51,7 +52,7 @@ impl Access {
         let unstored = replica.unstored();
         let result = ACCESS
             .all(replica)
-            .map(|objects| *stored = objects.into_iter().collect());
+            .map(|objects| *stored = objects.into_iter().collect_map());
         let mut objects = stored.clone();
         for record in unstored
             .into_iter()

@@ -8,6 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing::warn;
 use wharfie_api::access::{AuditEntry, AuditQuery};
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn_blocking;
 
 use super::now;
 use crate::nodes::Nodes;
@@ -64,7 +66,7 @@ impl AuditLog {
         pending.push(entry);
         if pending.len() == 1 {
             let log = Arc::clone(self);
-            tokio::task::spawn_blocking(move || drop(log.flush()));
+            spawn_blocking(move || drop(log.flush()));
         }
     }
 
@@ -114,7 +116,7 @@ impl AuditLog {
 
 /// Sorts entries by time, and keeps as many of the latest as a query asks for.
 pub(crate) fn keep_latest(entries: &mut Vec<AuditEntry>, query: &AuditQuery) {
-    entries.sort_by_key(|entry| entry.time);
+    entries.order_by_key(|entry| entry.time);
     entries.drain(
         ..entries
             .len()

@@ -27,6 +27,8 @@ use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_core::{ingress, pod};
 use wharfie_host::Engine;
 use wharfie_settings::Settings;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 use crate::error::AgentError;
 use crate::executors::Executors;
@@ -108,7 +110,7 @@ pub(crate) async fn with_replica<T: Send + 'static>(
     f: impl FnOnce(&Replica) -> Result<T, wharfie_cluster::Error> + Send + 'static,
 ) -> Result<T, AgentError> {
     let replica = Arc::clone(replica);
-    let done = tokio::task::spawn_blocking(move || f(&replica)).await;
+    let done = spawn_blocking(move || f(&replica)).await;
     let done = done.map_err(|e| AgentError::internal(format!("the store cannot be used: {e}")))?;
     done.map_err(AgentError::from)
 }
@@ -188,7 +190,7 @@ impl Context {
                 claims: objects.claims.clone(),
                 owners: owners
                     .map(|(stack, o)| (stack.clone(), o.owner.clone()))
-                    .collect(),
+                    .collect_map(),
             },
             old_proxy: objects.old_proxy.clone(),
             traefik: objects.traefik.clone(),

@@ -13,6 +13,7 @@ use wharfie_core::snapshot::tasks;
 use wharfie_core::volumes::GIVEN_UP;
 use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
 use wharfie_host::{Engine, VolumeDetails};
+use wharfie_sort::CollectMap;
 
 use super::{Context, now};
 use crate::error::AgentError;
@@ -74,7 +75,7 @@ impl Context {
             .await
             .into_iter()
             .map(|(n, v)| (n.id, v))
-            .collect();
+            .collect_map();
         let places = &mut Arc::make_mut(snapshot).places;
         for place in places.iter_mut() {
             if let Some(volumes) = lists.remove(&place.id).flatten() {

@@ -15,12 +15,13 @@ use wharfie_api::routes::{self, OnNode};
 use wharfie_core::data::lease;
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{self, DATA_LEVEL, DataSet};
+use wharfie_sort::Sort;
 
 use super::{DataManager, Progress};
 use crate::data_status;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
-use crate::handler::{ActiveRequest, Serve, reply, stream_lines};
+use crate::handler::{ActiveRequest, Routes, reply, stream_lines};
 use crate::json::Json;
 
 type Manager = State<Arc<DataManager>>;
@@ -28,7 +29,7 @@ type Outcome = Result<Vec<SnapshotInfo>, AgentError>;
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<DataManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::DATA_SET_LS, list_sets)
         .serve(routes::SNAPSHOT_LS, list_snapshots)
         .serve(routes::SNAPSHOT_LS_OWN, async |State(manager): Manager| {
@@ -43,7 +44,7 @@ pub(crate) fn routes(manager: &Arc<DataManager>) -> Router {
         .serve(routes::VOLUME_BACKUP_RESTORE, restore_backup)
         .serve(routes::RESTORE_REPOSITORY, restore_repository)
         .serve(routes::DATA_VOTE, vote)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 impl DataManager {
@@ -163,7 +164,7 @@ async fn list_snapshots(State(manager): Manager) -> Response {
         .collect();
     reply(lists.map(|lists| {
         let mut all = lists.concat();
-        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
+        all.order_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
         all
     }))
 }

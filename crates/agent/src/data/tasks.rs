@@ -10,6 +10,7 @@ use wharfie_core::protection::is_path;
 use wharfie_core::reconcile::lifecycle;
 use wharfie_core::{Container, Operation, Plan, Stack, labels};
 use wharfie_host::{Engine, Scope};
+use wharfie_sort::Sort;
 
 use crate::context::Context;
 use crate::error::AgentError;
@@ -96,7 +97,7 @@ pub(crate) fn stacks_using(context: &Context, members: &[String]) -> Vec<String>
         .iter()
         .filter(|(_, entry)| !services_mounting(&entry.stack, members).is_empty());
     let mut using: Vec<String> = using.map(|(name, _)| name.clone()).collect();
-    using.sort_by_key(|name| (owners.contains(name), name.clone()));
+    using.order_by_key(|name| (owners.contains(name), name.clone()));
     using
 }
 

@@ -16,6 +16,7 @@ use tokio::sync::Semaphore;
 use wharfie_access::directory::TOKEN_PREFIX;
 use wharfie_access::{Caller, Principal, Role};
 use wharfie_settings::listen::Token;
+use wharfie_spawn::spawn;
 
 use crate::access::bearer;
 use crate::json::Json;
@@ -161,7 +162,7 @@ async fn handle_action(State(state): State<HttpState>, request: Request<Body>) -
         }
     };
     // A separate task completes the action even if the client disconnects.
-    let work = tokio::spawn(async move {
+    let work = spawn(async move {
         let _permit = state.permits.acquire().await;
         state.service.reply_to(caller, is_user, &request).await
     });

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use tracing::{info, warn};
 use wharfie_host::Engine;
 use wharfie_settings::listen::Token;
+use wharfie_spawn::spawn;
 
 use super::http::{HttpState, router};
 use super::service::Service;
@@ -146,7 +147,7 @@ impl DockermodListener {
         let server = {
             let (router, stop) = (router(state.clone()), Arc::clone(&stop));
             let server = LimitedServer::new("DockerMod", LIMITS);
-            tokio::spawn(async move { server.serve(listener, router, stop).await })
+            spawn(async move { server.serve(listener, router, stop).await })
         };
         Ok(BoundPort {
             configured,

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use wharfie_core::git::{GitUrl, Tree, submodule_urls};
+use wharfie_spawn::spawn_blocking;
 
 use super::program::{Git, run};
 use crate::error::AgentError;
@@ -93,7 +94,7 @@ impl Checkout<'_> {
                         .map(|meta| meta.len())
                         .sum::<u64>()
                 };
-                if tokio::task::spawn_blocking(measure)
+                if spawn_blocking(measure)
                     .await
                     .is_ok_and(|bytes| bytes > self.max_bytes)
                 {
@@ -204,7 +205,7 @@ impl Checkout<'_> {
             }
         }
         let files = self.files();
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = spawn_blocking(move || {
             wharfie_host::walk_files(&files, Path::new(""), &mut |path, _, meta| {
                 open_to_all(path, meta)
             })

@@ -28,6 +28,8 @@ use wharfie_api::Node;
 use wharfie_core::git::{Deployment, Phase, Repository};
 use wharfie_core::presence::Confidence;
 use wharfie_core::{ClusterSnapshot, duty};
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn;
 
 use crate::context::Context;
 use crate::error::AgentError;
@@ -307,7 +309,7 @@ impl GitManager {
         let own: BTreeMap<&String, &Repository> = repositories
             .iter()
             .filter(|(name, r)| !r.is_paused && is_own(name))
-            .collect();
+            .collect_map();
         let (unfinished, now) = (self.unfinished(snapshot, repositories), Instant::now());
         let mut state = self.state();
         state
@@ -350,7 +352,7 @@ impl GitManager {
             };
             (poller.last, poller.is_triggered) = (Some(now), false);
             let (manager, name) = (Arc::clone(self), name.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 // The poll has stored its failure.
                 let _ = manager.poll(&name).await;
                 drop(held);

@@ -9,6 +9,7 @@ use wharfie_core::git::{
 };
 use wharfie_core::origin::Commit;
 use wharfie_core::report::DELIVERY_LEVEL;
+use wharfie_spawn::spawn;
 
 use super::GitManager;
 use super::credentials::Credentials;
@@ -190,7 +191,7 @@ impl GitManager {
             "deploying a commit"
         );
         let work = Work::begin(self, polled, stack, claim, preview).await?;
-        tokio::spawn(work.carry_out(step == Step::Conclude));
+        spawn(work.carry_out(step == Step::Conclude));
         Ok(())
     }
 }

@@ -10,12 +10,13 @@ use tracing::debug;
 use wharfie_access::Caller;
 use wharfie_api::git::{AddRepository, FollowedStack, GitChange};
 use wharfie_api::routes;
+use wharfie_spawn::spawn;
 
 use super::settings::paused;
 use super::{GitManager, followed_stacks, webhook};
 use crate::error::AgentError;
 use crate::forward::forward_counted;
-use crate::handler::{Serve, reply};
+use crate::handler::{Routes, reply};
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
 
@@ -26,7 +27,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
 type Manager = State<Arc<GitManager>>;
 
 pub(crate) fn routes(manager: &Arc<GitManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::GIT_LS, list)
         .serve(routes::GIT_ADD, add)
         .serve(routes::GIT_CHANGE, change)
@@ -35,7 +36,7 @@ pub(crate) fn routes(manager: &Arc<GitManager>) -> Router {
         .serve(routes::GIT_LOGS, logs)
         .serve(routes::GIT_WEBHOOK, webhook::receive)
         .serve(routes::GIT_TRIGGER, trigger)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 async fn list(State(manager): Manager) -> Json<Vec<FollowedStack>> {
@@ -94,7 +95,7 @@ async fn sync(State(manager): Manager, Path(name): Path<String>, request: Reques
         return answer.unwrap_or_else(|failure| reply::<()>(Err(failure)));
     }
     // In a task of its own: a client that leaves must not cut a poll short.
-    let polled = tokio::spawn(async move { manager.poll_now(&name).await }).await;
+    let polled = spawn(async move { manager.poll_now(&name).await }).await;
     reply(polled.unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))))
 }
 

@@ -12,15 +12,15 @@ use wharfie_api::routes;
 
 use super::IdentityManager;
 use super::key::Jwk;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::json::Json;
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<IdentityManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::IDENTITY_KEYS, keys)
         .serve(routes::IDENTITY_CONFIGURATION, configuration)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 /// The keys of all nodes that were not removed. A node that is down counts, since its tasks may still run.

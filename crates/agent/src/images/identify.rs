@@ -7,6 +7,7 @@ use wharfie_api::Node;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::report::ReportedImage;
 use wharfie_core::{Image, Stack, builds, names};
+use wharfie_sort::CollectMap;
 
 use super::ImageManager;
 use super::provide::unavailable;
@@ -49,7 +50,7 @@ impl ImageManager {
         for (name, reference) in references {
             work.push(identify(name, reference));
         }
-        join_all(work).await.into_iter().flatten().collect()
+        join_all(work).await.into_iter().flatten().collect_map()
     }
 
     /// Describes the image with an id as the build of a name. `None` if no reachable node has it.

@@ -29,7 +29,7 @@ use crate::json::Json;
 use crate::context::Context;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::nodes::{ConnectionHandler, Nodes};
 
@@ -164,14 +164,14 @@ fn sources(nodes: &Arc<Nodes>, request: &FetchImage) -> Result<Vec<Arc<dyn Sourc
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<ImageManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::IMAGE_FETCH, fetch)
         .serve(routes::IMAGE_REFRESH, refresh)
         .serve(routes::IMAGE_CLAIM, claim)
         .serve(routes::IMAGE_SUPPLY, supply::supply)
         .serve(routes::IMAGE_RM, remove)
         .serve(routes::IMAGE_PRUNE, prune)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 /// Fetches an image from other nodes. The answer has one [`Fetching`] per line. If the client disconnects,

@@ -7,6 +7,7 @@ use tracing::{debug, info, warn};
 use wharfie_core::builds::{Needed, keep_name};
 use wharfie_core::heal::Millis;
 use wharfie_host::{OwnImageRemoval, RemovedImages};
+use wharfie_sort::CollectMap;
 
 use super::ImageManager;
 use crate::context::{now, with_replica};
@@ -74,7 +75,7 @@ impl ImageManager {
         Ok(stored
             .into_iter()
             .filter_map(|(id, bytes)| Some((id, serde_json::from_slice(&bytes).ok()?)))
-            .collect())
+            .collect_map())
     }
 
     /// Removes Wharfie's images whose keep names are `surplus`, and those without a name that no version ever needed.

@@ -9,6 +9,7 @@ use wharfie_api::FetchImage;
 use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::{Image, Observed, builds, names};
 use wharfie_host::Engine;
+use wharfie_sort::{CollectMap, Sort};
 
 use super::{ImageManager, sources};
 use crate::error::AgentError;
@@ -85,7 +86,7 @@ impl ImageManager {
             let is_build = image.is(project.builds.get(*name)?);
             is_build.then_some((&image.fingerprint, &image.id))
         });
-        let observed: BTreeMap<&String, &String> = observed.collect();
+        let observed: BTreeMap<&String, &String> = observed.collect_map();
         let report = self.report();
         for (fingerprint, id) in observed {
             if !report.keeps_image(fingerprint)
@@ -221,7 +222,7 @@ impl ImageManager {
             }
         }
         // All nodes are asked for a reference that none reports, so those come last.
-        references.sort_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
+        references.order_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
         let keep_name = builds::keep_name(&build.fingerprint);
         for reference in references {
             match self.fetch_as(&keep_name, &reference).await {

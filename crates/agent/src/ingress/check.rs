@@ -17,6 +17,8 @@ use wharfie_api::routes;
 use wharfie_api::{Node, NodeState};
 use wharfie_core::ingress::{Filter, Target, Transport};
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
+use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::spawn_blocking;
 
 use super::IngressManager;
 use super::tasks::Tasks;
@@ -115,7 +117,7 @@ impl IngressManager {
             let addresses = c.attachments.values().flat_map(|at| at.addresses());
             addresses.map(|address| (address, c.id.as_str()))
         });
-        let local: BTreeMap<IpAddr, &str> = local.collect();
+        let local: BTreeMap<IpAddr, &str> = local.collect_map();
         let probes = targets
             .into_iter()
             .filter(|target| services.direct.contains_key(&target.key()));
@@ -193,7 +195,7 @@ impl IngressManager {
         let engine = self.context.engine().ok()?;
         let pid = timeout(CONNECT_TIMEOUT, engine.first_process(container));
         let pid = pid.await.ok()?.ok()??;
-        let all = tokio::task::spawn_blocking(move || wharfie_hostnet::listeners(Some(pid)));
+        let all = spawn_blocking(move || wharfie_hostnet::listeners(Some(pid)));
         let all = all.await.ok()?.into_iter();
         let tcp = all.filter(|l| l.protocol == wharfie_hostnet::Protocol::Tcp);
         let addresses = tcp.map(|listener| listener.at);
@@ -223,7 +225,7 @@ impl IngressManager {
     async fn check_targets(&self, query: &CheckRoutes) -> Vec<RouteFinding> {
         let mut nodes = self.context.nodes.remaining();
         nodes.retain(|node| node.me || node.may_answer());
-        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        nodes.order_by(|a, b| a.name.cmp(&b.name));
         let (nodes, older): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| {
             let report = self.context.nodes.report_of(node);
             node.me || report.is_none_or(|report| report.level >= ROUTE_CHECK_LEVEL)

@@ -7,6 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
+use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::spawn;
 
 use super::Services;
 
@@ -84,7 +86,7 @@ impl Lookups {
                 .get_or_insert_with(|| self.refresh(name.clone(), resolve));
             (name, known.addresses.clone())
         });
-        each.collect()
+        each.collect_map()
     }
 
     fn refresh<F>(&self, name: String, resolve: fn(String) -> F) -> JoinHandle<()>
@@ -92,7 +94,7 @@ impl Lookups {
         F: Future<Output = Option<Vec<SocketAddr>>> + Send + 'static,
     {
         let (names, on_change) = (Arc::clone(&self.names), Arc::clone(&self.on_change));
-        tokio::spawn(async move {
+        spawn(async move {
             let mut retry = FIRST_RETRY_DELAY;
             loop {
                 // If the resolver is away, the last addresses are the best guess.
@@ -103,7 +105,7 @@ impl Lookups {
                 };
                 // Resolvers rotate their answers. The order of the families is the host's preference.
                 let prefers_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
-                found.sort_by_key(|address| (address.is_ipv6() != prefers_v6, *address));
+                found.order_by_key(|address| (address.is_ipv6() != prefers_v6, *address));
                 if let Some(known) = lock(&names).get_mut(&name).filter(|k| k.addresses != found) {
                     known.addresses = found;
                     on_change();

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tracing::debug;
 use wharfie_edge::relay::{self, Relay};
+use wharfie_spawn::spawn;
 
 use super::IngressManager;
 use crate::context::ServiceName;
@@ -42,14 +43,14 @@ impl IngressManager {
         let _ = std::fs::remove_file(&path);
         let listener = UnixListener::bind(&path)?;
         let networks = Arc::clone(&self.networks);
-        tokio::spawn(async move {
+        spawn(async move {
             loop {
                 let Ok((stream, _)) = listener.accept().await else {
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     continue;
                 };
                 let networks = Arc::clone(&networks);
-                tokio::spawn(async move {
+                spawn(async move {
                     if let Err(error) = serve_proxy(&networks, stream).await {
                         debug!(%error, "a request of the proxy failed");
                     }

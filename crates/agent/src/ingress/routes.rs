@@ -19,14 +19,14 @@ use super::certificates::Wanted;
 use super::tasks::Tasks;
 use super::{IngressManager, check, connect, ports, sleep};
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::reply;
 use crate::json::Json;
 use crate::kinds::INGRESS;
 
 /// Routes of the proxy.
 pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::INGRESS_LS, show)
         .serve(routes::INGRESS_INIT, set)
         .serve(routes::INGRESS_RELEASE, release)
@@ -45,7 +45,7 @@ pub(crate) fn routes(manager: &Arc<IngressManager>) -> Router {
         .serve(routes::INGRESS_USAGE, sleep::usage)
         .serve(routes::INGRESS_PORTS, ports::owner)
         .serve(routes::FORWARD, connect::connect)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 async fn show(State(manager): State<Arc<IngressManager>>) -> Json<IngressStatus> {

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use wharfie_api::Node;
 use wharfie_api::routes;
 use wharfie_core::ingress::sleep::{Phase, SLEEP_LEVEL, Situation, Sleep, Usage, next};
+use wharfie_spawn::spawn_blocking;
 
 use super::IngressManager;
 use crate::context::{ServiceName, now};
@@ -203,6 +204,6 @@ pub(super) async fn usage(
         }
         usage
     };
-    let all = tokio::task::spawn_blocking(|| question.into_iter().map(measure).collect());
+    let all = spawn_blocking(|| question.into_iter().map(measure).collect());
     Json(all.await.unwrap_or_default())
 }

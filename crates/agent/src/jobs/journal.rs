@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wharfie_core::jobs::{Attempt, TaskId};
+use wharfie_sort::CollectMap;
 
 use super::JobManager;
 use crate::context::{Context, with_replica};
@@ -45,7 +46,7 @@ pub(super) fn read_all<T: DeserializeOwned>(
             .inspect_err(|e| tracing::error!("{prefix}{job} cannot be read: {e}"));
         Some((job, value.ok()?))
     });
-    Ok(read.collect())
+    Ok(read.collect_map())
 }
 
 impl JobManager {

@@ -21,6 +21,8 @@ use wharfie_core::jobs::vote::Grants;
 use wharfie_core::jobs::{
     self, Job, Journal, Ledger, Ledgers, Outcome, Reported, Scheduler, TaskId,
 };
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn;
 
 use crate::context::{Context, now, with_replica};
 use crate::error::AgentError;
@@ -137,7 +139,7 @@ impl JobManager {
             });
             if !is_swept && let Ok(engine) = self.context.engine() {
                 is_swept = true;
-                tokio::spawn(Arc::clone(&self).sweep(engine));
+                spawn(Arc::clone(&self).sweep(engine));
             }
             let wake = wake.into_iter().chain(watcher.check(&self)).min();
             let pause = wake.map(|at| (at - now()).clamp(0, MAX_SLEEP_MS).unsigned_abs());
@@ -200,7 +202,7 @@ impl JobManager {
             .filter(|(_, e)| !e.stack.job_versions.is_empty());
         let desired: BTreeMap<_, _> = with_jobs
             .map(|(name, e)| (name.clone(), e.clone()))
-            .collect();
+            .collect_map();
         let mut state = self.state();
         let is_outdated = |name: &String, of: &mut StackJobs| {
             desired

@@ -15,6 +15,7 @@ use wharfie_compose::job::format_instant;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::Ledger;
 use wharfie_core::jobs::alarm::{self, Notice, Problems, Receiver};
+use wharfie_spawn::spawn;
 
 use super::JobManager;
 use crate::context::{Context, now};
@@ -134,7 +135,7 @@ pub(crate) fn notify(context: &Context, stack: &str, service: &str, notice: &Not
 /// Delivers notifications in their order, in the background.
 pub(super) fn send(context: &Context, receiver: Receiver, notices: Vec<Notice>) {
     let (node, time) = (context.nodes.me().name, format_instant(now()));
-    tokio::spawn(async move {
+    spawn(async move {
         for notice in &notices {
             if let Some(url) = &receiver.url {
                 let body = json!({"event": notice.event, "subject": notice.subject, "text": notice.text, "node": node, "time": time});

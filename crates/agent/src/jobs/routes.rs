@@ -14,6 +14,8 @@ use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
 use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
 use wharfie_core::presence::Partition;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn;
 
 use super::JobManager;
 use super::attempt::{container_name, read_log};
@@ -21,7 +23,7 @@ use super::journal::output_key;
 use crate::context::{now, with_replica};
 use crate::error::AgentError;
 use crate::forward::forward_counted;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{read_json, reply};
 use crate::json::Json;
 use crate::stacks::Coordinator;
@@ -34,7 +36,7 @@ type JobPath = Path<(String, String)>;
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<JobManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::JOB_LS, list)
         .serve(routes::JOB_HISTORY, history)
         .serve(routes::JOB_CHANGE, change)
@@ -42,7 +44,7 @@ pub(crate) fn routes(manager: &Arc<JobManager>) -> Router {
         .serve(routes::JOB_ALARMS, alarms)
         .serve(routes::JOB_BALLOT, vote)
         .serve(routes::JOB_OUTPUT, output)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 impl JobManager {
@@ -174,7 +176,9 @@ impl JobManager {
                 Vec::new()
             }
         };
-        let records = self.write([(key, ledger)].into(), ballot.now).await?;
+        let records = self
+            .write([(key, ledger)].collect_map(), ballot.now)
+            .await?;
         drop(deciding);
         join_all(
             records
@@ -246,7 +250,7 @@ async fn finish<T: serde::Serialize + Send + 'static>(
     work: impl Future<Output = Result<T, AgentError>> + Send + 'static,
 ) -> Response {
     reply(
-        tokio::spawn(work)
+        spawn(work)
             .await
             .unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))),
     )

@@ -7,6 +7,7 @@ use tokio::sync::watch;
 use wharfie_core::jobs::{Attempt, Journal, Ledger, Outcome, RunState};
 use wharfie_core::labels;
 use wharfie_host::Engine;
+use wharfie_spawn::spawn;
 
 use super::JobManager;
 use super::attempt::TaskRunner;
@@ -81,7 +82,7 @@ impl JobManager {
                 (runner.job.key.clone(), runner.attempt.task.clone()),
                 cancel,
             );
-            tokio::spawn(runner.run());
+            spawn(runner.run());
         }
         for ((key, task), cancel) in &state.working {
             let reason = match state.job(key) {

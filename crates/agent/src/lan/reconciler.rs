@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use wharfie_core::director::{Address, Confidence, Director};
 use wharfie_hostnet::{Error, LanAddresses, Namespace};
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use super::desired::FailoverPlacement;
 use super::kernel::{DeviceAddress, KernelState, Outcome, announce};
@@ -70,7 +71,7 @@ pub(crate) async fn reconcile(manager: Arc<LanManager>) {
                     let mut kernel = kernel.map_or_else(|| KernelState::open(queue), Ok)?;
                     kernel.remove_all()
                 };
-                let done = tokio::task::spawn_blocking(remove_all).await;
+                let done = spawn_blocking(remove_all).await;
                 kernel = None;
                 let failed = match done {
                     Ok(Err(e)) if !matches!(e, Error::NotSupported { .. }) => Some(e),
@@ -134,7 +135,7 @@ pub(crate) async fn reconcile(manager: Arc<LanManager>) {
         if manager.context.is_closing() {
             return;
         }
-        let Ok((applied, outcome)) = tokio::task::spawn_blocking(apply).await else {
+        let Ok((applied, outcome)) = spawn_blocking(apply).await else {
             return;
         };
         drop(lifetimes);
@@ -183,7 +184,7 @@ pub(crate) async fn extend_for_shutdown(manager: &LanManager) {
 async fn extend_lifetimes(manager: &LanManager, lifetime: Duration) {
     let _lifetimes = manager.state.lifetimes.lock().await;
     let extend = move || LanAddresses::open(&Namespace::here()?)?.extend(lifetime);
-    match tokio::task::spawn_blocking(extend).await {
+    match spawn_blocking(extend).await {
         Ok(Ok(())) | Err(_) => {}
         // An agent without the privilege to do this never held any addresses.
         Ok(Err(e)) => warn!(
@@ -200,7 +201,7 @@ fn repeat_announcements(
     confidence: Confidence,
 ) {
     let manager = Arc::clone(manager);
-    tokio::spawn(async move {
+    spawn(async move {
         for pause in ANNOUNCEMENT_PAUSES {
             tokio::time::sleep(pause).await;
             // If this node was cut off in the meantime, the others may have taken the addresses over.
@@ -214,7 +215,7 @@ fn repeat_announcements(
             let held: BTreeSet<IpAddr> = held.flat_map(Address::all).collect();
             announced.retain(|(_, ip)| held.contains(ip) && manager.state.is_assigned(ip));
             let announced = announced.clone();
-            let done = tokio::task::spawn_blocking(move || {
+            let done = spawn_blocking(move || {
                 let host = Namespace::here()?;
                 announce(&host, &announced)
             });

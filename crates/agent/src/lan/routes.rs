@@ -14,7 +14,7 @@ use wharfie_hostnet::{self as net, Namespace};
 
 use crate::context::Puts;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::{ADDRESS, DIRECTOR, RECORD};
@@ -23,13 +23,13 @@ use crate::zone::{describe_replaced_records, zone_params};
 
 /// Routes of the director.
 pub(crate) fn routes(manager: &Arc<LanManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::DIRECTOR_SHOW, show_settings)
         .serve(routes::DIRECTOR_INIT, set)
         .serve(routes::DIRECTOR_RELEASE, release)
         .serve(routes::DIRECTOR_STATUS, show_table)
         .serve(routes::DIRECTOR_UNPUBLISHED, list_unpublished)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 async fn show_settings(State(manager): State<Arc<LanManager>>) -> Json<DirectorSettings> {

@@ -16,6 +16,8 @@ use wharfie_core::State;
 use wharfie_core::report::Report;
 use wharfie_host::Engine;
 use wharfie_metrics::{Collector, Inspected, Reading};
+use wharfie_sort::CollectMap;
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use crate::context::{Context, now};
 
@@ -69,7 +71,7 @@ impl Cache {
         let containers = report.containers.iter();
         let running = containers.filter(|c| matches!(c.state, State::Running | State::Paused));
         let running = running.map(|c| (c.id.as_str(), c.name.as_str()));
-        self.collector.follow(&running.collect())
+        self.collector.follow(&running.collect_map())
     }
 
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {
@@ -140,7 +142,7 @@ impl ContainerReader {
     pub(super) async fn read(self: &Arc<Self>) -> NodeReading {
         // In a task of its own, so that the cache survives a client that disconnects.
         let reader = Arc::clone(self);
-        let read = tokio::spawn(async move { reader.read_alone().await });
+        let read = spawn(async move { reader.read_alone().await });
         read.await.ok().flatten().unwrap_or_else(|| NodeReading {
             reading: Reading::default(),
             is_complete: false,
@@ -151,10 +153,10 @@ impl ContainerReader {
         let mut slot = self.cache.lock().await;
         let cache = slot.take();
         if cache.is_none() {
-            tokio::spawn(Arc::clone(&self).release());
+            spawn(Arc::clone(&self).release());
         }
         let report = Arc::clone(&self.context.nodes.report().borrow());
-        let followed = tokio::task::spawn_blocking(move || {
+        let followed = spawn_blocking(move || {
             let mut cache = cache.unwrap_or_else(Cache::new);
             (cache.follow(&report), cache)
         });
@@ -163,7 +165,7 @@ impl ContainerReader {
             Ok(engine) => inspect(&engine, unknown).await,
             Err(_) => (Vec::new(), false),
         };
-        let read = tokio::task::spawn_blocking(move || (cache.read(new, are_all), cache));
+        let read = spawn_blocking(move || (cache.read(new, are_all), cache));
         let (reading, cache) = read.await.ok()?;
         *slot = Some(cache);
         Some(reading)

@@ -16,6 +16,7 @@ use wharfie_api::usage::{
     Counters, HISTORY_SAMPLES, HistoryQuery, MAX_HISTORY_MINUTES, NodeHistory, NodeUsage, Rates,
 };
 use wharfie_metrics::series::{KEPT_MS, Series, Totals};
+use wharfie_sort::Sort;
 
 use super::MetricsManager;
 use super::view::View;
@@ -213,7 +214,7 @@ pub(super) async fn history(
             .map(|node| manager.history_of(node, &query, &view)),
     )
     .await;
-    answers.sort_by(|a, b| a.name.cmp(&b.name));
+    answers.order_by(|a, b| a.name.cmp(&b.name));
     Json(answers).into_response()
 }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::Router;
 
 use crate::context::Context;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::ingress::IngressManager;
 use crate::jobs::JobManager;
 use crate::stacks::StackManager;
@@ -61,10 +61,10 @@ impl MetricsManager {
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<MetricsManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::METRICS, scrape::metrics)
         .serve(routes::DISCOVER, discovery::targets)
         .serve(routes::USAGE, usage::usage)
         .serve(routes::USAGE_HISTORY, history::history)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }

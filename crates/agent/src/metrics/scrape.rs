@@ -16,6 +16,7 @@ use wharfie_api::usage::OfNode;
 use wharfie_metrics::cadvisor;
 use wharfie_metrics::gzip;
 use wharfie_metrics::text::{Format, Text, Value, weight};
+use wharfie_spawn::spawn_blocking;
 
 use super::MetricsManager;
 use super::containers::NodeReading;
@@ -139,9 +140,8 @@ fn plain_body(text: Text, samples: cadvisor::Writer) -> Body {
 }
 
 fn compressed_body(text: Text, samples: cadvisor::Writer) -> Body {
-    let parts = text_parts(text, samples, GZIP_PART_BYTES).map(|(part, is_last)| {
-        tokio::task::spawn_blocking(move || gzip::Part::compress(&part, is_last))
-    });
+    let parts = text_parts(text, samples, GZIP_PART_BYTES)
+        .map(|(part, is_last)| spawn_blocking(move || gzip::Part::compress(&part, is_last)));
     let (parts, mut joiner) = (parts.buffered(GZIP_PARTS_AT_ONCE), gzip::Joiner::default());
     Body::from_stream(parts.map(move |part| io::Result::Ok(joiner.add(part??))))
 }

@@ -16,6 +16,7 @@ use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
 use wharfie_core::labels;
 use wharfie_metrics::Sample;
+use wharfie_sort::Sort;
 
 use super::MetricsManager;
 use super::scrape::too_old;
@@ -43,7 +44,7 @@ pub(super) async fn usage(
         node.containers
             .retain(|c| view.sees_container(&c.stack, c.owner.as_deref()));
     }
-    usage.sort_by(|a, b| a.name.cmp(&b.name));
+    usage.order_by(|a, b| a.name.cmp(&b.name));
     Json(usage).into_response()
 }
 

@@ -18,6 +18,7 @@ use wharfie_hostnet::{
     VXLAN_PORT,
 };
 use wharfie_settings::Settings;
+use wharfie_sort::CollectMap;
 use wharfie_tunnel::{PrivateKey, PublicKey};
 
 use super::site_state::SiteState;
@@ -231,7 +232,7 @@ fn plan_peers(state: &NetworkState) -> PeerPlans {
         };
         Some((node.overlay_address()?, plan))
     });
-    plans.collect()
+    plans.collect_map()
 }
 
 /// Decides how one node sends packets to another, from what both report. `None` if the address of one is
@@ -287,7 +288,7 @@ fn remaining_plans(
         };
         (peer.plan != Plan::Clear && is_used(address)).then_some((*address, blocked))
     });
-    remaining.collect()
+    remaining.collect_map()
 }
 
 /// Configures encryption in the kernel.

@@ -15,6 +15,7 @@ use wharfie_core::network::firewall::{Action, Chain, Ruleset};
 use wharfie_hostnet::{
     ContainerFirewall, Direction, Error, Hits, Namespace, NflogPacket, NflogReader,
 };
+use wharfie_spawn::spawn_blocking;
 
 use super::firewall::{Firewalls, compile_firewalls, rule_origins};
 use super::resolvers::{container_resolvers, dns_listen_addresses};
@@ -257,7 +258,7 @@ impl NetworkManager {
             let Some(pid) = pid else {
                 continue;
             };
-            let read = tokio::task::spawn_blocking(move || {
+            let read = spawn_blocking(move || {
                 ContainerFirewall::open(&Namespace::of_process(pid)?)?.hits()
             });
             let hits = match read.await {

@@ -15,6 +15,8 @@ use wharfie_core::ingress::sleep::Sleep;
 use wharfie_core::network::publish::{PublishedPort, ingress_network};
 use wharfie_core::network::{NodeContainer, VipKey};
 use wharfie_hostnet::{Error, Hold, Namespace, NflogReader, Protocol, hold_connections};
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn;
 
 use super::NetworkManager;
 use super::container_netns::ContainerNetns;
@@ -48,7 +50,7 @@ impl NetworkState {
             };
             Some((name.clone(), held))
         });
-        each.collect()
+        each.collect_map()
     }
 
     /// The containers of a service's tasks on all nodes.
@@ -227,7 +229,7 @@ impl Waker {
             .map_err(|e| Error::Invalid(format!("held packets cannot be read: {e}")))?;
         let (destinations, known) = watch::channel(Destinations::new());
         let sleepers = Arc::clone(sleepers);
-        let task = tokio::spawn(async move {
+        let task = spawn(async move {
             // Clients repeat the packets that are lost here.
             let mut read = || {
                 let packets = reader.take().ok().filter(|packets| !packets.is_empty());
@@ -238,7 +240,7 @@ impl Waker {
                     if packets.iter().any(|packet| hold.matches(packet)) {
                         let (sleepers, name) = (Arc::clone(&sleepers), name.clone());
                         // The end of this task must not interrupt a write.
-                        tokio::spawn(async move { sleepers.wake(&name).await });
+                        spawn(async move { sleepers.wake(&name).await });
                     }
                 }
                 tokio::time::sleep(READ_INTERVAL).await;

@@ -9,6 +9,7 @@ use tracing::debug;
 use wharfie_core::network::{Attachment, BRIDGE_PREFIX, Mac, Route, bridge_name};
 use wharfie_core::report::Report;
 use wharfie_hostnet::{LinkMonitor, Namespace};
+use wharfie_sort::CollectMap;
 
 use crate::network::NetworkManager;
 
@@ -44,7 +45,7 @@ impl NetworkManager {
             };
             Some((name.clone(), at))
         });
-        each.collect()
+        each.collect_map()
     }
 
     /// Routes of this host, as it last reported them.
@@ -77,7 +78,12 @@ pub(super) fn bridges() -> BTreeMap<String, Mac> {
         Ok::<_, wharfie_hostnet::Error>(bridges)
     };
     match read_bridges() {
-        Ok(read) => known.bridges = read.into_iter().map(|(n, mac)| (n, Mac(mac.0))).collect(),
+        Ok(read) => {
+            known.bridges = read
+                .into_iter()
+                .map(|(n, mac)| (n, Mac(mac.0)))
+                .collect_map()
+        }
         Err(e) => debug!("{e}"),
     }
     known.bridges.clone()

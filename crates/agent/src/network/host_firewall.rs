@@ -9,6 +9,7 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tracing::{debug, info};
 use wharfie_hostnet::{ClosedFirewall, Error, HostFirewall, Namespace};
+use wharfie_spawn::spawn_blocking;
 
 /// Debounce: a firewall loads its rules in many steps.
 const DEBOUNCE: Duration = Duration::from_millis(50);
@@ -69,7 +70,7 @@ impl FirewallOpenings {
             }
             tokio::time::sleep(DEBOUNCE).await;
             let openings = self.clone();
-            let repaired = tokio::task::spawn_blocking(move || openings.lock().repair());
+            let repaired = spawn_blocking(move || openings.lock().repair());
             if !matches!(repaired.await, Ok(Ok(false))) {
                 return;
             }

@@ -9,6 +9,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tracing::debug;
 use wharfie_host::RunningContainer;
+use wharfie_spawn::spawn;
 
 use crate::network::NetworkManager;
 
@@ -53,7 +54,7 @@ impl PidLookup {
             }
             let (engine, sender) = (engine.clone(), self.sender.clone());
             let slots = Arc::clone(&self.slots);
-            tokio::spawn(async move {
+            spawn(async move {
                 let _slot = slots.acquire().await;
                 let running = engine.running_container(&id).await;
                 let running = running.inspect_err(|e| debug!(container = id, "{e}"));

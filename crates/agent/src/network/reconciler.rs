@@ -22,6 +22,8 @@ use wharfie_hostnet::{
     ENCRYPTION_DEVICE, Error as NetError, IsolatedNetwork, Isolation, Isolator, Namespace,
     VXLAN_PORT, VethPair,
 };
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 use super::bridge_bypass::BridgeBypass;
 use super::container_dns::dns_candidate;
@@ -323,7 +325,7 @@ impl Reconciler {
             }
             (self, is_complete)
         };
-        tokio::task::spawn_blocking(work).await.ok()
+        spawn_blocking(work).await.ok()
     }
 
     /// Adds a problem that concerns no single network.
@@ -544,7 +546,7 @@ impl Reconciler {
             .iter()
             .filter(|c| needs_configuration(state, firewalls, c))
             .map(|c| (&c.id, c))
-            .collect();
+            .collect_map();
         self.containers.retain(|id, _| configured.contains_key(id));
         update_quarantine(containers, firewalls, quarantine, repair);
         let (mut failed, mut veth_pairs) = (Vec::new(), BTreeSet::new());

@@ -29,7 +29,7 @@ use super::resolvers::{container_resolvers, dns_listen_addresses};
 use super::trace::finish_trace;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, error_response, stream_lines};
 use crate::json::Json;
 use crate::network::NetworkManager;
@@ -37,7 +37,7 @@ use crate::nodes::proxy::forward_request;
 
 /// The routes of the API.
 pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::NETWORK_LS, list)
         .serve(routes::NETWORK_CREATE, create)
         .serve(routes::NETWORK_RM, remove)
@@ -50,7 +50,7 @@ pub(crate) fn routes(manager: &Arc<NetworkManager>) -> Router {
         .serve(routes::FIREWALL_START, start)
         .serve(routes::FIREWALL_COUNTERS, drops)
         .serve(routes::FIREWALL_FOLLOW, follow)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 fn answer<T: Serialize>(result: Result<T, AgentError>) -> Response {

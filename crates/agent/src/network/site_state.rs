@@ -8,6 +8,7 @@ use wharfie_api::nodes::{NodePath, PathKind};
 use wharfie_cluster::Replica;
 use wharfie_core::network::punch::TunnelPath;
 use wharfie_core::site::{self, Reach, SiteReport};
+use wharfie_sort::CollectMap;
 
 use crate::network::NetworkManager;
 
@@ -121,6 +122,6 @@ impl NetworkManager {
             };
             (id, path)
         });
-        paths.collect()
+        paths.collect_map()
     }
 }

@@ -19,6 +19,7 @@ use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Stack, State, site};
 use wharfie_edge::forward::Port;
+use wharfie_sort::CollectMap;
 
 use super::site_state::SiteState;
 use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
@@ -243,7 +244,7 @@ impl NetworkManager {
             let reported = report.as_ref()?.encryption.clone()?;
             Some((node.id.clone(), reported))
         });
-        let mut encryption: BTreeMap<String, Encryption> = encryption.collect();
+        let mut encryption: BTreeMap<String, Encryption> = encryption.collect_map();
         // This node's own report may be out of date.
         encryption.insert(me.clone(), self.own_encryption());
         let remaining = reports
@@ -360,7 +361,7 @@ pub(super) fn node_container(c: &ReportedContainer) -> NodeContainer {
             .attachments
             .iter()
             .map(|(n, a)| (n.clone(), *a))
-            .collect::<BTreeMap<_, _>>(),
+            .collect_map(),
     }
 }
 

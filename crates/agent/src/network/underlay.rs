@@ -11,6 +11,7 @@ use wharfie_cluster::Replica;
 use wharfie_core::network::underlay::{HostAddresses, Underlay, choose, fault};
 use wharfie_core::report::NetworkFault;
 use wharfie_hostnet::{Namespace, link_mtu};
+use wharfie_spawn::spawn_blocking;
 
 use super::faults::CheckFaults;
 use crate::context::with_replica;
@@ -128,7 +129,7 @@ impl NetworkManager {
                 warn!("cannot store this node's underlay address: {}", e.text());
             }
         }
-        let link = tokio::task::spawn_blocking(move || Link::at(address));
+        let link = spawn_blocking(move || Link::at(address));
         let link = link.await.unwrap_or_default();
         let before = self.underlay.replace(link);
         if before != link {

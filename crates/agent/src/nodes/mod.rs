@@ -18,6 +18,8 @@ use wharfie_api::{Node, NodeState};
 use wharfie_cluster::{Mesh, Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 
 use crate::error::AgentError;
 
@@ -162,7 +164,7 @@ impl Nodes {
     /// All nodes without their reports: first this one, then the others by name.
     pub(crate) fn members(&self) -> Vec<Node> {
         let mut nodes = self.peers.nodes();
-        nodes.sort_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
+        nodes.order_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
         nodes
     }
 
@@ -253,7 +255,7 @@ impl Nodes {
         if node.me {
             let handler = self.serve(service).await?;
             let (here, there) = tokio::io::duplex(PIPE_BYTES);
-            tokio::spawn(handler(Box::new(there)));
+            spawn(handler(Box::new(there)));
             return Ok(Box::new(here));
         }
         if !node.may_answer() {
@@ -306,7 +308,7 @@ impl Nodes {
     /// Sends records that were written here to the other nodes, without waiting.
     pub(crate) fn send_records(&self, records: Vec<Record>) {
         if !records.is_empty() {
-            tokio::spawn(self.peers.replicate(records, 1, Duration::ZERO));
+            spawn(self.peers.replicate(records, 1, Duration::ZERO));
         }
     }
 

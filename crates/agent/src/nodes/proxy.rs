@@ -19,6 +19,7 @@ use wharfie_api::{Fault, Node};
 use wharfie_client::{Client, Remote};
 use wharfie_host::http1;
 use wharfie_host::{BoxedStream, Dialer, Engine};
+use wharfie_spawn::spawn;
 
 use crate::error::{AgentError, engine_fault};
 use crate::handler::{ActiveRequest, MAX_BODY_BYTES, Origin, error_response, with_extensions};
@@ -85,7 +86,7 @@ pub(crate) fn client_as(api: &Router, caller: &Caller) -> Client {
     let (api, caller) = (api.clone(), caller.clone());
     let dialer = Dialer::new(move || {
         let (client, server) = tokio::io::duplex(PIPE_BYTES);
-        tokio::spawn(serve_as(
+        spawn(serve_as(
             Box::new(server),
             api.clone(),
             (caller.clone(), Origin::User),
@@ -150,7 +151,7 @@ pub(crate) fn switch_to(
         return stream_required();
     }
     let upgrade = hyper::upgrade::on(&mut request);
-    tokio::spawn(async move {
+    spawn(async move {
         // If this fails, the client is gone.
         if let Ok(client) = upgrade.await {
             copy_both_ways(Box::new(TokioIo::new(client)), stream).await;

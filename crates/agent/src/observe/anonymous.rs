@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use wharfie_core::Container;
 use wharfie_core::report::{AnonymousVolumes, ReportedContainer};
 use wharfie_host::Engine;
+use wharfie_spawn::spawn_blocking;
 
 /// Shortest pause between two searches for written files.
 const MIN_PAUSE: Duration = Duration::from_secs(1);
@@ -67,7 +68,7 @@ impl AnonymousWatch {
     /// Searches for written files. Returns whether another volume has one.
     pub(super) async fn search(&mut self) -> bool {
         let (began, mut volumes) = (Instant::now(), self.unwritten.clone());
-        let search = tokio::task::spawn_blocking(move || {
+        let search = spawn_blocking(move || {
             volumes.retain(|_, path| wharfie_host::volume::is_written(path));
             volumes
         });

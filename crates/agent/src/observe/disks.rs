@@ -5,6 +5,7 @@ use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
 
 use wharfie_core::report::DiskUsage;
+use wharfie_spawn::spawn_blocking;
 
 /// A network file system may hang, and the report must not.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -17,7 +18,7 @@ pub(super) async fn measure(directories: Vec<String>) -> Option<Vec<DiskUsage>> 
         let distinct = directories.into_iter().filter(is_new);
         distinct.filter_map(usage).collect()
     };
-    let measured = tokio::time::timeout(TIMEOUT, tokio::task::spawn_blocking(measure));
+    let measured = tokio::time::timeout(TIMEOUT, spawn_blocking(measure));
     measured.await.ok()?.ok()
 }
 

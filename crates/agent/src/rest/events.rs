@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use wharfie_access::{Caller, Principal};
 use wharfie_api::access::Event;
 use wharfie_core::report::Report;
+use wharfie_spawn::spawn;
 
 use super::Rest;
 use super::visible::Viewer;
@@ -198,7 +199,7 @@ impl Rest {
         let log = self.events.0.subscribe();
         self.events.0.send_if_modified(|recording| {
             recording.get_or_insert_with(|| {
-                tokio::spawn(Arc::clone(self).record(self.states()));
+                spawn(Arc::clone(self).record(self.states()));
                 Recording {
                     epoch: rand::random(),
                     count: 0,

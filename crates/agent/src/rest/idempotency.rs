@@ -14,6 +14,7 @@ use axum::response::Response;
 use tokio::sync::Mutex;
 use wharfie_access::directory::digest;
 use wharfie_core::heal::Millis;
+use wharfie_spawn::spawn;
 
 use super::Rest;
 use super::gate::Call;
@@ -103,7 +104,7 @@ impl Rest {
         let request = digest(&[key, line.as_bytes(), &call.body].join(&b'\n'));
         let rest = Arc::clone(self);
         // The task goes on if the client disconnects, so that a repetition finds the answer.
-        let work = tokio::spawn(async move {
+        let work = spawn(async move {
             let _active = ActiveRequest::new(&rest.context.active_requests);
             if let Some(repeated) = rest
                 .note_key(&call.caller.principal.name, &name, request)

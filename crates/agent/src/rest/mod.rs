@@ -20,7 +20,7 @@ use tokio::sync::Mutex;
 use wharfie_api::routes;
 
 use crate::context::Context;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::stacks::StackManager;
 
 /// The parameters in the path of a request, decoded.
@@ -49,10 +49,10 @@ impl Rest {
 
     /// Adds the routes of this module, and puts the gate in front of all.
     pub(crate) fn guard(self: &Arc<Self>, others: Router) -> Router {
-        Router::new()
+        Routes::new(self)
             .serve(routes::API_DESCRIBE, openapi::serve)
             .serve(routes::EVENTS, events::follow)
-            .with_state(Arc::clone(self))
+            .into_router()
             .merge(others)
             .layer(axum::middleware::from_fn_with_state(
                 Arc::clone(self),

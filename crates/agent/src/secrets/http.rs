@@ -18,13 +18,13 @@ use wharfie_core::secrets::Kind;
 
 use super::{SecretManager, one_off};
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::reply;
 use crate::json::Json;
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<SecretManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::SECRET_LS, list)
         .serve(routes::SECRET_PUT, put)
         .serve(routes::SECRET_RM, remove)
@@ -37,7 +37,7 @@ pub(crate) fn routes(manager: &Arc<SecretManager>) -> Router {
         .serve(routes::SECRET_RECOVER, recover)
         .serve(routes::BACKUP, back_up)
         .serve(routes::STACK_ENCRYPT, protect)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 fn kind(word: &str) -> Result<Kind, AgentError> {

@@ -11,6 +11,7 @@ use wharfie_api::routes::OnNode;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_compose::model::Project;
 use wharfie_core::{Operation, Plan, identity, secrets};
+use wharfie_spawn::spawn;
 
 use super::SecretManager;
 use crate::error::AgentError;
@@ -96,7 +97,7 @@ impl SecretManager {
                 "secrets of the cluster cannot be given to this container: its Engine maps users, or the agent does not run as root",
             ));
         };
-        tokio::spawn(async move {
+        spawn(async move {
             tokio::time::sleep(CREATION_TIMEOUT).await;
             drop(kept);
         });

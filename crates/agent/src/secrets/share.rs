@@ -17,6 +17,7 @@ use wharfie_core::data::{self, BACKUP_ENVIRONMENT, BACKUP_PASSWORD};
 use wharfie_core::ingress::CERTIFICATE;
 use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
 use wharfie_core::{ClusterSnapshot, Stack, git};
+use wharfie_spawn::spawn_blocking;
 
 use super::SecretManager;
 use super::keys::recovery_name;
@@ -211,7 +212,7 @@ impl SecretManager {
         }
         let manager = Arc::clone(self);
         // There may be thousands.
-        let done = tokio::task::spawn_blocking(move || manager.share_here(contents));
+        let done = spawn_blocking(move || manager.share_here(contents));
         let (puts, others) = done.await.unwrap_or_default();
         let mut elsewhere: BTreeMap<String, Vec<ShareSecret>> = BTreeMap::new();
         for mut wanted in others {

@@ -12,6 +12,7 @@ use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
 use wharfie_core::controller::Requested;
 use wharfie_core::{Intent, Plan, Stack, rollout};
+use wharfie_spawn::spawn;
 
 use super::apply::Prepared;
 use super::decide::Decided;
@@ -307,7 +308,7 @@ impl StackManager {
             }
             record => record.clone(),
         };
-        Ok(record.map(|record| tokio::spawn(self.replicate(record, wanted))))
+        Ok(record.map(|record| spawn(self.replicate(record, wanted))))
     }
 
     /// Releases what a `down` has removed: ties of volumes, networks, addresses and files. Returns warnings.

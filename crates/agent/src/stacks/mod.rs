@@ -43,7 +43,7 @@ use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 use crate::context::Context;
 use crate::context::cache::{self};
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::images::ImageManager;
 use crate::kinds::STACK;
 use crate::lan::LanManager;
@@ -275,7 +275,7 @@ impl StackManager {
 
 /// The routes of stacks and of placement.
 pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::STACK_LS, status::stacks)
         .serve(routes::STACK_INSPECT, status::stack)
         .serve(routes::STACK_CHANGE, request::act)
@@ -292,5 +292,5 @@ pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
         .serve(routes::NODE_DRAIN_PLAN, maintenance::plan_drain)
         .serve(routes::NODE_DRAIN, maintenance::drain)
         .serve(routes::REBALANCE, maintenance::rebalance)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }

@@ -9,7 +9,6 @@ use axum::Extension;
 use axum::extract::{Path, Query, State};
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::warn;
 use wharfie_access::Caller;
@@ -23,6 +22,8 @@ use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::{Health, State as ContainerState};
 use wharfie_host::{Change, Engine};
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn_blocking;
 
 use super::StackManager;
 use super::kept_logs::{self, KeptLog};
@@ -158,7 +159,7 @@ impl StackManager {
         };
         let mut containers = engine.containers(stack, false).await.unwrap_or_default();
         // Those that are only starting must not use up the quota.
-        containers.sort_by_key(|c| c.exit_code.is_none() && c.health == Health::Starting);
+        containers.order_by_key(|c| c.exit_code.is_none() && c.health == Health::Starting);
         let mut counts = BTreeMap::new();
         containers.retain(|c| {
             let is_suspect = c.exit_code.is_some_and(|code| code != 0)
@@ -245,7 +246,7 @@ impl StackManager {
             }
         }
         let order = |o: &ContainerOutcome| std::cmp::Reverse(o.removed.unwrap_or(Millis::MAX));
-        all.containers.sort_by_key(order);
+        all.containers.order_by_key(order);
         all
     }
 }

@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
 use wharfie_core::desired::setting_changes;
 use wharfie_core::{Plan, Stack};
+use wharfie_sort::Sort;
 
 use super::StackManager;
 use super::apply::{DryRun, Prepared, Target, extent};
@@ -103,7 +104,7 @@ impl StackManager {
                 Err(fault) => faults.push(fault),
             }
         }
-        planned.sort_by(|a, b| a.node.cmp(&b.node));
+        planned.order_by(|a, b| a.node.cmp(&b.node));
         match faults.is_empty() {
             true => Ok(Planned {
                 nodes: planned,

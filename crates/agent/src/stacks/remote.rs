@@ -12,6 +12,7 @@ use wharfie_core::Stack;
 use wharfie_core::assignment::is_same_placement;
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::secrets::Kind;
+use wharfie_spawn::spawn_blocking;
 
 use super::StackManager;
 use super::leave::Contact;
@@ -119,7 +120,7 @@ impl StackManager {
         let (cached, uncached): (Vec<Key>, Vec<Key>) = keys.into_iter().partition(is_cached);
         if !cached.is_empty() {
             let manager = Arc::clone(self);
-            tokio::task::spawn_blocking(move || {
+            spawn_blocking(move || {
                 if let Err(e) = manager.context.reread_changed(&cached) {
                     warn!("{}", e.text());
                 }
@@ -226,7 +227,7 @@ impl StackManager {
     pub(crate) async fn change_node_id(self: &Arc<Self>, former: &str) {
         let manager = Arc::clone(self);
         let former = former.to_owned();
-        let changed = tokio::task::spawn_blocking(move || -> Result<Vec<Record>, AgentError> {
+        let changed = spawn_blocking(move || -> Result<Vec<Record>, AgentError> {
             let mut records = manager.context.replica.list(STACK.name)?;
             records
                 .iter_mut()

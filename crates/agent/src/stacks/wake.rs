@@ -9,6 +9,7 @@ use wharfie_core::concerned::{self, Concerned};
 use wharfie_core::network::{self};
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
+use wharfie_spawn::spawn;
 
 use super::StackManager;
 use crate::kinds::{NETWORK, Wakes, rules_of};
@@ -95,7 +96,7 @@ impl StackManager {
             Wakes::Stack(name) => {
                 // In a task of its own, since a request may lock the stack for long.
                 let manager = Arc::clone(self);
-                tokio::spawn(async move {
+                spawn(async move {
                     if let Err(e) = manager.read_changed_stack(&name).await {
                         warn!(stack = name, "{}", e.text());
                     }

@@ -18,6 +18,7 @@ use tokio_rustls::TlsConnector;
 use wharfie_compose::model::is_sha256;
 use wharfie_core::heal::Millis;
 use wharfie_host::RegistryAccess;
+use wharfie_spawn::spawn_blocking;
 
 use crate::context::now;
 use crate::http_client::{self, AnyError};
@@ -110,7 +111,7 @@ fn next_page(headers: &HeaderMap) -> Option<String> {
 impl Registry {
     pub(super) async fn new(access: RegistryAccess) -> Self {
         let server = access.server.clone();
-        let tls = tokio::task::spawn_blocking(move || connector(&server)).await;
+        let tls = spawn_blocking(move || connector(&server)).await;
         Self {
             tls: tls.unwrap_or_else(|e| Err(e.to_string())),
             scheme: "https",

@@ -11,15 +11,15 @@ use super::{Answers, UpdateManager, Watched, checker, watched};
 use crate::context::{Context, now};
 use crate::error::AgentError;
 use crate::forward::forward_counted;
-use crate::handler::{Serve, reply};
+use crate::handler::{Routes, reply};
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
 
 pub(crate) fn routes(manager: &Arc<UpdateManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::UPDATE_LS, list)
         .serve(routes::UPDATE_CHECK, check)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 /// All services whose images are kept current.

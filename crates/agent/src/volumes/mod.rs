@@ -27,12 +27,13 @@ use wharfie_api::{MoveVolumes, Moving, RemoveVolume, TiedVolume};
 use wharfie_core::protection::is_tie_of_path;
 use wharfie_core::protection::{is_path, tie_name};
 use wharfie_core::volumes::GIVEN_UP;
+use wharfie_spawn::spawn;
 
 use crate::context::with_replica;
 use crate::data::{DataManager, tasks};
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::{ActiveRequest, error_response, stream_lines};
 use crate::json::Json;
 use crate::kinds::VolumePlace;
@@ -113,7 +114,7 @@ impl Drop for VolumeLock {
 /// Offers the service that receives volumes, and cleans up after moves that the previous agent did not
 /// finish.
 pub(crate) fn offer(nodes: &Nodes, volumes: &Arc<VolumeManager>) {
-    tokio::spawn(recover(Arc::clone(volumes)));
+    spawn(recover(Arc::clone(volumes)));
     let volumes = Arc::clone(volumes);
     nodes.offer(VOLUME_SERVICE, move || {
         let volumes = Arc::clone(&volumes);
@@ -169,13 +170,13 @@ async fn recover(volumes: Arc<VolumeManager>) {
 
 /// The routes.
 pub(crate) fn routes(manager: &Arc<VolumeManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::VOLUME_LS, list)
         .serve(routes::VOLUME_MOVE, move_volumes)
         .serve(routes::VOLUME_RM, remove)
         .serve(routes::STACK_DATA, locate::locate)
         .serve(routes::VOLUME_FORGET, forget)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 /// Lists the local volumes that are tied to a node.

@@ -12,6 +12,7 @@ use wharfie_core::protection::tie_name;
 use wharfie_core::schedule::{self, Verdict};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
 use wharfie_host::{Engine, LocalVolume};
+use wharfie_sort::CollectMap;
 
 use crate::context::cache::{self};
 use crate::context::{Context, with_replica};
@@ -152,7 +153,9 @@ pub(super) fn placement(
     let is_used =
         |volume: &&String| !services_mounting(stack, std::slice::from_ref(*volume)).is_empty();
     let used = names.iter().filter(is_used);
-    let tied: BTreeMap<String, String> = used.map(|v| (tie_name(name, v), to.id.clone())).collect();
+    let tied: BTreeMap<String, String> = used
+        .map(|v| (tie_name(name, v), to.id.clone()))
+        .collect_map();
     let waiting: BTreeSet<(String, u32)> = manager
         .explain(name, stack, false)
         .into_iter()
@@ -213,7 +216,7 @@ pub(super) fn placement(
         (service.clone(), Assignment { tasks, ..before })
     });
     Ok(Placement {
-        assignments: each.collect(),
+        assignments: each.collect_map(),
         volumes: tied,
     })
 }

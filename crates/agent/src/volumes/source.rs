@@ -14,6 +14,7 @@ use wharfie_api::bytes::decimal;
 use wharfie_api::{MoveVolumes, Moving, Node};
 use wharfie_core::data::DATA_LEVEL;
 use wharfie_host::{BoxedStream, Engine, LocalVolume, volume};
+use wharfie_spawn::spawn_blocking;
 
 use super::plan::{self, Task};
 use super::protocol::MoveMessage;
@@ -331,7 +332,7 @@ impl VolumeMove<'_> {
         stream: &mut BoxedStream,
     ) -> Result<(), AgentError> {
         let counted = volume.clone();
-        let size = tokio::task::spawn_blocking(move || counted.size()).await;
+        let size = spawn_blocking(move || counted.size()).await;
         let size = size.map_err(|e| AgentError::internal(e.to_string()))??;
         let (mut from, mut to) = tokio::io::split(stream);
         let mut last_shown: Option<Instant> = None;

@@ -37,6 +37,8 @@ use entries::{
 use host_addresses::HostAddresses;
 use records::RecordSets;
 use versions::StoredVersions;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn_blocking;
 
 pub(crate) use check::host_resolvers;
 pub(crate) use entries::zone_params;
@@ -305,7 +307,7 @@ impl ZoneServer {
             return Arc::clone(&parsed.added);
         }
         let (sets, zone) = (Arc::clone(&objects.records), origin.clone());
-        let added = tokio::task::spawn_blocking(move || AddedRecords::parse(&sets, &zone));
+        let added = spawn_blocking(move || AddedRecords::parse(&sets, &zone));
         // This only fails if the task panics.
         let added = Arc::new(added.await.unwrap_or_default());
         self.parsed = Some(ParsedRecords {
@@ -408,7 +410,7 @@ async fn build_zones(inputs: ZoneInputs) -> (Vec<Content>, Vec<String>, DnsNames
         (contents, conflicts, dns_names)
     };
     // This only fails if the task panics.
-    let built = tokio::task::spawn_blocking(build).await;
+    let built = spawn_blocking(build).await;
     built.unwrap_or_default()
 }
 
@@ -518,7 +520,7 @@ impl ZoneManager {
             })
             .collect();
         // All nodes must build the same zone, so the order must be the same too.
-        nodes.sort_by(|a, b| a.id.cmp(&b.id));
+        nodes.order_by(|a, b| a.id.cmp(&b.id));
         nodes
     }
 

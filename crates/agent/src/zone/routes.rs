@@ -13,13 +13,14 @@ use wharfie_api::dns::{
 };
 use wharfie_api::routes;
 use wharfie_edge::zone::{Entries, Name, Record, export, kind_name, show};
+use wharfie_sort::Sort;
 
 use super::current::CurrentZones;
 use super::entries::{parse_record_set, zone_params_and_fault};
 use super::records::{RecordSets, add_records, import_records, record_lines, remove_records};
 use crate::context::Puts;
 use crate::error::AgentError;
-use crate::handler::Serve;
+use crate::handler::Routes;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::kinds::RECORD;
@@ -35,14 +36,14 @@ pub(crate) fn challenge_name(name: &str) -> String {
 
 /// Routes of the zone.
 pub(crate) fn routes(manager: &Arc<ZoneManager>) -> Router {
-    Router::new()
+    Routes::new(manager)
         .serve(routes::DNS_LS, list)
         .serve(routes::DNS_EXPORT, export_zone)
         .serve(routes::DNS_ADD, add)
         .serve(routes::DNS_RM, remove)
         .serve(routes::DNS_IMPORT, import)
         .serve(routes::DNS_CHECK, check)
-        .with_state(Arc::clone(manager))
+        .into_router()
 }
 
 fn answer<T: Serialize>(done: Result<T, AgentError>) -> Response {
@@ -135,7 +136,7 @@ fn zone_info(current: &CurrentZones) -> ZoneInfo {
     let is_added = |r: &Record| added.contains(&key(r));
     let mut records: Vec<&Record> = zone.content().records().iter().collect();
     // A name comes before the names below it.
-    records.sort_by_cached_key(|r| {
+    records.order_by_cached_key(|r| {
         let mut labels: Vec<Vec<u8>> = r.name.labels().map(<[u8]>::to_vec).collect();
         labels.reverse();
         labels

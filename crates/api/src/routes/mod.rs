@@ -8,7 +8,7 @@ mod route;
 mod spec;
 mod table;
 
-pub use route::{Lines, Method, NoBody, NoQuery, OnNode, Opaque, Route, Upgrade};
+pub use route::{Decoder, Lines, Method, NoBody, NoQuery, OnNode, Opaque, Route, Upgrade};
 pub use spec::{Answer, Filter, MakeSchema, Need, Payload, RouteSpec, Versioned};
 pub use table::*;
 

@@ -5,6 +5,7 @@ use std::fmt;
 use std::marker::PhantomData;
 
 use schemars::JsonSchema;
+use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 
 use crate::percent_encode;
@@ -40,9 +41,9 @@ pub enum NoBody {}
 #[derive(Debug)]
 pub enum NoQuery {}
 
-/// A reply with one JSON message per line.
+/// A reply with one JSON message per line. A value is one of these messages.
 #[derive(Debug)]
-pub struct Lines<T>(PhantomData<T>);
+pub struct Lines<T>(pub T);
 
 /// A reply after which the connection is a stream of bytes.
 #[derive(Debug)]
@@ -59,20 +60,34 @@ pub struct OnNode {
     pub on: Option<String>,
 }
 
+/// Reads a reply. The table declares one for each route, so that it is compiled here and not in each client.
+pub type Decoder<Reply> = fn(&[u8]) -> serde_json::Result<Reply>;
+
+/// The decoder of replies that are not JSON.
+pub(super) fn not_json<Reply>(_: &[u8]) -> serde_json::Result<Reply> {
+    Err(serde_json::Error::custom(
+        "the route does not answer with JSON",
+    ))
+}
+
 /// A method of a path. It can be called when no parameters of the path are left: see [`Self::at`].
 pub struct Route<Reply, Body = NoBody, Query = NoQuery, const PARAMS: usize = 0> {
     method: Method,
     target: Cow<'static, str>,
-    reply: PhantomData<fn() -> Reply>,
+    decoder: Decoder<Reply>,
     request: PhantomData<fn(Body, Query)>,
 }
 
 impl<Reply, Body, Query, const PARAMS: usize> Route<Reply, Body, Query, PARAMS> {
-    pub(super) const fn new(method: Method, target: Cow<'static, str>) -> Self {
+    pub(super) const fn new(
+        method: Method,
+        target: Cow<'static, str>,
+        decoder: Decoder<Reply>,
+    ) -> Self {
         Self {
             method,
             target,
-            reply: PhantomData,
+            decoder,
             request: PhantomData,
         }
     }
@@ -89,22 +104,34 @@ impl<Reply, Body, Query, const PARAMS: usize> Route<Reply, Body, Query, PARAMS> 
         &self.target
     }
 
+    /// The function that reads the reply, or one line of it.
+    #[must_use]
+    pub fn decoder(&self) -> Decoder<Reply> {
+        self.decoder
+    }
+
     /// Gives values to the parameters of the path, in their order.
     #[must_use]
     pub fn at(self, values: [&str; PARAMS]) -> Route<Reply, Body, Query> {
-        Route::new(self.method, fill(&self.target, &values).into())
+        Route::new(
+            self.method,
+            fill(&self.target, &values).into(),
+            self.decoder,
+        )
     }
 
     /// The same route for a request between nodes, whose sender names the types.
     #[must_use]
     pub fn opaque(self) -> Route<Opaque, NoBody, NoQuery, PARAMS> {
-        Route::new(self.method, self.target)
+        Route::new(self.method, self.target, not_json)
     }
 
     /// Reads the reply as another type, such as one with fewer fields.
     #[must_use]
-    pub fn reply_as<T>(self) -> Route<T, Body, Query, PARAMS> {
-        Route::new(self.method, self.target)
+    pub fn reply_as<T: DeserializeOwned>(self) -> Route<T, Body, Query, PARAMS> {
+        Route::new(self.method, self.target, |json| {
+            serde_json::from_slice(json)
+        })
     }
 }
 
@@ -115,9 +142,10 @@ impl<Reply, Body, Query: Serialize> Route<Reply, Body, Query> {
         // Only nested values cannot be written, and no query has them.
         let query = serde_urlencoded::to_string(query).unwrap_or_default();
         if query.is_empty() {
-            return Route::new(self.method, self.target);
+            return Route::new(self.method, self.target, self.decoder);
         }
-        Route::new(self.method, format!("{}?{query}", self.target).into())
+        let target = format!("{}?{query}", self.target);
+        Route::new(self.method, target.into(), self.decoder)
     }
 }
 
@@ -132,7 +160,7 @@ impl<Reply, Body> Route<Reply, Body, OnNode> {
 
 impl<Reply, Body, Query, const PARAMS: usize> Clone for Route<Reply, Body, Query, PARAMS> {
     fn clone(&self) -> Self {
-        Self::new(self.method, self.target.clone())
+        Self::new(self.method, self.target.clone(), self.decoder)
     }
 }
 

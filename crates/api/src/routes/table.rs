@@ -23,7 +23,7 @@ use wharfie_core::network::CleanupReport;
 
 #[cfg(test)]
 use super::round_trips::MessageType;
-use super::route::count_params;
+use super::route::{count_params, not_json};
 use super::spec::Need::{
     Change, Connect, Create, Deploy, Login, NodeService, Operator, Secrets, See,
 };
@@ -64,6 +64,21 @@ macro_rules! reply {
     ($other:ident $($item:ty)?) => { Opaque };
 }
 
+/// The decoder of that type. A function is compiled in this crate, but a closure in each crate that uses its constant.
+macro_rules! decoder {
+    (@ $reply:ty, |$json:ident| $read:expr) => {{
+        fn decode($json: &[u8]) -> serde_json::Result<$reply> {
+            $read
+        }
+        decode
+    }};
+    (json $value:ty) => { decoder!(@ $value, |json| serde_json::from_slice(json)) };
+    (list $item:ty) => { decoder!(json Vec<$item>) };
+    (lines $message:ty) => { decoder!(@ Lines<$message>, |json| serde_json::from_slice(json).map(Lines)) };
+    (accepted) => { decoder!(json ()) };
+    ($other:ident $($item:ty)?) => { not_json };
+}
+
 macro_rules! routes {
     ($($group:literal { $(
         #[doc = $summary:literal]
@@ -78,7 +93,7 @@ macro_rules! routes {
                 first!($($body,)? NoBody),
                 first!($($query,)? NoQuery),
                 { count_params($path) },
-            > = Route::new(Method::$method, Cow::Borrowed($path));
+            > = Route::new(Method::$method, Cow::Borrowed($path), decoder!($form $($reply)?));
         )*)*
 
         /// The specifications of the routes, in groups with a name.

@@ -10,6 +10,7 @@ use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
 use wharfie_api::{routes, time};
 use wharfie_client::failure::Failure;
 use wharfie_compose::protection::has_back_end;
+use wharfie_sort::CollectMap;
 
 use super::volume_copies::follow;
 use crate::context::Context;
@@ -140,7 +141,7 @@ impl Restore {
                 false => std::path::absolute(&self.file)?.display().to_string(),
             },
             password: read_password()?,
-            environment: variables.collect(),
+            environment: variables.collect_map(),
             key: read_key(&self.key)?,
             stack: context.named_stack(),
         };

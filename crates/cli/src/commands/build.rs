@@ -1,11 +1,10 @@
 //! `wharfie build`.
 
-use std::collections::BTreeMap;
-
 use clap::Args;
 use wharfie_client::failure::Failure;
 use wharfie_compose::model;
 use wharfie_core::{Operation, Plan, names, reconcile};
+use wharfie_sort::CollectMap;
 
 use crate::context::{self, Context};
 use crate::control::{BuildFlags, Control, Execution};
@@ -118,8 +117,8 @@ impl Build {
                     .build_args
                     .iter()
                     .map(|a| parse_argument(a))
-                    .collect::<BTreeMap<_, _>>(),
-                ssh: self.ssh.iter().map(|a| parse_argument(a)).collect(),
+                    .collect_map(),
+                ssh: self.ssh.iter().map(|a| parse_argument(a)).collect_map(),
                 provenance: self.provenance.clone(),
                 sbom: self.sbom.clone(),
                 memory,

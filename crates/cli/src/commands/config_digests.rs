@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use serde_json::{Map, Value, json};
 use wharfie_client::failure::Failure;
 use wharfie_compose::Project;
+use wharfie_sort::CollectMap;
 
 use crate::context::Context;
 use crate::control::Control;
@@ -19,7 +20,7 @@ pub(super) async fn resolve_digests(
     let mut pinned: BTreeMap<String, String> = images
         .filter(|i| !i.is_empty())
         .map(|i| (i, String::new()))
-        .collect();
+        .collect_map();
     if pinned.is_empty() {
         return Ok(pinned);
     }

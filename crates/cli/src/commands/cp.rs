@@ -9,6 +9,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::sync::mpsc;
 use wharfie_client::failure::Failure;
 use wharfie_host::copy::{self, ContainerSource, CopyTarget, LocalSource};
+use wharfie_sort::CollectMap;
 
 use super::lifecycle::to_each;
 use super::pick::{self, Required};
@@ -159,7 +160,7 @@ impl Cp {
             .iter()
             .map(|c| c.id.as_str())
             .zip(landings)
-            .collect();
+            .collect_map();
         let (by_id, by_node) = (&by_id, &control);
         self.each(context, &control, &containers, &what, |c| async move {
             let Some(landing) = by_id.get(c.id.as_str()) else {

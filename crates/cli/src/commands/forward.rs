@@ -7,6 +7,7 @@ use tokio::net::TcpListener;
 use wharfie_api::ingress::ConnectTo;
 use wharfie_api::routes;
 use wharfie_client::failure::Failure;
+use wharfie_spawn::spawn;
 
 use crate::context::Context;
 use crate::output::{self, warn};
@@ -64,7 +65,7 @@ impl Forward {
                 () = interrupts.next() => return Ok(()),
             };
             let (agent, route) = (context.agent(), route.clone());
-            tokio::spawn(async move {
+            spawn(async move {
                 match agent.open_stream(route).await {
                     // Each side notices by itself that the other one has closed.
                     Ok(mut task) => {

@@ -13,6 +13,7 @@ use wharfie_client::Client;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
+use wharfie_sort::Sort;
 
 use crate::context::Context;
 use crate::output::progress::{Progress, State};
@@ -173,7 +174,7 @@ fn rows(nodes: &[Node]) -> Vec<Row> {
         }
     }
     let mut rows: Vec<Row> = rows.into_values().collect();
-    rows.sort_by(|a, b| (a.names.is_empty(), &a.names).cmp(&(b.names.is_empty(), &b.names)));
+    rows.order_by(|a, b| (a.names.is_empty(), &a.names).cmp(&(b.names.is_empty(), &b.names)));
     rows
 }
 

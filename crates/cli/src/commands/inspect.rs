@@ -5,6 +5,7 @@ use futures_util::future::try_join_all;
 use serde::Serialize;
 use serde_json::Value;
 use wharfie_client::failure::Failure;
+use wharfie_sort::Sort;
 
 use super::pick;
 use crate::context::Context;
@@ -50,7 +51,7 @@ fn sort_by_names(mut containers: Vec<Container>, names: &[String]) -> Vec<Contai
         };
         names.iter().position(means)
     };
-    containers.sort_by_key(place);
+    containers.order_by_key(place);
     containers
 }
 

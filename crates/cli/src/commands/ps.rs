@@ -10,6 +10,7 @@ use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 use wharfie_core::desired::task;
 use wharfie_core::labels;
+use wharfie_sort::Sort;
 
 use super::pick::{self, Selection};
 use crate::context::{Context, Target};
@@ -123,7 +124,7 @@ impl Ps {
         if let (Some(project), false) = (target.and_then(Target::project), self.orphans) {
             containers.retain(|c| project.any_service(&c.service).is_some());
         }
-        containers.sort_by(|a, b| a.name.cmp(&b.name));
+        containers.order_by(|a, b| a.name.cmp(&b.name));
         Ok(if self.services {
             output::lines(
                 containers

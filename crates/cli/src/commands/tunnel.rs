@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use wharfie_client::failure::Failure;
+use wharfie_spawn::spawn_blocking;
 use wharfie_tunnel::{Settings, Tunnel as Device};
 
 /// Encrypts packets between nodes. Agents start this if the kernel has no WireGuard.
@@ -35,7 +36,7 @@ impl Tunnel {
             version: env!("CARGO_PKG_VERSION").to_owned(),
         };
         let work = || Device::start(settings).and_then(Device::serve);
-        let ended = tokio::task::spawn_blocking(work).await;
+        let ended = spawn_blocking(work).await;
         ended
             .map_err(std::io::Error::other)
             .flatten()

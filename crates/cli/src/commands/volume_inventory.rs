@@ -11,6 +11,7 @@ use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::labels;
 use wharfie_core::protection::is_path;
 use wharfie_host::VolumeDetails;
+use wharfie_sort::{CollectMap, Sort};
 
 use crate::context::Context;
 use crate::control::{Client, Control};
@@ -62,7 +63,7 @@ impl VolumeInventory {
             agent,
             nodes,
             observed: seen,
-            tied: tied.into_iter().map(|t| (t.name.clone(), t)).collect(),
+            tied: tied.into_iter().map(|t| (t.name.clone(), t)).collect_map(),
         })
     }
 
@@ -209,6 +210,6 @@ pub(super) fn rows(
             (row.copies, row.backup_age_ms) = (set.copies.clone(), set.backup_age_ms);
         }
     }
-    rows.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    rows.order_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
     rows
 }

@@ -6,6 +6,7 @@ use clap::Args;
 use serde_json::{Value, json};
 use wharfie_client::failure::Failure;
 use wharfie_host::VolumeDetails;
+use wharfie_sort::Sort;
 
 use super::pick;
 use crate::context::Context;
@@ -46,7 +47,7 @@ impl Volumes {
                 .collect();
             volumes.retain(|(node, v)| used.contains(&(node.as_str(), v.name.as_str())));
         }
-        volumes.sort_by(|(m, a), (n, b)| (&a.name, m).cmp(&(&b.name, n)));
+        volumes.order_by(|(m, a), (n, b)| (&a.name, m).cmp(&(&b.name, n)));
         Ok(if self.quiet {
             output::lines(volumes.iter().map(|(_, v)| &v.name))
         } else if self.format == Listing::Json {

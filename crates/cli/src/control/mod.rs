@@ -46,6 +46,7 @@ use wharfie_client::failure::{Failure, Message};
 use places::Places;
 use report::Reporter;
 use wharfie_api::routes::{self, Route};
+use wharfie_sort::{CollectMap, Sort};
 
 pub(crate) use self::protect::near_miss;
 use crate::output::progress::{self, Progress};
@@ -456,7 +457,7 @@ impl Control {
             all.extend(containers);
         }
         if self.several() {
-            all.sort_by(|a, b| {
+            all.order_by(|a, b| {
                 let key = |c: &Container| (c.service.clone(), c.number, c.name.clone());
                 key(a).cmp(&key(b)).then_with(|| a.node.cmp(&b.node))
             });
@@ -493,7 +494,7 @@ impl Control {
                 nodes: vec![stack.node],
             });
         }
-        projects.sort_by(|a, b| a.name.cmp(&b.name));
+        projects.order_by(|a, b| a.name.cmp(&b.name));
         Ok(projects)
     }
 
@@ -514,7 +515,7 @@ impl Control {
             let moves = |c: &&Container| c.networks.keys().any(|n| spanning.contains(n));
             let moved = seen.containers.iter().filter(moves);
             let why = "its network becomes the cluster's";
-            options.replace = moved.map(|c| (c.id.clone(), why.to_owned())).collect();
+            options.replace = moved.map(|c| (c.id.clone(), why.to_owned())).collect_map();
         }
         if self.several() {
             // A global service has as many tasks as there are nodes for it.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rand::RngExt;
 use tracing::warn;
+use wharfie_spawn::spawn;
 
 use super::{CLUSTER_KEY, Cluster, ClusterError, SavedCluster};
 use crate::identity::Identity;
@@ -100,7 +101,7 @@ impl Cluster {
         new_key: bool,
     ) -> Result<(), ClusterError> {
         let (this, token) = (Arc::clone(self), token.clone());
-        let work = tokio::spawn(async move {
+        let work = spawn(async move {
             let _one = this.membership_change.lock().await;
             this.check_can_join(&token)?;
             // Leave the cluster that this node created itself. It has no other members.

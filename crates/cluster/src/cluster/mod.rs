@@ -19,6 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 
 use crate::compiled_here;
 use crate::id::NodeId;
@@ -364,7 +366,7 @@ impl Cluster {
             mesh.publish(own.clone());
         }
         *self.running.write().unwrap_or_else(PoisonError::into_inner) = Some(Arc::clone(&mesh));
-        tokio::spawn(Arc::clone(self).follow_mesh(Arc::clone(&mesh), mesh.events()));
+        spawn(Arc::clone(self).follow_mesh(Arc::clone(&mesh), mesh.events()));
         info!(node = mesh.me().short(), cluster = %id, "cluster networking started");
         Ok(mesh)
     }
@@ -585,7 +587,7 @@ impl Cluster {
                 }
             })
             .collect();
-        nodes.sort_by(|a, b| (!a.me, &a.member.name).cmp(&(!b.me, &b.member.name)));
+        nodes.order_by(|a, b| (!a.me, &a.member.name).cmp(&(!b.me, &b.member.name)));
         nodes
     }
 

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use tokio::io::AsyncReadExt;
 use tracing::{info, warn};
+use wharfie_spawn::spawn;
 
 use super::Mesh;
 use crate::clock::now_millis;
@@ -132,7 +133,7 @@ pub(super) async fn serve_request(mesh: &Arc<Mesh>, link: &dyn Link) {
         let (of, seen_at) = (Arc::clone(mesh), link.address());
         // In a task of its own, so that the other nodes learn of an admitted node even if it has
         // gone.
-        let decided = tokio::spawn(async move { admit(&of, peer, seen_at, request).await });
+        let decided = spawn(async move { admit(&of, peer, seen_at, request).await });
         let reply = decided.await;
         let reply = reply.unwrap_or_else(|_| JoinReply::refused(shutting_down()));
         if let JoinReply::Refused { text, .. } = &reply {

@@ -6,6 +6,8 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IteratorRandom;
 use tokio::sync::Semaphore;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 use wharfie_time::Backoff;
 
 use super::{FANOUT, Mesh, Presence, ring};
@@ -96,7 +98,7 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
             // An attempt takes time itself. The next one must not begin before it has ended.
             retry.next = now + pause + Duration::from_millis(1_000);
             let mesh = Arc::clone(&mesh);
-            tokio::spawn(async move {
+            spawn(async move {
                 connect(&mesh, id).await;
                 drop(permit);
             });
@@ -146,7 +148,7 @@ fn choose_targets_in_large(mesh: &Mesh, choose: bool) -> Vec<NodeId> {
 
 async fn connect(mesh: &Arc<Mesh>, id: NodeId) {
     if let Err(e) = mesh.link(id).await {
-        tracing::trace!(peer = id.short(), "no link: {e}");
+        tracing::debug!(target: "links", peer = id.short(), "no link: {e}");
     }
 }
 
@@ -161,7 +163,7 @@ fn close_idle(mesh: &Mesh) {
         .collect();
     let spare = links.len().saturating_sub(2 * FANOUT);
     drop(links);
-    idle.sort_by_key(|(used, _)| *used);
+    idle.order_by_key(|(used, _)| *used);
     for (_, link) in idle.into_iter().take(spare) {
         link.close(CloseReason::Redundant);
     }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, info, warn};
+use wharfie_spawn::spawn;
 
 use super::detect::Input;
 use super::silence::Silence;
@@ -68,7 +69,7 @@ pub(super) async fn accept_links(mesh: Arc<Mesh>) {
                     continue;
                 };
                 let mesh = Arc::clone(&mesh);
-                tokio::spawn(async move {
+                spawn(async move {
                     admission::serve_request(&mesh, &*link).await;
                     drop(permit);
                 });
@@ -394,7 +395,7 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
     // are to nodes that were up all the time, so there is nothing to fetch.
     if link.outgoing() && !(mesh.is_large() && known_up) {
         let mesh = Arc::clone(mesh);
-        tokio::spawn(async move {
+        spawn(async move {
             // Another link may be replacing this one.
             for _ in 0..MAX_ATTEMPTS {
                 match sync::compare(&mesh, peer).await {

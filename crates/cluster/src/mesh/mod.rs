@@ -24,6 +24,7 @@ use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, broadcast, mpsc, watch};
 use tracing::{error, warn};
+use wharfie_spawn::spawn_blocking;
 
 use crate::clock::Stamp;
 pub use crate::clock::now_millis;
@@ -451,7 +452,11 @@ impl Mesh {
         f: impl FnOnce(&Replica) -> T + Send + 'static,
     ) -> Option<T> {
         let replica = Arc::clone(&self.replica);
-        self.runtime.spawn_blocking(move || f(&replica)).await.ok()
+        let work = {
+            let _on_mesh = self.runtime.enter();
+            spawn_blocking(move || f(&replica))
+        };
+        work.await.ok()
     }
 
     /// Merges encoded records from another node and returns the stamps that are on disk here now.
@@ -675,7 +680,7 @@ pub(crate) async fn write(
     value: Option<serde_json::Value>,
     note: String,
 ) -> Result<Record, crate::store::Error> {
-    let written = tokio::task::spawn_blocking(move || {
+    let written = spawn_blocking(move || {
         replica.put((&key.kind, &key.name), value, (&note, now_millis()), None)
     });
     written.await.unwrap_or_else(|_| Err(ended()))

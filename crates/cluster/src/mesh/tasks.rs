@@ -4,6 +4,7 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 
 use super::Mesh;
 
@@ -14,6 +15,10 @@ impl Mesh {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
+        self.spawn_boxed(name, task.boxed());
+    }
+
+    fn spawn_boxed(self: &Arc<Self>, name: &'static str, task: BoxFuture<'static, ()>) {
         let mesh = Arc::clone(self);
         self.runtime.spawn(async move {
             tokio::select! {

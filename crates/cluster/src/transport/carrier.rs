@@ -9,6 +9,7 @@ use std::sync::{Arc, Weak};
 use quinn::udp::RecvMeta;
 use quinn::{AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::task::AbortHandle;
+use wharfie_spawn::spawn;
 
 use super::frame::Payload;
 use super::relay::{RelaySocket, enlarge_receive_buffer};
@@ -43,7 +44,7 @@ impl Carrier {
         let endpoint = socket.local_addr()?;
         relay.set_tunnel(peer, Some((Arc::clone(&socket), device)));
         let relay = Arc::downgrade(relay);
-        let task = tokio::spawn(carry(Weak::clone(&relay), peer, socket)).abort_handle();
+        let task = spawn(carry(Weak::clone(&relay), peer, socket)).abort_handle();
         Ok(Self {
             relay,
             peer,

@@ -19,6 +19,7 @@ use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use super::frame::Tag;
 use super::keys::{Keys, node_of};
@@ -221,10 +222,10 @@ impl QuicTransport {
         };
         let own = Arc::new(RwLock::new(own));
         if any {
-            tokio::spawn(refresh_addresses(Arc::downgrade(&own)));
+            spawn(refresh_addresses(Arc::downgrade(&own)));
         }
         let (incoming, accepted) = mpsc::channel(64);
-        tokio::spawn(accept_connections(
+        spawn(accept_connections(
             endpoint.clone(),
             Arc::clone(&policy),
             incoming,
@@ -300,7 +301,7 @@ fn close_late_connections(mut calls: FuturesUnordered<quinn::Connecting>) {
     if calls.is_empty() {
         return;
     }
-    tokio::spawn(tokio::time::timeout(HANDSHAKE_TIMEOUT, async move {
+    spawn(tokio::time::timeout(HANDSHAKE_TIMEOUT, async move {
         while let Some(answer) = calls.next().await {
             if let Ok(connection) = answer {
                 close(&connection, CloseReason::Redundant);
@@ -360,7 +361,7 @@ async fn accept_connections(
             continue;
         };
         let (policy, incoming) = (Arc::clone(&policy), incoming.clone());
-        tokio::spawn(async move {
+        spawn(async move {
             let answered =
                 tokio::time::timeout(HANDSHAKE_TIMEOUT, complete_handshake(attempt, &policy)).await;
             drop((permit, handshake));
@@ -437,7 +438,7 @@ async fn refresh_addresses(own: Weak<RwLock<Vec<IpAddr>>>) {
         let Some(own) = own.upgrade() else {
             return;
         };
-        if let Ok(seen) = tokio::task::spawn_blocking(stable_addresses).await {
+        if let Ok(seen) = spawn_blocking(stable_addresses).await {
             *own.write().unwrap_or_else(PoisonError::into_inner) = seen;
         }
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
+use wharfie_sort::CollectMap;
 
 use super::service::MapOrList;
 use super::{
@@ -115,7 +116,7 @@ impl<'de> Deserialize<'de> for SshKeys {
                     Some((id, path)) => (id.to_owned(), Some(path.to_owned())),
                     None => (line, None),
                 })
-                .collect(),
+                .collect_map(),
         }))
     }
 }

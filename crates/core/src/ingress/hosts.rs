@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+use wharfie_sort::CollectMap;
 
 use super::{Filter, Route, Rule, Tls, Transport};
 
@@ -202,7 +203,7 @@ impl Hosts {
             };
             Some((host.to_owned(), claim))
         });
-        each.collect()
+        each.collect_map()
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
+use wharfie_sort::CollectMap;
 
 use super::{Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
 use crate::assignment::Tasks;
@@ -105,7 +106,7 @@ impl<'a> SnapshotSurroundings<'a> {
             }
             return Ok((1..=stack.count(name))
                 .map(|n| (n, self.snapshot.me().to_owned()))
-                .collect());
+                .collect_map());
         }
         let volumes = service
             .volumes
@@ -129,7 +130,7 @@ impl<'a> SnapshotSurroundings<'a> {
         let is_untied = |volume: &&String| !self.snapshot.stored.volumes.contains_key(*volume);
         let mut preferred = Tasks::new();
         if volumes.iter().any(is_untied) && belongs_at_home() {
-            preferred.insert(name.clone(), [(1, whole.home.clone())].into());
+            preferred.insert(name.clone(), [(1, whole.home.clone())].collect_map());
         }
         let mut placed = schedule::explain(&stack, &current, &preferred, cluster);
         let mut nodes = BTreeMap::new();
@@ -159,7 +160,7 @@ impl<'a> SnapshotSurroundings<'a> {
                 .filter(|(_, c)| c.state == State::Running && !c.dying);
             let first = running.min_by_key(|(_, c)| c.number);
             let (node, _) = first.ok_or_else(|| format!("no container of {} runs", job.service))?;
-            return Ok([(1, node.id.clone())].into());
+            return Ok([(1, node.id.clone())].collect_map());
         }
         let service = stack
             .project

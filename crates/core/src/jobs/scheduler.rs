@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharfie_compose::job::{Overlap, Schedule, format_instant};
+use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::vote::Verdict;
@@ -78,7 +79,7 @@ impl Scheduler {
             jobs: jobs
                 .into_iter()
                 .map(|(key, job)| (key, Arc::new(job)))
-                .collect(),
+                .collect_map(),
             ..Self::default()
         }
     }

@@ -26,6 +26,7 @@ pub use observe::{Memory, ObservedTask};
 pub use status::{Refused, Status, USER_PAUSE, USER_REQUEST, pause, resume, status, undo};
 pub use step::{Step, step};
 
+use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use crate::assignment::Assignments;
@@ -41,7 +42,7 @@ pub fn target_revisions(assignments: &Assignments) -> BTreeMap<String, String> {
         let going = assignment.rollout.as_ref().filter(|r| !r.is_over())?;
         Some((service.clone(), going.revision.clone()))
     });
-    each.collect()
+    each.collect_map()
 }
 
 impl Rollout {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize};
+use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::observe::NO_CONTAINER;
@@ -226,7 +227,7 @@ pub fn status(
         well: numbers()
             .filter(|n| observed(n).is_healthy_at(&rollout.revision))
             .count(),
-        failed: failed.map(|n| (*n, why(n))).collect(),
+        failed: failed.map(|n| (*n, why(n))).collect_map(),
         away: numbers()
             .filter(|n| !observed(n).reachable)
             .copied()

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_sort::Sort;
 use wharfie_time::Millis;
 
 use super::observe::{NO_CONTAINER, TaskProgress};
@@ -260,7 +261,7 @@ impl StepBuilder<'_> {
             return;
         }
         // Tasks that are not healthy come first: updating them interrupts nothing.
-        here.sort_by_key(|n| (self.is_healthy_before_update(*n), *n));
+        here.order_by_key(|n| (self.is_healthy_before_update(*n), *n));
         here.truncate(self.policy.parallelism);
         self.next.group = here.into_iter().collect();
         self.next.updated.extend(stopped);

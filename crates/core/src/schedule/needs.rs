@@ -1,6 +1,7 @@
 //! Resources that tasks need, and resources in use on nodes.
 
 use wharfie_compose::model::{DeviceCount, DeviceRequest, Project, Service};
+use wharfie_sort::CollectMap;
 
 use super::{Load, Port};
 use crate::published_port::{self, PublishedPort};
@@ -198,7 +199,7 @@ impl Usage {
             tasks: self.tasks[n],
             cpus: self.cpus[n],
             memory: self.memory[n],
-            generic: generic.filter(|(_, amount)| *amount != 0).collect(),
+            generic: generic.filter(|(_, amount)| *amount != 0).collect_map(),
             ports: std::collections::BTreeSet::new(),
         }
     }

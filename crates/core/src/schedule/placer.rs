@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use wharfie_compose::units::format_duration;
+use wharfie_sort::CollectMap;
 
 use super::capacity::Capacity;
 use super::pinned::RequiredNode;
@@ -346,7 +347,7 @@ impl<'p> Placer<'p> {
                 };
                 Some((slot, id.clone()))
             });
-            let tasks: BTreeMap<u32, String> = tasks.collect();
+            let tasks: BTreeMap<u32, String> = tasks.collect_map();
             if !tasks.is_empty() {
                 for service in spec.services() {
                     placement.tasks.insert(service.to_owned(), tasks.clone());

@@ -11,6 +11,8 @@ use tokio::sync::watch;
 use wharfie_api::{Message, Request, StepEvent};
 use wharfie_client::failure::Failure;
 use wharfie_core::Plan;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 
 use crate::html::{self as ui, Tone, badge, dialog_footer, notice, text};
 use crate::sse::{self, Update};
@@ -112,9 +114,9 @@ impl Progress {
 
 fn render(rows: &Rows) -> Markup {
     let mut rows = Vec::from_iter(rows);
-    rows.sort_by_key(|(_, (place, tone, _))| (*tone, *place));
+    rows.order_by_key(|(_, (place, tone, _))| (*tone, *place));
     rows.truncate(MAX_ROWS);
-    rows.sort_by_key(|(_, (place, ..))| *place);
+    rows.order_by_key(|(_, (place, ..))| *place);
     html! { ol.steps tabindex="0" aria-label="Progress" { @for (subject, (_, tone, state)) in rows { li { span { (text(subject)) } (badge(*tone, state)) } } } }
 }
 
@@ -136,7 +138,7 @@ where
 {
     let progress = Progress::default();
     let mut rows = progress.rows.subscribe();
-    let mut work = tokio::spawn(work(progress.clone()));
+    let mut work = spawn(work(progress.clone()));
     let dialog = move |rows: &Rows, result: Markup, next: &Markup| {
         ui::dialog(
             &title,

@@ -13,6 +13,8 @@ use wharfie_core::desired::Definition;
 use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Image, Intent, Observed, Operation, Plan, Stack, names};
 use wharfie_host::{Engine, support};
+use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::spawn_blocking;
 
 use super::source;
 use crate::actions::plan::{self, Description};
@@ -45,7 +47,7 @@ fn invalid(faults: impl IntoIterator<Item = Fault>) -> Result<(), Failure> {
 /// The images that nodes have, and all external resources: the agent checks those.
 fn assume_cluster(project: &Project, nodes: &[Node]) -> Observed {
     let mut nodes: Vec<&Node> = nodes.iter().filter(|node| node.may_answer()).collect();
-    nodes.sort_by_key(|node| !node.me);
+    nodes.order_by_key(|node| !node.me);
     let mut seen = Observed::default();
     for name in project
         .services
@@ -190,14 +192,14 @@ impl Draft {
             });
         let scaled: Vec<_> = scaled.collect();
         let (params, cluster) = (Arc::clone(&view.params), Arc::clone(&status));
-        let loading = tokio::task::spawn_blocking(move || load(&params, &cluster, before.as_ref()));
+        let loading = spawn_blocking(move || load(&params, &cluster, before.as_ref()));
         let (loaded, seen, plan) = loading
             .await
             .map_err(|e| Failure::failed(format!("the file cannot be loaded: {e}")))??;
         let scale = scaled.into_iter().filter(|(name, in_file, _)| {
             loaded.project.any_service(name).map(Service::replicas) == *in_file
         });
-        let scale = scale.map(|(name, _, count)| (name, count)).collect();
+        let scale = scale.map(|(name, _, count)| (name, count)).collect_map();
         let me = status
             .nodes
             .iter()
@@ -229,7 +231,7 @@ impl Draft {
                     let id = pinned.get(&name).cloned().unwrap_or(image.id);
                     (name, id)
                 })
-                .collect(),
+                .collect_map(),
             pulls: plan.images_only(),
             loaded,
             engine,

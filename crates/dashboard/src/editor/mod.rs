@@ -28,6 +28,7 @@ use crate::view::View;
 use draft::Draft;
 use wharfie_api::OfVersion;
 use wharfie_api::routes;
+use wharfie_spawn::spawn_blocking;
 
 const EXAMPLE: &str = "services:\n  web:\n    image: nginx\n    ports:\n      - 8080:80\n";
 /// Faults that the editor lists.
@@ -108,7 +109,7 @@ pub(crate) async fn open(view: &View) -> Result<Update, Failure> {
         .await?;
     let stack = version(view, "").await?;
     let follows = stack.origin.is_some();
-    let opened = tokio::task::spawn_blocking(move || match source::as_written(&stack) {
+    let opened = spawn_blocking(move || match source::as_written(&stack) {
         Some((file, text)) => (file, text.to_owned()),
         None => (String::new(), source::export(&stack)),
     });

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use maud::{Markup, html};
 use wharfie_api::Node;
 use wharfie_client::status::Status;
+use wharfie_sort::{CollectMap, Sort};
 
 use super::Rendered;
 use crate::html::layout::Page;
@@ -21,7 +22,7 @@ type Members = BTreeMap<String, BTreeSet<String>>;
 
 fn members(nodes: &[Node]) -> Members {
     let tasks = Scope::default().select(nodes);
-    let by_id: BTreeMap<&str, _> = tasks.iter().map(|(_, c)| (c.id.as_str(), *c)).collect();
+    let by_id: BTreeMap<&str, _> = tasks.iter().map(|(_, c)| (c.id.as_str(), *c)).collect_map();
     let mut members = Members::new();
     for (node, c) in tasks
         .iter()
@@ -128,7 +129,7 @@ fn map(
             .for_each(|network| spans.entry(network).or_insert((row, row)).1 = row);
     }
     let mut columns = Vec::from_iter(spans);
-    columns.sort_by_key(|&(network, (first, last))| (std::cmp::Reverse(last - first), network));
+    columns.order_by_key(|&(network, (first, last))| (std::cmp::Reverse(last - first), network));
     columns.truncate(MAX_COLUMNS);
     html! {
         div.card {

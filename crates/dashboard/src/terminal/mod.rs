@@ -24,6 +24,7 @@ use crate::params::{Params, href};
 use crate::sse::{self, Update};
 use crate::view::View;
 use screen::{Screen, Size};
+use wharfie_spawn::{spawn, spawn_blocking};
 
 /// Starts bash if the container has it.
 const SHELL: [&str; 3] = [
@@ -91,7 +92,7 @@ pub(crate) async fn open(view: View) -> Result<Response, Failure> {
         Err(failure) => return Ok(ended(&failure.text()).into_response()),
     };
     let (screen, mut pictures) = watch::channel(Markup::default());
-    let shell = tokio::spawn(run(session, size, screen, forms));
+    let shell = spawn(run(session, size, screen, forms));
     Ok(sse::stream(async move |sink| {
         sink.send(&Update::Patch(state(Some(key.1), "Connected")))
             .await;
@@ -192,7 +193,7 @@ async fn show(
                     return Ok(());
                 };
                 // Some escape sequences take long.
-                let written = tokio::task::spawn_blocking(move || (screen.write(&piece.bytes), screen)).await;
+                let written = spawn_blocking(move || (screen.write(&piece.bytes), screen)).await;
                 let answer;
                 (answer, screen) = written.map_err(|_| Failure::failed("the terminal cannot show this output"))?;
                 if !answer.is_empty() {

@@ -7,6 +7,7 @@ use std::path::{Component, Path};
 use axum::body::Body;
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use wharfie_spawn::spawn_blocking;
 
 use super::images::{Copies, require_pullable};
 use crate::call::Call;
@@ -53,7 +54,7 @@ pub(super) async fn bring(call: &Call<'_>) -> Result<Payload> {
         file.into_std().await,
         call.query.get("dockerfile").to_owned(),
     );
-    let read = tokio::task::spawn_blocking(move || {
+    let read = spawn_blocking(move || {
         file.rewind()?;
         // The Engine reports what is wrong with a context.
         let dockerfile = read_dockerfile(&file, &name).unwrap_or_default();

@@ -13,6 +13,8 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::JoinHandle;
 use wharfie_access::{Action, Owners, Principal};
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 use wharfie_time::now_nanos;
 
 use crate::call::Call;
@@ -176,7 +178,7 @@ fn subscribe(gateway: &Arc<Gateway>) -> broadcast::Receiver<Arc<Event>> {
         return sender.subscribe();
     }
     let (sender, receiver) = broadcast::channel(BACKLOG_EVENTS);
-    tokio::spawn(supervise(Arc::clone(gateway), sender.clone(), now_nanos()));
+    spawn(supervise(Arc::clone(gateway), sender.clone(), now_nanos()));
     *hub = Some(sender);
     receiver
 }
@@ -197,7 +199,7 @@ async fn supervise(gateway: Arc<Gateway>, sender: broadcast::Sender<Arc<Event>>,
             };
             let (task, next) = followers.entry(node.id.clone()).or_insert_with(start);
             if node.away.is_none() && task.as_ref().is_none_or(JoinHandle::is_finished) {
-                *task = Some(tokio::spawn(follow(
+                *task = Some(spawn(follow(
                     Arc::clone(&gateway),
                     node,
                     Arc::clone(next),
@@ -401,7 +403,7 @@ async fn replay(
             .replayed
             .extend(ends.get(&node.id).map(|end| (node.id.clone(), *end)));
     }
-    all.sort_by_key(|event| event.time);
+    all.order_by_key(|event| event.time);
     Ok(all)
 }
 
@@ -448,7 +450,7 @@ pub(crate) async fn stream(call: &Call<'_>) -> Result<Response> {
         Arc::clone(call.gateway),
         call.gateway.cluster.active_request(),
     );
-    tokio::spawn(async move {
+    spawn(async move {
         let _active = active;
         if !past.is_empty() && client.send(Ok(past.concat().into())).await.is_err() {
             return;

@@ -6,6 +6,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use wharfie_access::{Action, Object};
 use wharfie_core::builds;
+use wharfie_sort::Sort;
+use wharfie_spawn::spawn;
 
 use crate::call::Call;
 use crate::check::{build_query, image_name, redact};
@@ -44,7 +46,7 @@ impl<'n> Copies<'n> {
         let mut found = call
             .look_up(&call.all_nodes(), Kind::Image, name, query)
             .await?;
-        found.sort_by_cached_key(|found| std::cmp::Reverse(named_at(&found.object)));
+        found.order_by_cached_key(|found| std::cmp::Reverse(named_at(&found.object)));
         match found.is_empty() {
             true => Err(Kind::Image.missing(name)),
             false => Ok(Self(found)),
@@ -387,7 +389,7 @@ async fn pull(call: &Call<'_>, ask: Ask, first: &Node, others: Vec<Node>) -> Res
     }
     let (client, body) = relay::channel();
     let active = call.gateway.cluster.active_request();
-    tokio::spawn(async move {
+    spawn(async move {
         let _active = active;
         let mut goes_on = relay::copy(&engines, &first, answer, Format::Progress, &client).await;
         for node in &others {

@@ -10,6 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use wharfie_spawn::spawn;
 
 use super::cache::{Answer, Cache, Key};
 use super::metrics::Metrics;
@@ -152,7 +153,7 @@ impl Forwarder {
             let question = UpstreamQuestion::of(query);
             let via = Arc::clone(via);
             // A separate task: the client that asked first can disappear while others still wait.
-            tokio::spawn(async move {
+            spawn(async move {
                 Metrics::increment(&metrics.forwarded);
                 let asked = timeout(
                     this.limits.total_timeout,

@@ -42,6 +42,7 @@ pub use wire::question;
 
 use answer::{Outcome, Responder, Transport};
 use forward::{CustomResolvers, Forwarder};
+use wharfie_spawn::spawn;
 use wire::{Query, rcode};
 
 use crate::compiled_here;
@@ -170,11 +171,11 @@ impl Server {
         let _entered = self.runtime.as_ref().map(Handle::enter);
         let (listener, at, sockets) = crate::bind::bind_tcp_and_udp(address, self.sockets)?;
         let task = tcp::serve(listener, Arc::clone(&self.shared), None);
-        let mut tasks = vec![tokio::spawn(task)];
+        let mut tasks = vec![spawn(task)];
         for socket in sockets {
             let socket = UdpSocket::from_std(socket)?;
             let task = udp::serve(socket, Arc::clone(&self.shared), None);
-            tasks.push(tokio::spawn(task));
+            tasks.push(spawn(task));
         }
         Ok(AddressListener { at, tasks })
     }
@@ -198,7 +199,7 @@ impl Server {
         let (udp, tcp) = (UdpSocket::from_std(udp)?, TcpListener::from_std(tcp)?);
         let udp = udp::serve(udp, Arc::clone(&self.shared), Some(client));
         let tcp = tcp::serve(tcp, Arc::clone(&self.shared), Some(client));
-        Ok(DedicatedSockets([tokio::spawn(udp), tokio::spawn(tcp)]))
+        Ok(DedicatedSockets([spawn(udp), spawn(tcp)]))
     }
 
     /// The addresses that the server listens on.

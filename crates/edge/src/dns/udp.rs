@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use tokio::net::UdpSocket;
 use wharfie_core::network::Catalog;
+use wharfie_spawn::spawn;
 
 use super::Shared;
 use super::answer::{Outcome, Transport};
@@ -60,7 +61,7 @@ pub(super) async fn serve(socket: UdpSocket, shared: Arc<Shared>, fixed_client: 
                     } else {
                         let (shared, socket) = (Arc::clone(&shared), Arc::clone(&socket));
                         let packet = query_bytes.to_vec();
-                        tokio::spawn(forward(shared, socket, (packet, via), (client, source)));
+                        spawn(forward(shared, socket, (packet, via), (client, source)));
                     }
                 }
             }

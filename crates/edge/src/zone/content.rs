@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use ring::digest;
+use wharfie_sort::Sort;
 
 use super::name::Name;
 use super::record::{Data, Record, kind_name};
@@ -151,7 +152,7 @@ impl Content {
         let servers: BTreeSet<&Name> = servers.iter().collect();
         let ns = |n: &Name| Record::new(origin.clone(), params.ttl, &Data::Server(n.clone()));
         records.extend(servers.into_iter().map(ns));
-        records.sort_by(|a, b| {
+        records.order_by(|a, b| {
             let same_name = a.name.cmp(&b.name).then(a.kind.cmp(&b.kind));
             same_name.then_with(|| (&a.data, a.ttl).cmp(&(&b.data, b.ttl)))
         });

@@ -5,6 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use wharfie_sort::CollectMap;
+
 use super::content::{Content, ZoneParams};
 use super::name::{Name, is_host_label};
 use super::record::{Data, Record, kind_name};
@@ -203,7 +205,7 @@ impl Entries {
             let mut derived = holders.into_keys().filter(|h| *h != Holder::Fixed);
             Some((name, derived.next()?.to_string()))
         });
-        first.collect()
+        first.collect_map()
     }
 
     /// For each service, the shortest name of its own that resolves to one of its addresses.

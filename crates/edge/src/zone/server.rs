@@ -9,6 +9,7 @@ use std::time::Instant;
 
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use super::metrics::Metrics;
 use super::rate_limit::{Limiter, RateLimit};
@@ -123,7 +124,7 @@ impl Listener for AddressListener {
         let _ = (&mut self.tcp).await;
         let threads = std::mem::take(&mut self.udp);
         let join = move || threads.into_iter().for_each(|(_, t)| drop(t.join()));
-        let _ = tokio::task::spawn_blocking(join).await;
+        let _ = spawn_blocking(join).await;
     }
 }
 
@@ -151,7 +152,7 @@ impl Server {
         });
         let (addresses, watched) = watch::channel(BTreeSet::new());
         Self {
-            notifier: tokio::spawn(notify::run(Arc::clone(&shared), watched)),
+            notifier: spawn(notify::run(Arc::clone(&shared), watched)),
             shared,
             sockets: settings.sockets.max(1),
             listeners: ListenerQuery::default(),
@@ -191,7 +192,7 @@ impl Server {
             let thread = std::thread::Builder::new().name("dns-zone".to_owned());
             udp.push((socket, thread.spawn(move || worker.run())?));
         }
-        let tcp = tokio::spawn(tcp::serve(listener, Arc::clone(&self.shared)));
+        let tcp = spawn(tcp::serve(listener, Arc::clone(&self.shared)));
         Ok(AddressListener { at, tcp, stop, udp })
     }
 

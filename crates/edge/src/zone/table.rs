@@ -3,6 +3,8 @@
 
 use std::collections::HashMap;
 
+use wharfie_sort::Sort;
+
 use super::content::Content;
 use super::name::{self, Name};
 use super::record::Record;
@@ -141,7 +143,7 @@ impl NameTable {
             let mut sets: Vec<RrSet> = group.chunk_by(|a, b| a.kind == b.kind).map(set).collect();
             if owner == origin {
                 sets.push(encode_set(std::slice::from_ref(&soa), false, &[]));
-                sets.sort_by_key(|s| s.kind);
+                sets.order_by_key(|s| s.kind);
             }
             let node = NameEntry {
                 delegated: cuts.contains(owner.wire()),

@@ -21,6 +21,7 @@ use crate::compiled_here;
 use crate::{ApiVersion, Engine};
 use context::Context;
 use pack::Packer;
+use wharfie_spawn::spawn_blocking;
 
 /// Timeout for the first output of the classic builder. It only comes after the Engine has received
 /// the whole context, or has fetched a remote one.
@@ -280,7 +281,7 @@ async fn build_classic(
     } else {
         let dir = request.project.working_dir.join(&build.context);
         let (file, inline) = (build.dockerfile.clone(), build.dockerfile_inline.clone());
-        let context = tokio::task::spawn_blocking(move || Context::open(&dir, &file, &inline));
+        let context = spawn_blocking(move || Context::open(&dir, &file, &inline));
         let context = context
             .await
             .map_err(|e| BuildError::Refused(e.to_string()))??;

@@ -8,6 +8,7 @@ use bollard::Docker;
 use bollard::query_parameters::{BuildImageOptions, BuildImageOptionsBuilder};
 use serde_json::json;
 use wharfie_compose::model::{Build, Ulimit};
+use wharfie_sort::CollectMap;
 
 use super::{BuildError, BuildRequest};
 use crate::translate;
@@ -229,7 +230,7 @@ pub(super) fn args(request: &BuildRequest<'_>, build: &Build) -> BTreeMap<String
         let value = value.or_else(|| environment.get(&name).cloned())?;
         Some((name, value))
     });
-    valued.collect()
+    valued.collect_map()
 }
 
 /// Labels of the file, and those by which docker compose recognises a project's images.

@@ -10,6 +10,7 @@ use std::task::Poll;
 use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::mpsc;
+use wharfie_spawn::{Blocking, spawn_blocking};
 
 use super::BuildError;
 use super::context::{Context, DOCKERIGNORE};
@@ -172,7 +173,7 @@ fn lock(queue: &Queue) -> MutexGuard<'_, mpsc::Receiver<io::Result<Bytes>>> {
 #[derive(Debug)]
 pub(super) struct Packer {
     queue: Queue,
-    thread: tokio::task::JoinHandle<Result<(), PackError>>,
+    thread: Blocking<Result<(), PackError>>,
 }
 
 impl Packer {
@@ -185,7 +186,7 @@ impl Packer {
         let pieces = Arc::clone(&queue);
         let whole = Arc::new(AtomicBool::new(false));
         let done = Arc::clone(&whole);
-        let thread = tokio::task::spawn_blocking(move || {
+        let thread = spawn_blocking(move || {
             let writer = ChannelWriter::buffered(&sender, PIECE_BYTES);
             let result = pack(&context, writer);
             // This must happen before the last sender is dropped, which ends the stream.

@@ -23,6 +23,7 @@ use crate::compiled_here;
 use crate::{Engine, Error};
 use target::{link_target, means_directory, split};
 use unpack::Extraction;
+use wharfie_spawn::spawn_blocking;
 
 /// Seconds that a transfer may take before the Engine answers.
 const TRANSFER_TIMEOUT_SECS: u64 = 24 * 3600;
@@ -333,8 +334,7 @@ impl Engine {
             owners,
         };
         let (sender, receiver) = mpsc::channel(4);
-        let thread =
-            tokio::task::spawn_blocking(move || extraction.extract(ChannelReader::new(receiver)));
+        let thread = spawn_blocking(move || extraction.extract(ChannelReader::new(receiver)));
         let mut pieces = Box::pin(self.download(id, &source.path));
         let mut failure = None;
         while let Some(piece) = pieces.next().await {

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::mpsc;
+use wharfie_spawn::spawn_blocking;
 
 use crate::Error;
 use crate::archive::{ChannelWriter, append, header_of, walk};
@@ -23,7 +24,7 @@ pub(super) type Item = (PathBuf, String);
 /// stream is dropped. The first error ends the archive, and is the last item of the stream.
 pub(super) fn pack(items: Vec<Item>) -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     let (sender, mut receiver) = mpsc::channel::<io::Result<Bytes>>(MAX_QUEUED_PIECES);
-    tokio::task::spawn_blocking(move || {
+    spawn_blocking(move || {
         let writer = ChannelWriter::buffered(&sender, PIECE_BYTES);
         if let Err(e) = write(writer, &items) {
             // If the receiver is gone, nobody needs the error.

@@ -25,6 +25,7 @@ use crate::{Engine, Error};
 pub use containers::CreatedContainer;
 use containers::{Note, RecreateOptions};
 use step_slots::StepSlots;
+use wharfie_sort::CollectMap;
 
 pub use wharfie_core::plan::StepEvent as Event;
 
@@ -505,7 +506,7 @@ impl Executor<'_> {
             let meant = by_number.iter().filter(|(n, _)| !same_pod || **n == number);
             (other.clone(), meant.map(|(_, o)| o.clone()).collect())
         };
-        containers.iter().map(of).collect()
+        containers.iter().map(of).collect_map()
     }
 
     fn record_container(&self, service: &str, number: u32, id: String, name: &str) {

@@ -7,6 +7,7 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use wharfie_compose::model::Network;
 use wharfie_core::labels;
 use wharfie_core::network::BRIDGE_NAME_OPTION;
+use wharfie_sort::CollectMap;
 use wharfie_time::Backoff;
 
 use super::Executor;
@@ -162,7 +163,7 @@ impl Engine {
             let bridge = network.options?.remove(BRIDGE_NAME_OPTION)?;
             Some((bridge, network.name?))
         });
-        Ok(bridged.collect())
+        Ok(bridged.collect_map())
     }
 
     /// All bridge networks: bridge device to network name (`GET /networks`).
@@ -186,7 +187,7 @@ impl Engine {
             let usual = || Some(format!("br-{}", network.id.as_deref()?.get(..12)?));
             Some((said.or_else(usual)?, network.name?))
         });
-        Ok(bridges.collect())
+        Ok(bridges.collect_map())
     }
 
     /// Removes an unused network. Does nothing if it does not exist (`DELETE /networks/{name}`).

@@ -10,6 +10,8 @@ use futures_util::{FutureExt, future};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use wharfie_core::builds::runs_on;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use super::gather::{ImageFile, Peer, fetch_missing, staged_file};
 use super::load::ImageArchive;
@@ -165,7 +167,7 @@ impl Fetcher {
             };
             fetch.run(sources).await
         };
-        let task = tokio::spawn(work);
+        let task = spawn(work);
         let abort = task.abort_handle();
         let result = task.map(|done| {
             done.unwrap_or_else(|_| Err(Error::Cancelled("fetching the image".to_owned())))
@@ -262,7 +264,7 @@ impl ImageFetch {
             id: here.to_string(),
             from: from
                 .map(|p| (p.source.name().to_owned(), p.bytes))
-                .collect(),
+                .collect_map(),
             kept,
         })
     }
@@ -350,7 +352,7 @@ impl ImageFetch {
         let root = self.fetcher.staging.clone();
         let in_use: Vec<Digest> = lock(&self.fetcher.images).keys().cloned().collect();
         let image = image.clone();
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = spawn_blocking(move || {
             remove_leftovers(&root, &in_use, SystemTime::now());
             Staging::open(&root, &image)
         });

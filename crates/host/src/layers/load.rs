@@ -12,6 +12,7 @@ use bollard::query_parameters::ImportImageOptionsBuilder;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 use tokio::sync::mpsc;
+use wharfie_spawn::spawn_blocking;
 
 use super::{Digest, local_images::ImageName};
 use crate::archive::{ChannelWriter, about, plain_header};
@@ -76,7 +77,7 @@ impl Engine {
             None => format!("cannot load {}", image.config.0),
         };
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PIECES);
-        let thread = tokio::task::spawn_blocking(move || {
+        let thread = spawn_blocking(move || {
             let written = image.write(ChannelWriter::buffered(&sender, PIECE_BYTES));
             if let Err(e) = &written {
                 // If the receiver is gone, nobody needs the error.

@@ -7,6 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 use super::staging::Staging;
 use super::status::{ByteCount, Tracker};
@@ -163,7 +165,7 @@ async fn fetch_all(
     let mut open: BTreeMap<&Digest, (&FileRequest, u64)> = wants
         .iter()
         .map(|w| (&w.blob, (w, staging.partial_size(&w.blob))))
-        .collect();
+        .collect_map();
     let part = |(digest, (_, from)): (&&Digest, &(&FileRequest, u64))| Part {
         digest: (*digest).clone(),
         from: *from,
@@ -230,7 +232,7 @@ async fn receive_file(
     let (keeper, named) = (staging.clone(), digest.clone());
     let mut left = size - from;
     // Writing and hashing run on a separate thread, so that the network does not wait for them.
-    let thread = tokio::task::spawn_blocking(move || {
+    let thread = spawn_blocking(move || {
         let mut writer = keeper.writer(&named, from)?;
         let mut missing = size - from;
         while missing > 0 {

@@ -14,6 +14,8 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 
 use super::archive_index::{self, ArchiveIndex};
 use super::local_images::LocalImage;
@@ -200,7 +202,7 @@ impl Server {
     ) -> Result<T, Error> {
         let context = format!("cannot read image {image}");
         let (sender, receiver) = mpsc::channel(MAX_QUEUED_PIECES);
-        let thread = tokio::task::spawn_blocking(move || read(ChannelReader::new(receiver)));
+        let thread = spawn_blocking(move || read(ChannelReader::new(receiver)));
         let client = self
             .engine
             .client_with_extra_timeout(ARCHIVE_START_TIMEOUT_SECS);
@@ -249,7 +251,7 @@ impl Server {
         let work = async {
             let mut index = ArchiveIndex::new(&contents);
             let mut requested: BTreeMap<Digest, u64> =
-                parts.into_iter().map(|p| (p.digest, p.from)).collect();
+                parts.into_iter().map(|p| (p.digest, p.from)).collect_map();
             // A second pass is only needed if the names of the files could not be predicted.
             for _ in 0..2 {
                 let sender = sender.clone();

@@ -18,6 +18,7 @@ use bollard::models::{
 use wharfie_compose::model::{Healthcheck, OptionalMapping, Port, Project, Service};
 use wharfie_core::network::firewall::is_started_by_agent;
 use wharfie_core::network::publish::{self, PublishedPort};
+use wharfie_sort::CollectMap;
 
 pub(crate) use mounts::{Content, Injected};
 pub(crate) use network::{OWN_MAC, first_network};
@@ -306,7 +307,7 @@ fn security_opt(option: &str, project: &Project) -> String {
 pub(crate) fn with_proxies(project: &Project, own: &OptionalMapping) -> OptionalMapping {
     let proxies = project.proxies.iter();
     let proxies = proxies.map(|(name, value)| (name.clone(), Some(value.clone())));
-    proxies.chain(own.clone()).collect()
+    proxies.chain(own.clone()).collect_map()
 }
 
 fn environment(variables: &BTreeMap<String, Option<String>>) -> Vec<String> {

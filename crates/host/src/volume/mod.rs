@@ -13,6 +13,7 @@ use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOption
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_core::labels;
+use wharfie_sort::CollectMap;
 
 pub use transfer::{receive, send};
 pub use written::is_written;
@@ -136,8 +137,8 @@ impl Engine {
                 driver: v.driver,
                 mountpoint: v.mountpoint,
                 created: v.created_at.map(|t| t.to_string()).unwrap_or_default(),
-                options: v.options.into_iter().collect(),
-                labels: v.labels.into_iter().collect(),
+                options: v.options.into_iter().collect_map(),
+                labels: v.labels.into_iter().collect_map(),
             })),
             Err(e) if e.is_not_found() => Ok(None),
             Err(e) => Err(e),
@@ -237,7 +238,7 @@ impl Engine {
             let size = v["UsageData"]["Size"].as_u64()?;
             Some((v["Name"].as_str()?.to_owned(), size))
         });
-        Ok(each.collect())
+        Ok(each.collect_map())
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use sha2::{Digest, Sha256};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
+use wharfie_spawn::spawn_blocking;
 
 use super::{pack, unpack};
 use crate::archive::ChannelReader;
@@ -29,7 +30,7 @@ pub async fn send(
 ) -> io::Result<String> {
     let (sender, mut pieces) = mpsc::channel::<Bytes>(MAX_QUEUED_PIECES);
     // The thread ends when the receiver is dropped.
-    let thread = tokio::task::spawn_blocking(move || {
+    let thread = spawn_blocking(move || {
         let mut digest = Sha256::new();
         let sink = HashingWriter {
             sender: Some(sender),
@@ -61,7 +62,7 @@ pub async fn send(
 pub async fn receive(root: &Path, from: &mut (impl AsyncRead + Unpin)) -> io::Result<String> {
     let (sender, receiver) = mpsc::channel::<Bytes>(MAX_QUEUED_PIECES);
     let into = root.to_owned();
-    let thread = tokio::task::spawn_blocking(move || {
+    let thread = spawn_blocking(move || {
         let mut incoming = ChannelReader::new(receiver);
         unpack::unpack(&into, &mut incoming)?;
         // Read the padding of the archive's last block.
@@ -91,7 +92,7 @@ pub async fn receive(root: &Path, from: &mut (impl AsyncRead + Unpin)) -> io::Re
     received?;
     unpacked?;
     let root = root.to_owned();
-    let read = tokio::task::spawn_blocking(move || {
+    let read = spawn_blocking(move || {
         let mut digest = Sha256::new();
         let sink = HashingWriter {
             sender: None,

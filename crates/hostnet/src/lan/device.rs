@@ -11,6 +11,7 @@ use netlink_packet_route::link::{
 use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use rustix::io::Errno;
 use wharfie_core::network::BRIDGE_PREFIX;
+use wharfie_sort::Sort;
 
 use super::super::rtnetlink::{Rtnetlink, family, ip};
 use super::super::{Error, Mac, Namespace};
@@ -92,7 +93,8 @@ fn find_on_link(
             leads_out.then_some((subnet, metric, link))
         })
         .collect();
-    found.sort_by_key(|(subnet, metric, link)| (Reverse(subnet.prefix_len()), *metric, link.index));
+    found
+        .order_by_key(|(subnet, metric, link)| (Reverse(subnet.prefix_len()), *metric, link.index));
     let named = |(subnet, _, link): (IpNet, u32, &Link)| (subnet, link.name.clone());
     Ok(found.into_iter().map(named).collect())
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::io::Errno;
+use wharfie_sort::CollectMap;
 
 use super::super::Error;
 use super::super::netlink::attributes::{Attributes, attribute, attributes, be_u32, be_u64, text};
@@ -237,7 +238,7 @@ fn rules_match(socket: &mut Socket, id: TableId<'_>, table: &Table) -> Result<bo
                 chain.rules.iter().map(super::Rule::comment).collect(),
             )
         })
-        .collect();
+        .collect_map();
     Ok(observed == desired)
 }
 

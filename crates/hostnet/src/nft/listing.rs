@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use wharfie_sort::CollectMap;
+
 use super::super::Error;
 use super::super::netlink::Socket;
 use super::super::netlink::attributes::{attribute, attributes, be_u32, be_u64, text};
@@ -135,7 +137,7 @@ fn list_chains(
         };
         Some((text(attribute(body, 3)?), chain))
     });
-    Ok(chains.collect())
+    Ok(chains.collect_map())
 }
 
 fn add_rules(

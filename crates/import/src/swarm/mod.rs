@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use wharfie_compose::limits::{self, TooManyTasks};
+use wharfie_sort::Sort;
 
 use crate::json::{self, text};
 use crate::{Draft, quote};
@@ -104,7 +105,7 @@ impl Swarm {
         let sorted = stacks.into_values().map(|mut stack| {
             stack
                 .services
-                .sort_by_key(|service| text(service, "/Spec/Name"));
+                .order_by_key(|service| text(service, "/Spec/Name"));
             stack
         });
         sorted.collect()
@@ -163,7 +164,7 @@ impl Swarm {
         let mut tasks: Vec<_> = tasks
             .filter_map(|task| Some((self.hostname(text(task, "/NodeID"))?, task)))
             .collect();
-        tasks.sort_by_key(|(host, _)| *host);
+        tasks.order_by_key(|(host, _)| *host);
         tasks
     }
 

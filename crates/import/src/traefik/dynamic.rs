@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use wharfie_core::ingress::traefik::list;
+use wharfie_sort::CollectMap;
 
 use super::{Flat, Translation, as_text, flatten, template};
 
@@ -127,7 +128,7 @@ impl Translation<'_> {
         let taken = flat.extract_if(.., |name, _| is_meant(name));
         let taken: Flat = taken
             .map(|(name, value)| (name.to_ascii_lowercase(), value))
-            .collect();
+            .collect_map();
         for (name, value) in &taken {
             if let Some(key) = name
                 .strip_suffix(".certfile")

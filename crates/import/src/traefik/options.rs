@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_core::ingress::traefik::{flag, list};
+use wharfie_sort::CollectMap;
 
 use super::{Files, Flat, Traefik, flatten};
 
@@ -71,7 +72,7 @@ fn of_variables(variables: &BTreeMap<String, String>) -> Flat {
             value.clone(),
         ))
     });
-    each.collect()
+    each.collect_map()
 }
 
 impl Options {
@@ -100,7 +101,7 @@ impl Options {
             if let Some(text) = files.text(&path).map_err(failed)? {
                 let options = flatten(&path, text).map_err(failed)?.into_iter();
                 let options = options.map(|(name, value)| (name.to_ascii_lowercase(), value));
-                return Ok((Self(options.collect()), path.display().to_string()));
+                return Ok((Self(options.collect_map()), path.display().to_string()));
             }
         }
         Ok(match flags.is_empty() {
@@ -152,7 +153,7 @@ impl Options {
         Self(
             taken
                 .map(|(name, value)| (name[prefix.len()..].to_owned(), value))
-                .collect(),
+                .collect_map(),
         )
     }
 
@@ -167,7 +168,7 @@ impl Options {
         names
             .into_iter()
             .map(|name| (name.clone(), all.take_below(&format!("{name}."))))
-            .collect()
+            .collect_map()
     }
 
     pub(super) fn into_values(self) -> Flat {

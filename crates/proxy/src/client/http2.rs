@@ -10,6 +10,7 @@ use h2::{Reason, RecvStream};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::Instant;
 use wharfie_core::ingress::Limits;
+use wharfie_spawn::spawn;
 
 use super::{MAX_STREAMS, alternative, idle_timeout};
 use crate::exchange::{self, Peer, Responder};
@@ -113,7 +114,7 @@ where
                 };
                 last_request = Instant::now();
                 // The runtime copies a future several times, so it gets a box.
-                tokio::spawn(Box::pin(answer(request, respond, Arc::clone(&client))));
+                spawn(Box::pin(answer(request, respond, Arc::clone(&client))));
                 continue;
             }
             () = &mut stopped, if !closing => {}

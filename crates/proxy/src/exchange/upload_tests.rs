@@ -8,6 +8,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use wharfie_core::ingress::{Protocol, Route, Rule, Target, Tls};
+use wharfie_spawn::{spawn, spawn_blocking};
 
 use super::{Peer, RESPONSE_TIMEOUT};
 use crate::body::{Http1Sink, Patience, relay};
@@ -37,7 +38,7 @@ async fn http1_task(mut stream: TcpStream, progress: UnboundedSender<()>, answer
 async fn http2_task(stream: TcpStream, progress: UnboundedSender<()>, answers: bool) {
     let mut connection = h2::server::handshake(stream).await.unwrap();
     let (mut request, mut respond) = connection.accept().await.unwrap().unwrap();
-    tokio::spawn(async move { connection.accept().await });
+    spawn(async move { connection.accept().await });
     for _ in 0..BODY_BYTES {
         request.body_mut().data().await.unwrap().unwrap();
         progress.send(()).unwrap();
@@ -77,7 +78,7 @@ fn config(task: &TcpListener, protocol: Protocol) -> Config {
 async fn upload_slowly(protocol: Protocol, task_answers: bool) -> String {
     // A blocking task keeps Tokio from advancing the clock while bytes are in the kernel.
     let (clock_hold, released) = std::sync::mpsc::channel::<()>();
-    tokio::task::spawn_blocking(move || released.recv());
+    spawn_blocking(move || released.recv());
     let task = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut config = config(&task, protocol);
     config.settings.limits.body_secs = 24 * 3_600;
@@ -85,13 +86,13 @@ async fn upload_slowly(protocol: Protocol, task_answers: bool) -> String {
     let (mut client, server) = tokio::io::duplex(1 << 10);
     let (reader, writer) = tokio::io::split(server);
     let peer = Peer::new([127, 0, 0, 1].into(), false, 80);
-    tokio::spawn(crate::client::serve(reader, writer, peer, None, shared));
+    spawn(crate::client::serve(reader, writer, peer, None, shared));
     client.write_all(HEAD).await.unwrap();
     let (stream, _) = task.accept().await.unwrap();
     let (progress, mut arrived) = unbounded_channel();
     match protocol {
-        Protocol::H2c => tokio::spawn(http2_task(stream, progress, task_answers)),
-        _ => tokio::spawn(http1_task(stream, progress, task_answers)),
+        Protocol::H2c => spawn(http2_task(stream, progress, task_answers)),
+        _ => spawn(http1_task(stream, progress, task_answers)),
     };
     for _ in 0..BODY_BYTES {
         client.write_all(b"*").await.unwrap();

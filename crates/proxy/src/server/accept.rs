@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use wharfie_core::ingress::Transport;
 use wharfie_edge::{ConnectionLimiter, ConnectionPermit};
+use wharfie_spawn::spawn;
 
 use crate::client::{self, ClientStream};
 use crate::exchange::Peer;
@@ -159,14 +160,14 @@ impl Entrance {
         let entrance = Arc::clone(self);
         let is_tls = self.http3.is_some();
         if state.further_ports.contains_key(&self.port) || is_tls && !state.streams.is_empty() {
-            tokio::spawn(Box::pin(entrance.serve_any(accepted)));
+            spawn(Box::pin(entrance.serve_any(accepted)));
         } else if is_tls {
-            tokio::spawn(Box::pin(async move {
+            spawn(Box::pin(async move {
                 let peer = entrance.peer(&mut accepted).await?;
                 entrance.serve_tls(accepted, peer).await
             }));
         } else {
-            tokio::spawn(Box::pin(async move {
+            spawn(Box::pin(async move {
                 let peer = entrance.peer(&mut accepted).await?;
                 entrance.serve_plain(accepted, peer).await
             }));

@@ -16,6 +16,7 @@ use wharfie_core::data::lease::{
     Answer, Ask, FENCE_MS, MIN_VOTERS, RENEW_MS, Request, Tally, could_fail_over,
 };
 use wharfie_core::heal::Millis;
+use wharfie_spawn::spawn;
 use wharfie_time::millis;
 
 use super::fences::{Fences, namespaces};
@@ -103,7 +104,7 @@ impl DataManager {
         let ask = |node: wharfie_api::Node| {
             let (nodes, request) = (Arc::clone(&self.context.nodes), request.clone());
             // In a task, so that a slow voter still gets the request.
-            tokio::spawn(async move {
+            spawn(async move {
                 timeout(
                     VOTE_TIMEOUT,
                     nodes.ask::<Answer>(&node, routes::DATA_VOTE, &request),

@@ -12,6 +12,7 @@ use wharfie_core::ingress::certificates::{
     CREDENTIALS, Credentials, FROM_FILES, Order, issuer, order_name,
 };
 use wharfie_core::ingress::{Acme, CERTIFICATE};
+use wharfie_sort::CollectMap;
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
@@ -100,7 +101,7 @@ impl Stored {
             let used = self.find(name).or_else(|| all.max_by_key(|c| c.until))?;
             Some((name.clone(), used.until))
         });
-        each.collect()
+        each.collect_map()
     }
 
     /// The certificate that clients get for a name.

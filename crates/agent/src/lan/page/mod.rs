@@ -23,6 +23,7 @@ use wharfie_core::heal::Millis;
 use wharfie_core::listing::Listing;
 use wharfie_core::report::ReportedContainer;
 use wharfie_dashboard::index::{POLICY, Port, Row, render_page};
+use wharfie_spawn::spawn;
 
 use self::port_owner::PortUsers;
 use self::schemes::SchemeCache;
@@ -150,8 +151,7 @@ impl IndexPage {
                     let router = Router::new().route("/", get(show)).with_state(context);
                     let (server, stop) = (Arc::clone(&self.server), Arc::new(Notify::new()));
                     let stopped = Arc::clone(&stop);
-                    let task =
-                        tokio::spawn(async move { server.serve(listener, router, stopped).await });
+                    let task = spawn(async move { server.serve(listener, router, stopped).await });
                     self.listeners.insert(at, PageListener { stop, task });
                 }
                 Err(e) => {

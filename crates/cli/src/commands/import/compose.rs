@@ -18,6 +18,7 @@ use wharfie_host::Engine;
 use wharfie_import::Inspected;
 use wharfie_import::compose::{self, Adoption, Origin};
 use wharfie_import::portainer::{self, ENV_FILE, ORIGINAL};
+use wharfie_sort::CollectMap;
 
 use super::files::{self, Files};
 use super::report::Report;
@@ -176,7 +177,7 @@ impl Importer<'_> {
             let originals = originals
                 .into_iter()
                 .map(|(path, file)| (Path::new(ORIGINAL).join(path), file));
-            let mut all: Files = originals.collect();
+            let mut all: Files = originals.collect_map();
             let file = portainer::compose_file(&loaded.project, &copies, &on_host, root);
             all.insert("compose.yaml".into(), (file, files::MODE));
             return Ok((all, skipped));
@@ -344,7 +345,7 @@ impl Importer<'_> {
                 },
             )
         });
-        Ok(pairs.collect())
+        Ok(pairs.collect_map())
     }
 }
 

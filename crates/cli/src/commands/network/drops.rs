@@ -7,6 +7,7 @@ use wharfie_api::network::{DroppedPacket, FirewallLogRequest};
 use wharfie_api::routes;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_sort::Sort;
 
 use crate::commands::node::nodes;
 use crate::context::Context;
@@ -58,7 +59,7 @@ impl Drops {
                 Err(failure) => return Err(failure),
             }
         }
-        rows.sort_by(|a, b| (&a.container, &a.node).cmp(&(&b.container, &b.node)));
+        rows.order_by(|a, b| (&a.container, &a.node).cmp(&(&b.container, &b.node)));
         if rows.is_empty() && !self.of.is_empty() {
             return Err(Failure::failed(format!(
                 "no container of {} runs with a firewall",

@@ -1,5 +1,7 @@
 //! Labels as a tree of directives. `caddy.1_handle.reverse_proxy` is a directive in the block of another one.
 
+use wharfie_sort::Sort;
+
 use crate::ingress::traefik::Labelled;
 
 /// Levels of directives. Real labels have about five.
@@ -102,7 +104,7 @@ pub(super) fn blocks<'a>(service: &Labelled<'a>) -> Vec<Directive<'a>> {
 }
 
 fn sort(directives: &mut [Directive<'_>]) {
-    directives.sort_by_key(|directive| read_key(directive.key).0);
+    directives.order_by_key(|directive| read_key(directive.key).0);
     directives
         .iter_mut()
         .for_each(|directive| sort(&mut directive.children));

@@ -2,6 +2,8 @@
 //!
 //! The entry points of an imported Traefik are known. Otherwise they are guessed from their names.
 
+use wharfie_sort::CollectMap;
+
 use super::setup::{Entry, EntryPort};
 use super::{Labels, Setting, Settings, flag, list};
 use crate::ingress::definition::LABEL_PRIORITY;
@@ -51,7 +53,7 @@ pub(super) fn own_tls<'a>(router: &Settings<'a>) -> Settings<'a> {
     let own = router
         .iter()
         .filter(|(name, set)| name.starts_with("tls") && flag(set.value) != Some(false));
-    own.map(|(name, set)| (name.clone(), *set)).collect()
+    own.map(|(name, set)| (name.clone(), *set)).collect_map()
 }
 
 impl<'a> Labels<'a> {
@@ -66,7 +68,7 @@ impl<'a> Labels<'a> {
             let of_entry = entry.tls.iter().filter(|_| !is_tcp);
             let of_entry = of_entry.map(|(label, value)| (label.clone(), Setting { value, label }));
             let tls_options = if own.is_empty() {
-                of_entry.collect()
+                of_entry.collect_map()
             } else {
                 own.clone()
             };

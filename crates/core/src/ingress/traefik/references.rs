@@ -1,5 +1,7 @@
 //! Finds the middlewares and services that routers name.
 
+use wharfie_sort::Sort;
+
 use super::options::Options;
 use super::{
     Definitions, FILE, Family, Labels, Obstacle, PREFIX, Place, Setting, UNSUPPORTED, defined_by,
@@ -43,7 +45,7 @@ fn labelled(all: &Definitions<'_>, owner: &str, name: &str) -> (Vec<Place>, Vec<
         .cloned();
     let (mut near, others): (Vec<_>, _) =
         named.partition(|(of, _)| stack_of(of) == stack_of(owner));
-    near.sort_by_key(|(of, _)| of != owner);
+    near.order_by_key(|(of, _)| of != owner);
     (near, others)
 }
 

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use wharfie_compose::model;
+use wharfie_sort::Sort;
 
 use super::{
     Catalog, ClientView, Container, ForwardedDomains, NetworkNames, OneOrMany, Service, Target,
@@ -38,7 +39,7 @@ impl Catalog {
         };
         let mut networks: Vec<(&str, &snapshot::NetworkMembers)> =
             index.networks.iter().map(|(n, m)| (*n, m)).collect();
-        networks.sort_by_key(|(name, _)| *name);
+        networks.order_by_key(|(name, _)| *name);
         let mut numbers: BTreeMap<&str, u32> = BTreeMap::new();
         for (number, (name, members)) in (0..).zip(networks) {
             numbers.insert(name, number);

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::job::is_job;
 use wharfie_compose::model::{MountKind, Project, Service};
+use wharfie_sort::Sort;
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, State};
@@ -97,7 +98,7 @@ impl<'a> Planner<'a> {
             .map(|&c| (c, outdated(c)))
             .collect();
         // If two containers have the same number, the outdated one is removed.
-        present.sort_by_key(|(c, outdated)| (outdated.is_some(), c.number));
+        present.order_by_key(|(c, outdated)| (outdated.is_some(), c.number));
         let desired = self.local_numbers(service)?;
         let mut numbers: BTreeSet<u32> = BTreeSet::new();
         let mut tasks = Vec::new();
@@ -159,7 +160,7 @@ impl<'a> Planner<'a> {
                 container: container.as_ref(),
             }
         }));
-        tasks.sort_by_key(|t| t.number);
+        tasks.order_by_key(|t| t.number);
         Ok(tasks)
     }
 

@@ -13,6 +13,7 @@ use std::ops::Range;
 
 use wharfie_compose::model::{Condition, Port, Project, Service};
 use wharfie_compose::{network_hash, volume_hash};
+use wharfie_sort::Sort;
 
 use super::images;
 use crate::labels;
@@ -72,7 +73,7 @@ fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
             .push(container);
     }
     for containers in groups.values_mut() {
-        containers.sort_by_key(|c| c.number);
+        containers.order_by_key(|c| c.number);
     }
     groups
 }

@@ -8,6 +8,8 @@
 use std::future::Future;
 use std::pin::Pin;
 
+use wharfie_spawn::spawn;
+
 use super::grpc::{self, Client, RpcError, code};
 use crate::Engine;
 use crate::dial::BoxedStream;
@@ -41,7 +43,7 @@ pub(super) async fn open(
         }
         Err(error) if error.code == code::NOT_FOUND => {
             let (client, connection) = Client::new(engine.dial().await?).await?;
-            let connection = tokio::spawn(connection);
+            let connection = spawn(connection);
             let opened = client.tunnel(SESSION, headers).await;
             let (session, forwarding) = opened.inspect_err(|_| connection.abort())?;
             Ok(Connections {

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::mpsc;
+use wharfie_spawn::spawn_blocking;
 
 use super::super::ignore::Ignore;
 use super::follow_paths::follow;
@@ -104,7 +105,7 @@ async fn parse_filter(source: &Source, headers: &HeaderMap) -> Result<Filter, Rp
         && !opened.is_empty()
     {
         let root = root.clone();
-        let followed = tokio::task::spawn_blocking(move || follow(&root, &opened)).await;
+        let followed = spawn_blocking(move || follow(&root, &opened)).await;
         let followed = followed.map_err(|e| RpcError::new(code::UNKNOWN, e.to_string()))?;
         include.extend(followed.into_iter().flatten());
     }
@@ -131,7 +132,7 @@ pub(super) async fn diff_copy(
         ));
     };
     let filter = parse_filter(&source, headers).await?;
-    let walked = tokio::task::spawn_blocking(move || list_entries(&source, &filter));
+    let walked = spawn_blocking(move || list_entries(&source, &filter));
     let entries = match walked.await.map_err(|e| e.to_string()) {
         Ok(Ok(entries)) => entries,
         Ok(Err(why)) | Err(why) => {
@@ -216,7 +217,7 @@ async fn send_file(id: u32, content: Content, replies: &mut Replies) -> Result<(
         }
         Content::Path(path) => {
             let (sender, mut pieces) = mpsc::channel(4);
-            let reading = tokio::task::spawn_blocking(move || read_file(&path, &sender));
+            let reading = spawn_blocking(move || read_file(&path, &sender));
             while let Some(piece) = pieces.recv().await {
                 replies.send(&packet(&piece)).await?;
             }

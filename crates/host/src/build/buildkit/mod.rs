@@ -36,6 +36,8 @@ use filesync::Source;
 use grpc::{Client, RpcError};
 use output::Output;
 use session::Session;
+use wharfie_sort::CollectMap;
+use wharfie_spawn::spawn_blocking;
 use wire::{Message, fields};
 
 pub(super) use attributes::unsupported;
@@ -199,7 +201,7 @@ async fn collect_sources(
             project.working_dir.join(&build.context)
         };
         let (file, inline) = (build.dockerfile.clone(), build.dockerfile_inline.clone());
-        let opened = tokio::task::spawn_blocking(move || {
+        let opened = spawn_blocking(move || {
             let root = match remote {
                 true => dir,
                 // Report problems with the context and the ignore file before anything is sent.
@@ -300,7 +302,7 @@ fn image_id(answer: &[u8]) -> Option<String> {
     let entries: BTreeMap<String, String> = fields(answer)
         .filter(|(field, _)| *field == 1)
         .map(|(_, entry)| parse_map_entry(entry.bytes()))
-        .collect();
+        .collect_map();
     let keys = ["containerimage.config.digest", "containerimage.digest"];
     keys.iter().find_map(|key| entries.get(*key).cloned())
 }

@@ -8,6 +8,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use serde_json::{Value, json};
 use wharfie_core::ingress::certificates::Credentials;
 use wharfie_edge::zone::Name;
+use wharfie_spawn::spawn_blocking;
 
 use super::super::order::OrderError;
 use crate::context::now;
@@ -92,7 +93,7 @@ impl<'c> Cloudflare<'c> {
                 .header("content-type", "application/json")
                 .header("user-agent", "wharfie")
                 .body(body)?;
-            let tls = tokio::task::spawn_blocking(|| http_client::connector(Vec::new())).await??;
+            let tls = spawn_blocking(|| http_client::connector(Vec::new())).await??;
             let (head, body) = http_client::send(Some(tls), request).await?.into_parts();
             Ok::<_, AnyError>((
                 head,

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 use wharfie_core::ingress::certificates::Dns;
 use wharfie_edge::zone::check::{Question, parents};
 use wharfie_edge::zone::{Name, Record, kind_of};
+use wharfie_spawn::spawn_blocking;
 
 use super::super::order::OrderError;
 use super::super::self_check::{Answer, probe_dns};
@@ -28,7 +29,7 @@ pub(super) struct Resolvers(Vec<SocketAddr>);
 impl Resolvers {
     pub(super) async fn new(settings: &Dns) -> Self {
         Self(match settings.resolvers.is_empty() {
-            true => tokio::task::spawn_blocking(crate::zone::host_resolvers)
+            true => spawn_blocking(crate::zone::host_resolvers)
                 .await
                 .unwrap_or_default(),
             false => settings.resolvers.clone(),

@@ -5,6 +5,8 @@
 
 mod carrier;
 mod frame;
+mod handshakes;
+mod host_addresses;
 mod keys;
 pub mod memory;
 mod nearby;
@@ -25,7 +27,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::id::NodeId;
 pub use carrier::Carrier;
 pub use frame::FRAME_HEADER_BYTES;
-pub use quic::{BindError, Listen, QuicTransport, own_addresses};
+pub use host_addresses::own_addresses;
+pub use quic::{BindError, Listen, QuicTransport};
 pub use relay::{Neighbour, RelaySocket};
 
 /// A boxed future.

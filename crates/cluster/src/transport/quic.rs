@@ -1,7 +1,6 @@
 //! Links over QUIC (RFC 9000, quinn). Peers authenticate with their public keys, and all traffic is
 //! encrypted.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
@@ -19,9 +18,11 @@ use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, Semaphore, mpsc};
-use wharfie_spawn::{spawn, spawn_blocking};
+use wharfie_spawn::spawn;
 
 use super::frame::Tag;
+use super::handshakes::HandshakeCounts;
+use super::host_addresses::{refresh_addresses, source_address, stable_addresses};
 use super::keys::{Keys, node_of};
 use super::nearby::Nearby;
 use super::relay::{Neighbour, RelaySocket, canonical, enlarge_receive_buffer};
@@ -30,7 +31,6 @@ use super::{
     BoxFuture, CloseReason, Ended, Link, LinkStats, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose,
     Stream, Transport, Unreachable,
 };
-use crate::bridges::is_bridge;
 use crate::id::NodeId;
 use crate::swim::Timing;
 
@@ -48,8 +48,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(1_500);
 const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(50);
 /// How long a member that has connected may take to open its first stream.
 const FIRST_USE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often the node reads its host's addresses.
-const ADDRESS_REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long to wait until the peers have heard that this node leaves.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(500);
 /// Round-trip time assumed before the first measurement. Lost packets are sent again after three
@@ -62,9 +60,6 @@ const INITIAL_RTT: Duration = Duration::from_millis(60);
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// Largest number of incoming handshakes at a time.
 const MAX_HANDSHAKES: usize = 256;
-/// Largest number of incoming handshakes from one IPv4 address or IPv6 /64 network. A host that
-/// starts handshakes without finishing them cannot keep others out.
-const MAX_HANDSHAKES_PER_SOURCE: usize = 64;
 /// Number of incoming handshakes that are accepted without address validation.
 const MAX_UNVALIDATED_HANDSHAKES: usize = 64;
 /// Receive window of a connection with a join request, in bytes.
@@ -387,100 +382,6 @@ async fn complete_handshake(attempt: Incoming, policy: &PeerPolicy) -> Option<Qu
         connection.set_receive_window(VarInt::from_u32(JOIN_WINDOW_BYTES));
     }
     Some(QuicLink::new(connection, peer, purpose))
-}
-
-/// Number of handshakes in progress by remote address.
-#[derive(Default)]
-struct HandshakeCounts(std::sync::Mutex<HashMap<IpAddr, usize>>);
-
-/// One handshake in progress. Dropping it frees its place.
-struct Handshake(Arc<HandshakeCounts>, IpAddr);
-
-impl HandshakeCounts {
-    fn lock(&self) -> std::sync::MutexGuard<'_, HashMap<IpAddr, usize>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Counts a handshake. Returns none if this address has too many already.
-    fn begin_handshake(all: &Arc<Self>, ip: IpAddr) -> Option<Handshake> {
-        let who = match ip.to_canonical() {
-            // A single host may own all addresses of an IPv6 /64 network.
-            IpAddr::V6(v6) => Ipv6Addr::from_bits(v6.to_bits() & !u128::from(u64::MAX)).into(),
-            v4 => v4,
-        };
-        let mut known = all.lock();
-        let count = known.entry(who).or_default();
-        if *count >= MAX_HANDSHAKES_PER_SOURCE {
-            return None;
-        }
-        *count += 1;
-        Some(Handshake(Arc::clone(all), who))
-    }
-}
-
-impl Drop for Handshake {
-    fn drop(&mut self) {
-        let mut known = self.0.lock();
-        if let Some(count) = known.get_mut(&self.1) {
-            *count -= 1;
-            if *count == 0 {
-                known.remove(&self.1);
-            }
-        }
-    }
-}
-
-/// Regularly reads the host's addresses while the transport exists. The call can block in the
-/// kernel while network devices are created, so it runs in a thread of its own.
-async fn refresh_addresses(own: Weak<RwLock<Vec<IpAddr>>>) {
-    loop {
-        tokio::time::sleep(ADDRESS_REFRESH_INTERVAL).await;
-        let Some(own) = own.upgrade() else {
-            return;
-        };
-        if let Ok(seen) = spawn_blocking(stable_addresses).await {
-            *own.write().unwrap_or_else(PoisonError::into_inner) = seen;
-        }
-    }
-}
-
-/// The addresses of this host, except loopback addresses. This call may block in the kernel.
-#[must_use]
-pub fn own_addresses() -> Vec<IpAddr> {
-    addresses_of(|_| true)
-}
-
-/// The addresses of the interfaces with these names, except loopback addresses.
-fn addresses_of(is_selected: impl Fn(&str) -> bool) -> Vec<IpAddr> {
-    let found = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let found = found.filter(|one| is_selected(&one.interface_name));
-    let found = found.filter_map(|one| {
-        let address = one.address?;
-        let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
-    });
-    let mut found: Vec<IpAddr> = found.filter(|a| !a.is_loopback()).collect();
-    found.sort_unstable();
-    found.dedup();
-    found
-}
-
-/// The host's addresses without those of container bridges, which come and go.
-fn stable_addresses() -> Vec<IpAddr> {
-    // By name: a bridge that is down has its address, but no route.
-    addresses_of(|name| !is_bridge(name))
-}
-
-/// The local address from which this host sends to a remote one.
-fn source_address(to: SocketAddr) -> std::io::Result<IpAddr> {
-    let any: IpAddr = match to.is_ipv4() {
-        true => Ipv4Addr::UNSPECIFIED.into(),
-        false => Ipv6Addr::UNSPECIFIED.into(),
-    };
-    // Connecting a UDP socket sends nothing. It only selects the route.
-    let socket = UdpSocket::bind((any, 0))?;
-    socket.connect(to)?;
-    Ok(socket.local_addr()?.ip())
 }
 
 impl Transport for QuicTransport {

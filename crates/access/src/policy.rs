@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Label of a container, network or volume outside of any stack: the user who created it.
@@ -18,9 +17,8 @@ pub const TEAM_PREFIX: &str = "team:";
 pub const CLIENT_LEFT: u16 = 499;
 
 /// The upper limit of a user's rights. Each role includes those before it.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
-)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
     /// Reads lists, logs and metrics, but no values of variables and no files.
@@ -57,7 +55,8 @@ impl std::str::FromStr for Role {
 }
 
 /// An authenticated user, or the client of a restricted socket.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 pub struct Principal {
     /// Name, as the audit trail shows it.
     pub name: String,
@@ -140,7 +139,8 @@ impl<'a> Object<'a> {
 }
 
 /// The owner of a stack.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Ownership {
     /// A user, or a team after [`TEAM_PREFIX`]. Empty if only admins change the stack.

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_access::directory::{CredentialKind, Socket, User};
 use wharfie_access::{Ownership, Role};
 
 /// One user in `GET /v1/users`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct UserInfo {
     /// Name.
     pub name: String,
@@ -18,7 +18,8 @@ pub struct UserInfo {
 }
 
 /// Query of the requests that remove a user or revoke a credential.
-#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct RevokeQuery {
     /// Whether the answer lists the nodes that lack the change. Otherwise it is `null`.
@@ -26,7 +27,8 @@ pub struct RevokeQuery {
 }
 
 /// Result of removing a user or revoking a credential.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Revoked {
     /// Names of the nodes that have not confirmed that they store the change.
     pub unconfirmed: Vec<String>,
@@ -46,7 +48,8 @@ impl Revoked {
 }
 
 /// `POST /v1/users`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NewUser {
     /// Name.
     pub name: String,
@@ -58,7 +61,8 @@ pub struct NewUser {
 }
 
 /// `POST /v1/users/{name}`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChangeUser {
     /// The new role.
@@ -70,12 +74,13 @@ pub struct ChangeUser {
 }
 
 /// `POST /v1/tokens`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NewCredential {
     /// Name of the user.
     pub user: String,
     /// Lifetime in seconds.
-    #[schemars(range(min = 1, max = MAX_CREDENTIAL_SECONDS))]
+    #[cfg_attr(test, schemars(range(min = 1, max = MAX_CREDENTIAL_SECONDS)))]
     pub ttl: u64,
     /// Kind.
     #[serde(default)]
@@ -86,7 +91,8 @@ pub struct NewCredential {
 pub const MAX_CREDENTIAL_SECONDS: u64 = 5 * 365 * 24 * 3600;
 
 /// The answer to [`NewCredential`]. The cluster keeps no copy of the secret.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IssuedCredential {
     /// Id, for revoking it.
     pub id: String,
@@ -101,7 +107,8 @@ pub struct IssuedCredential {
 }
 
 /// One token or client certificate in `GET /v1/tokens`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CredentialInfo {
     /// Id.
     pub id: String,
@@ -116,14 +123,16 @@ pub struct CredentialInfo {
 }
 
 /// `PUT /v1/users/{name}/password`.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SetPassword {
     /// The password for the dashboard: at least 12 characters, at most 71 bytes. Null removes it.
     pub password: Option<String>,
 }
 
 /// `POST /v1/sessions`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NewLink {
     /// Name of the user that the link logs in; by default the one who asks.
@@ -131,7 +140,8 @@ pub struct NewLink {
 }
 
 /// The answer to [`NewLink`]: a link that logs one browser in to the dashboard of the answering node.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IssuedLink {
     /// The link, without scheme, host and port.
     pub path: String,
@@ -146,7 +156,8 @@ pub struct IssuedLink {
 }
 
 /// One restricted socket in `GET /v1/sockets`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SocketInfo {
     /// Name.
     pub name: String,
@@ -157,7 +168,8 @@ pub struct SocketInfo {
 }
 
 /// One stack in `GET /v1/owners`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OwnerInfo {
     /// Name of the stack.
     pub stack: String,
@@ -177,7 +189,8 @@ impl OwnerInfo {
 }
 
 /// `POST /v1/owners/{name}`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ChangeOwner {
     /// The new owner: a user, `team:NAME`, or empty for admins only.
@@ -187,7 +200,8 @@ pub struct ChangeOwner {
 }
 
 /// One entry of the audit trail. It has no content of a request, and so no secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuditEntry {
     /// When the request was answered, in milliseconds since 1970.
     pub time: i64,
@@ -206,7 +220,8 @@ pub struct AuditEntry {
 }
 
 /// The query of `GET /v1/audit`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AuditQuery {
     /// Only entries of this user.
@@ -216,7 +231,7 @@ pub struct AuditQuery {
     /// Only entries up to this time, in milliseconds since 1970.
     pub until: Option<i64>,
     /// Number of entries to show, from the end, 100 by default.
-    #[schemars(range(min = 1, max = MAX_AUDIT_ENTRIES))]
+    #[cfg_attr(test, schemars(range(min = 1, max = MAX_AUDIT_ENTRIES)))]
     pub limit: Option<usize>,
 }
 
@@ -224,7 +239,8 @@ pub struct AuditQuery {
 pub const MAX_AUDIT_ENTRIES: usize = 10_000;
 
 /// `GET /v1/audit`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AuditTrail {
     /// Entries of all nodes, the oldest first.
     pub entries: Vec<AuditEntry>,
@@ -233,7 +249,8 @@ pub struct AuditTrail {
 }
 
 /// The data of one event of `GET /v1/events`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Event {
     /// When the answering node learnt of it, in milliseconds since 1970.
     pub time: i64,

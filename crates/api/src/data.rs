@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::data::describe_age;
 
 use crate::Fault;
 
 /// Query of `GET /v1/data-sets`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct WhichDataSets {
     /// Also list those without standby copies and backups.
@@ -17,7 +17,8 @@ pub struct WhichDataSets {
 }
 
 /// Volumes and paths of a stack that are copied together.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct DataSetInfo {
     /// Name of the stack.
@@ -69,7 +70,8 @@ impl DataSetInfo {
 }
 
 /// A copy of a data set on another node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StandbyCopy {
     /// Name of the node.
     pub node: String,
@@ -80,7 +82,8 @@ pub struct StandbyCopy {
 }
 
 /// A problem of a data set.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DataProblem {
     /// Description in one line.
     pub text: String,
@@ -89,7 +92,8 @@ pub struct DataProblem {
 }
 
 /// A snapshot on a node, or a backup in a repository.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SnapshotInfo {
     /// Its id.
@@ -111,7 +115,8 @@ pub struct SnapshotInfo {
 }
 
 /// Names a data set.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OfDataSet {
     /// One of its volumes or paths.
     pub volume: String,
@@ -121,7 +126,8 @@ pub struct OfDataSet {
 }
 
 /// Names a snapshot or a backup of a data set.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OfSnapshot {
     /// One of its volumes or paths.
     pub volume: String,
@@ -130,7 +136,8 @@ pub struct OfSnapshot {
 }
 
 /// `POST /v1/restore/repository`: brings stacks back from a repository, with their data.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RestoreRepository {
     /// restic's name of the repository.
     pub repository: String,
@@ -147,7 +154,8 @@ pub struct RestoreRepository {
 }
 
 /// A line of the answer to a request about data.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum DataProgress {
     /// The current step.

@@ -3,17 +3,18 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::director::{Director, RecordSet};
 
+#[cfg(test)]
 use crate::schema;
 
 /// `GET /v1/director/table`: all assigned addresses and their owners.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DirectorTable {
     /// The director's settings. Unset if there is no director.
-    #[schemars(with = "Option<schema::Object>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Object>"))]
     pub settings: Option<Director>,
     /// One line for each owner of an address, and one for each service that has only published
     /// ports.
@@ -23,7 +24,8 @@ pub struct DirectorTable {
 }
 
 /// A service or container with its addresses.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DirectorLine {
     /// Owner of the addresses: `stack/service`, or the name of a container.
     pub owner: String,
@@ -67,7 +69,8 @@ impl DirectorLine {
 }
 
 /// A container behind an address.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DirectorContainer {
     /// Name.
     pub name: String,
@@ -86,15 +89,16 @@ pub struct DirectorContainer {
 pub type DirectorSettings = Option<Director>;
 
 /// `PUT /v1/director`: replaces the director's settings. The answer is a list of warnings.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SetDirector {
     /// The new settings.
-    #[schemars(with = "schema::Object")]
+    #[cfg_attr(test, schemars(with = "schema::Object"))]
     pub director: Director,
     /// DNS records to add, by [`record_name`](wharfie_core::director::record_name). They replace
     /// added records of the same name and type, and leave all others.
     #[serde(default)]
-    #[schemars(with = "Option<schema::Object>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Object>"))]
     pub records: Option<BTreeMap<String, RecordSet>>,
     /// Check the settings without storing them.
     #[serde(default)]

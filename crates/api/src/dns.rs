@@ -2,11 +2,11 @@
 
 use std::net::SocketAddr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// `GET /v1/dns`: the zone as the answering node knows it.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ZoneInfo {
     /// Fully qualified name of the zone, with the trailing dot.
     pub zone: String,
@@ -21,7 +21,8 @@ pub struct ZoneInfo {
 }
 
 /// One record.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RecordInfo {
     /// Name, relative to the zone.
     pub name: String,
@@ -36,7 +37,8 @@ pub struct RecordInfo {
 }
 
 /// `POST /v1/dns/add`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AddRecord {
     /// Name in the zone.
     pub name: String,
@@ -53,7 +55,8 @@ pub struct AddRecord {
 }
 
 /// `POST /v1/dns/remove`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoveRecord {
     /// Name in the zone.
     pub name: String,
@@ -66,7 +69,8 @@ pub struct RemoveRecord {
 }
 
 /// `POST /v1/dns/import`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImportRecords {
     /// Name of the zone file, for messages.
     pub file: String,
@@ -79,7 +83,8 @@ pub struct ImportRecords {
 }
 
 /// The answer to [`AddRecord`], [`RemoveRecord`] and [`ImportRecords`].
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Edited {
     /// Errors in the zone file. If there are any, no record was changed.
     pub faults: Vec<String>,
@@ -92,7 +97,8 @@ pub struct Edited {
 }
 
 /// `POST /v1/dns/check`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CheckZone {
     /// Resolvers that clients use. The host's resolvers if empty.
     pub resolvers: Vec<SocketAddr>,
@@ -103,7 +109,8 @@ pub struct CheckZone {
 }
 
 /// The answer to [`CheckZone`].
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Checked {
     /// Results of the checks.
     pub findings: Vec<Finding>,
@@ -112,7 +119,8 @@ pub struct Checked {
 }
 
 /// The result of one check.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Finding {
     /// `ok`, `warning` or `fault`.
     pub level: String,

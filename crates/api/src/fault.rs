@@ -1,11 +1,11 @@
 //! Errors as the API sends them.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::reconcile::Refusal;
 
 /// An error in an answer of the API.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Fault {
     /// Kind of the error.
     pub kind: FaultKind,
@@ -20,7 +20,8 @@ pub struct Fault {
 }
 
 /// Kinds of errors. Each has its own exit code.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum FaultKind {
     /// The operation failed.

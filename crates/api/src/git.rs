@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::git::GitSettings;
 
 /// `PUT /v1/git/{name}`: follows a repository, or replaces its settings. Credentials that are left out stay.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AddRepository {
     /// The settings.
@@ -21,7 +21,8 @@ pub struct AddRepository {
 }
 
 /// The keys and the webhook that the user has to enter at the git server.
-#[derive(Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct AddedRepository {
     /// The branch. Empty while the server refuses the deploy key.
@@ -41,7 +42,8 @@ pub struct AddedRepository {
 }
 
 /// `POST /v1/git/{name}`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum GitChange {
     /// Stops polling.
@@ -53,7 +55,8 @@ pub enum GitChange {
 }
 
 /// The state of a followed stack.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum GitState {
     /// No commit has been seen yet.
@@ -87,7 +90,8 @@ impl GitState {
 }
 
 /// A commit.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CommitInfo {
     /// Its id.
     pub id: String,
@@ -118,7 +122,8 @@ impl std::fmt::Display for CommitInfo {
 }
 
 /// One entry of `GET /v1/git`: the stack of a repository, or one of its previews.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct FollowedStack {
     /// Name of the stack.

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
 
 /// `POST /v1/images/fetch`: copies an image from other nodes. All requests about images accept
 /// `?on=NODE` to act on another node than the one that answers.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FetchImage {
     /// Reference or id.
     pub image: String,
@@ -19,7 +19,8 @@ pub struct FetchImage {
 }
 
 /// A line of the answer to a [`FetchImage`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Fetching {
     /// Progress.
@@ -53,7 +54,8 @@ pub enum Fetching {
 }
 
 /// `POST /v1/images/remove`: removes a name of an image, and with its last name the image.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoveImage {
     /// Reference or id.
     pub image: String,
@@ -63,7 +65,8 @@ pub struct RemoveImage {
 }
 
 /// `POST /v1/images/prune`: removes images that no container uses.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PruneImages {
     /// Whether to remove images that have a name, too.
     #[serde(default)]
@@ -71,7 +74,8 @@ pub struct PruneImages {
 }
 
 /// The answer to [`RemoveImage`] and [`PruneImages`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImagesRemoved {
     /// Removed names.
     pub untagged: Vec<String>,
@@ -82,7 +86,8 @@ pub struct ImagesRemoved {
 }
 
 /// One entry of `GET /v1/updates`: a service with `x-wharfie.updates`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct UpdateInfo {
     /// Name of the stack.

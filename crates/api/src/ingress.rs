@@ -1,18 +1,19 @@
 //! Messages about the HTTP proxy in the agent's API.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::ingress::certificates::Credentials;
 use wharfie_core::ingress::traefik::Setup;
 use wharfie_core::ingress::{Filter, Settings, Tls, Transport};
 
+#[cfg(test)]
 use crate::schema;
 
 /// `GET /v1/ingress`: the routes of the cluster.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IngressStatus {
     /// The settings in use. Unset if no node has a proxy.
-    #[schemars(with = "Option<schema::Object>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Object>"))]
     pub settings: Option<Settings>,
     /// The routes, by descending priority.
     pub routes: Vec<IngressLine>,
@@ -24,7 +25,8 @@ pub struct IngressStatus {
 }
 
 /// Something that the owner of a stack has to know about its routes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RouteFinding {
     /// The stack. Empty for a route that an admin added.
     pub stack: String,
@@ -35,7 +37,8 @@ pub struct RouteFinding {
 }
 
 /// Query of `GET /v1/ingress/check`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CheckRoutes {
     /// A node whose tasks all accepted connections within this time need not try again.
     #[serde(default)]
@@ -43,7 +46,8 @@ pub struct CheckRoutes {
 }
 
 /// One item in the answer to `POST /v1/stacks/{name}/routes`: a label or variable that is not followed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct LabelNote {
     /// The service. Empty if the note is about the whole stack.
     pub service: String,
@@ -54,7 +58,8 @@ pub struct LabelNote {
 }
 
 /// `POST /v1/ingress/hosts`: changes who may have routes for a host name.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct AllowHost {
     /// The host name.
     pub host: String,
@@ -65,7 +70,8 @@ pub struct AllowHost {
 }
 
 /// What to do about the protection that is set on the proxy which Wharfie replaces.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum OldProxyChoice {
     /// Take it over from the proxy's containers, and refuse if a part cannot be read.
@@ -77,18 +83,19 @@ pub enum OldProxyChoice {
 }
 
 /// A route.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct IngressLine {
     /// Where it is defined: `stack/service`, or the name of an added route.
     pub name: String,
     /// The requests that it serves, for people.
     pub requests: String,
     /// Whether it serves requests with or without TLS.
-    #[schemars(with = "serde_json::Value")]
+    #[cfg_attr(test, schemars(with = "serde_json::Value"))]
     pub tls: Tls,
     /// The traffic that it takes: `http`, `tcp`, `passthrough` or `udp`.
     #[serde(default)]
-    #[schemars(with = "String")]
+    #[cfg_attr(test, schemars(with = "String"))]
     pub transport: Transport,
     /// Its port, unless that is the one for HTTP or HTTPS.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -101,7 +108,7 @@ pub struct IngressLine {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub urls: Vec<String>,
     /// Changes to requests and responses.
-    #[schemars(with = "Vec<serde_json::Value>")]
+    #[cfg_attr(test, schemars(with = "Vec<serde_json::Value>"))]
     pub filters: Vec<Filter>,
 }
 
@@ -124,10 +131,11 @@ impl IngressLine {
 }
 
 /// `PUT /v1/ingress`: switches the proxy on, or changes its settings.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SetIngress {
     /// The new settings.
-    #[schemars(with = "schema::Object")]
+    #[cfg_attr(test, schemars(with = "schema::Object"))]
     pub settings: Settings,
     /// Check the settings without storing them.
     #[serde(default)]
@@ -140,7 +148,7 @@ pub struct SetIngress {
     pub credentials: Option<Credentials>,
     /// A Traefik that is taken over.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    #[schemars(with = "Option<schema::Object>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Object>"))]
     pub traefik: Option<Setup>,
     /// Whether the client knows DNS providers and account keys. If not, settings without them keep the present ones.
     #[serde(default)]
@@ -151,15 +159,17 @@ pub struct SetIngress {
 }
 
 /// Query of `GET /v1/ingress/explain`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ExplainUrl {
     /// The URL.
     pub url: String,
 }
 
 /// `GET /v1/ingress/explain`: what happens to a request.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ExplainedUrl")]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[cfg_attr(test, schemars(rename = "ExplainedUrl"))]
 pub struct Explained {
     /// The route; none if the answer is 404.
     pub route: Option<IngressLine>,
@@ -173,14 +183,16 @@ pub struct Explained {
 }
 
 /// Query of `GET /v1/connect`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ConnectTo {
     /// The service, as `stack/service:port`.
     pub to: String,
 }
 
 /// One name in `GET /v1/ingress/certificates`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CertifiedName {
     /// The host name.
     pub name: String,
@@ -189,7 +201,8 @@ pub struct CertifiedName {
 }
 
 /// One certificate in `POST /v1/ingress/certificates`.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ImportedCertificate {
     /// The name that it is for.
     pub name: String,

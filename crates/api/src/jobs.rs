@@ -1,11 +1,11 @@
 //! Messages about jobs. Instants are in the format of RFC 3339, in UTC.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::jobs::RunState;
 
 /// One job in `GET /v1/jobs`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JobInfo {
     /// `stack/name`.
     pub name: String,
@@ -22,12 +22,13 @@ pub struct JobInfo {
 }
 
 /// One run in `GET /v1/jobs/{stack}/{name}`, the newest first.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RunInfo {
     /// The planned instant, which identifies the run.
     pub run: String,
     /// Its state.
-    #[schemars(with = "serde_json::Value")]
+    #[cfg_attr(test, schemars(with = "serde_json::Value"))]
     pub state: RunState,
     /// Whether a user requested it.
     pub manual: bool,
@@ -46,14 +47,16 @@ pub struct RunInfo {
 }
 
 /// Query of `GET /v1/jobs/{stack}/{name}/logs`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct WhichRun {
     /// The planned instant of a run; by default the last one.
     pub run: Option<String>,
 }
 
 /// `POST /v1/jobs/{stack}/{name}`. The answer lists the runs that were added or cancelled.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(tag = "do", rename_all = "kebab-case")]
 pub enum JobRequest {
     /// Adds a run.
@@ -71,7 +74,8 @@ pub enum JobRequest {
 }
 
 /// The output of one task in `GET /v1/jobs/{stack}/{name}/logs?run=INSTANT`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TaskOutput {
     /// Name of the node.
     pub node: String,

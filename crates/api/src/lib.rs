@@ -3,6 +3,7 @@
 pub mod access;
 pub mod bundles;
 pub mod bytes;
+pub mod common;
 pub mod data;
 pub mod director;
 pub mod dns;
@@ -16,7 +17,8 @@ pub mod network;
 pub mod nodes;
 pub mod outcomes;
 pub mod routes;
-pub mod schema;
+#[cfg(test)]
+mod schema;
 pub mod secrets;
 pub mod template;
 mod text;

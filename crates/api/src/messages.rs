@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 use wharfie_core::crashes::CrashLoop;
@@ -13,10 +12,12 @@ use wharfie_core::rollout::Status;
 use wharfie_core::{Intent, Plan, Stack};
 
 use crate::Fault;
+#[cfg(test)]
 use crate::schema;
 
 /// `GET /v1/info`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Info {
     /// Version of the agent.
     pub version: String,
@@ -44,7 +45,8 @@ fn one() -> usize {
 }
 
 /// One stack in `GET /v1/stacks`, and `GET /v1/stacks/{name}`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StackInfo {
     /// Name.
     pub name: String,
@@ -102,12 +104,13 @@ pub struct StackInfo {
     pub adopted: BTreeMap<String, String>,
     /// The builds that the stack runs, by image name. Empty from older versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    #[schemars(with = "BTreeMap<String, schema::Object>")]
+    #[cfg_attr(test, schemars(with = "BTreeMap<String, schema::Object>"))]
     pub builds: BTreeMap<String, ImageBuild>,
 }
 
 /// One entry of `GET /v1/stacks/{name}/history`, the newest first.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Version {
     /// Id of the version: its revision. The id of a lost version also has `~` and the first digits
     /// of its author's node id.
@@ -130,7 +133,8 @@ pub struct Version {
 }
 
 /// Query of `GET /v1/stacks/{name}/definition`.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OfVersion {
     /// [`Version::id`] of an earlier version; by default the current one.
     pub version: Option<String>,
@@ -138,7 +142,8 @@ pub struct OfVersion {
 
 /// One template in `GET /v1/templates`. `GET /v1/templates/{name}` returns the template itself, and
 /// `PUT` stores it.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TemplateInfo {
     /// Name.
     pub name: String,
@@ -151,7 +156,8 @@ pub struct TemplateInfo {
 }
 
 /// `POST /v1/stacks/{name}`: requests a change of a stack.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Request {
     /// The change.
     #[serde(flatten)]
@@ -193,7 +199,8 @@ pub struct LocalTasksRequest {
 }
 
 /// One rollout in `GET /v1/stacks/{name}/rollout`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Rollout {
     /// Whether the rollout has ended.
     pub over: bool,
@@ -203,7 +210,8 @@ pub struct Rollout {
 }
 
 /// `POST /v1/stacks/{name}/rollout`: pauses, resumes or undoes rollouts.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RolloutChange {
     /// The requested operation.
     pub change: Change,
@@ -213,14 +221,16 @@ pub struct RolloutChange {
 }
 
 /// `POST /v1/nodes/{node}/drain`.
-#[derive(Debug, Clone, Copy, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Drain {
     /// Whether the node is to be drained: its tasks move to other nodes.
     pub drained: bool,
 }
 
 /// `POST /v1/rebalance`: spreads tasks over the nodes again.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Rebalance {
     /// The stacks. Empty for all.
     pub stacks: Vec<String>,
@@ -229,7 +239,8 @@ pub struct Rebalance {
 }
 
 /// A task that moves to another node.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Moved {
     /// The stack.
     pub stack: String,
@@ -243,7 +254,8 @@ pub struct Moved {
 
 /// The placement of one task in the answer to `POST /v1/stacks/{name}/placement`. The request body
 /// is a stack, or null for the current desired state.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Explained {
     /// The task, as `service/number`.
     pub task: String,
@@ -257,7 +269,8 @@ pub struct Explained {
 }
 
 /// One task in `GET /v1/nodes/{node}/drain`: what happens to it if its node is drained.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DrainedTask {
     /// The stack.
     pub stack: String,
@@ -276,7 +289,8 @@ impl std::fmt::Display for Explained {
 }
 
 /// An operation on a rollout.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum Change {
     /// Pauses the rollout.
@@ -299,7 +313,8 @@ impl Change {
 }
 
 /// How widely a change is replicated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Durable {
     /// Number of nodes that have stored the change on disk.
     pub on: usize,
@@ -308,11 +323,12 @@ pub struct Durable {
 }
 
 /// A requested change, given in full or as a reference to an earlier version.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
 pub enum What {
     /// The change in full.
-    Intent(#[schemars(with = "schema::Intent")] Box<Intent>),
+    Intent(#[cfg_attr(test, schemars(with = "schema::Intent"))] Box<Intent>),
     /// Restores the desired state of an earlier version.
     Undo {
         /// [`Version::id`] of that version. The previous version if unset.
@@ -336,7 +352,8 @@ impl Request {
 }
 
 /// One line of a streamed answer.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Message {
     /// The request waits until another change of the stack has ended.
@@ -344,7 +361,7 @@ pub enum Message {
     /// The steps that a node is about to take.
     Plan {
         /// The plan.
-        #[schemars(with = "schema::Object")]
+        #[cfg_attr(test, schemars(with = "schema::Object"))]
         plan: Plan,
         /// Name of the node that carries out the plan. Empty for the coordinator.
         #[serde(default, skip_serializing_if = "String::is_empty")]
@@ -396,7 +413,8 @@ pub enum Message {
 }
 
 /// `POST /v1/stacks/{name}/plan`: what a [`Request`] would do.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Planned {
     /// The plan of each node that has a part in it.
     pub nodes: Vec<NodePlan>,
@@ -409,12 +427,13 @@ pub struct Planned {
 }
 
 /// What a node would do.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodePlan {
     /// Name of the node.
     pub node: String,
     /// Its part of the plan.
-    #[schemars(with = "schema::Object")]
+    #[cfg_attr(test, schemars(with = "schema::Object"))]
     pub plan: Plan,
     /// A notice if the node is away: it applies the change when it is back.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -3,21 +3,22 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model;
 use wharfie_core::network::trace::PacketPath;
 use wharfie_core::network::{Mac, Network};
 
+#[cfg(test)]
 use crate::schema;
 
 /// One cluster network in `GET /v1/networks`, with its state on every node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NetworkInfo {
     /// Name on the Engines.
     pub name: String,
     /// The stored definition.
-    #[schemars(with = "schema::Object")]
+    #[cfg_attr(test, schemars(with = "schema::Object"))]
     pub object: Network,
     /// Whether packets between nodes are encrypted.
     #[serde(default)]
@@ -35,7 +36,8 @@ pub struct NetworkInfo {
 }
 
 /// State of a network on one node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NodePart {
     /// Address ranges that the node allocates from, as first and last address.
     pub slices: Vec<String>,
@@ -44,14 +46,15 @@ pub struct NodePart {
     /// The node's own addresses on the network.
     pub own: Vec<IpAddr>,
     /// MAC address of the node's bridge, if the bridge exists.
-    #[schemars(with = "Option<String>")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub bridge: Option<Mac>,
     /// Why the node is unreachable. Its state may then be outdated.
     pub away: Option<String>,
 }
 
 /// A container on a network.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Attached {
     /// Id.
     pub id: String,
@@ -68,29 +71,32 @@ pub struct Attached {
     /// Addresses.
     pub addresses: Vec<IpAddr>,
     /// MAC address. Only a running container has one.
-    #[schemars(with = "Option<String>")]
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub mac: Option<Mac>,
 }
 
 /// `POST /v1/networks`: creates a cluster network that belongs to no stack.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CreateNetwork {
     /// The network, as a Compose file defines it.
-    #[schemars(with = "schema::Object")]
+    #[cfg_attr(test, schemars(with = "schema::Object"))]
     pub network: model::Network,
 }
 
 /// `POST /v1/networks/remove`: removes a cluster network from all nodes.
 ///
 /// `POST /v1/networks/drop?on=NODE` removes it only from the Engine of that node.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoveNetwork {
     /// Name of the network.
     pub name: String,
 }
 
 /// The answer to [`RemoveNetwork`].
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct NetworkRemoved {
     /// Names of the nodes whose Engines had the network.
     pub nodes: Vec<String>,
@@ -99,7 +105,8 @@ pub struct NetworkRemoved {
 }
 
 /// `POST /v1/networks/trace`: explains whether a connection would succeed.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TraceNetwork {
     /// Source of the connection.
     pub from: String,
@@ -112,11 +119,12 @@ pub struct TraceNetwork {
 }
 
 /// The answer to [`TraceNetwork`].
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Traced {
     /// The path, hop by hop.
     #[serde(flatten)]
-    #[schemars(with = "schema::PacketPath")]
+    #[cfg_attr(test, schemars(with = "schema::PacketPath"))]
     pub way: PacketPath,
     /// Whether the connection reaches its destination.
     pub arrives: bool,
@@ -126,7 +134,8 @@ pub struct Traced {
 
 /// `POST /v1/networks/listeners?on=NODE`: asks whether a socket listens at an address, in the
 /// network namespace of a container or of the host.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ListenerQuery {
     /// Id of the container. Empty for the host.
     pub container: String,
@@ -139,7 +148,8 @@ pub struct ListenerQuery {
 }
 
 /// The answer to [`ListenerQuery`].
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Listening {
     /// Whether a socket listens there.
     pub yes: bool,
@@ -148,7 +158,8 @@ pub struct Listening {
 }
 
 /// `POST /v1/networks/prune?on=NODE`: removes network state that the node no longer needs.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PruneNetworks {
     /// List what would be removed, and remove nothing.
     pub dry_run: bool,
@@ -156,7 +167,8 @@ pub struct PruneNetworks {
 
 /// `POST /v1/networks/start?on=NODE`: starts a one-off container that `run` created for a service
 /// with a firewall. The container has no network access until its firewall is in place.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct StartFirewalled {
     /// Name of the stack.
     pub stack: String,
@@ -170,14 +182,16 @@ pub struct StartFirewalled {
 ///
 /// `POST /v1/networks/drops/follow?on=NODE` streams the packets that firewalls drop from now on,
 /// one line each.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FirewallLogRequest {
     /// Services, as `service` or `stack/service`, or names of containers. Empty for all.
     pub of: Vec<String>,
 }
 
 /// Counters of one rule of a container's firewall.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RuleHits {
     /// Name of the node.
     pub node: String,
@@ -197,7 +211,8 @@ pub struct RuleHits {
 }
 
 /// A packet that a firewall dropped while a client followed the firewall log.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DroppedPacket {
     /// Name of the container.
     pub container: String,

@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_core::report::Report;
 
 use crate::Fault;
+#[cfg(test)]
 use crate::schema;
 
 /// A node that does not answer within this time counts as unreachable.
@@ -21,7 +21,8 @@ pub const AGENT: &str = "agent";
 pub const PROTOCOL: &str = "wharfie-stream";
 
 /// One node in `GET /v1/nodes`.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Node {
     /// Id: the node's public key. Empty until the node has one.
     pub id: String,
@@ -50,7 +51,7 @@ pub struct Node {
     pub drained: bool,
     /// The latest report of the node's observed state.
     #[serde(default)]
-    #[schemars(with = "Option<schema::Object>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Object>"))]
     pub report: Option<Report>,
     /// The path from the answering node to this one, while they have a connection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -58,7 +59,8 @@ pub struct Node {
 }
 
 /// How packets travel between two nodes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum PathKind {
     /// Within one site.
@@ -71,7 +73,8 @@ pub enum PathKind {
 }
 
 /// The path to a node.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodePath {
     /// Its kind.
@@ -113,7 +116,8 @@ pub fn milliseconds(microseconds: u64) -> String {
 }
 
 /// The answer to `GET /v1/nodes/{node}/ping`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Ping {
     /// Name of the node.
@@ -131,14 +135,16 @@ pub struct Ping {
 }
 
 /// `POST /v1/cluster/token`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenRequest {
     /// Lifetime of the token in seconds.
     pub ttl: u64,
 }
 
 /// The answer to [`TokenRequest`].
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TokenReply {
     /// The token.
     pub token: String,
@@ -149,7 +155,8 @@ pub struct TokenReply {
 }
 
 /// `POST /v1/cluster/join`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct JoinRequest {
     /// The token.
     pub token: String,
@@ -161,7 +168,8 @@ pub struct JoinRequest {
 }
 
 /// The answer to [`JoinRequest`].
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Joined {
     /// All nodes of the cluster.
     pub nodes: Vec<Node>,
@@ -170,14 +178,16 @@ pub struct Joined {
 }
 
 /// `POST /v1/nodes/{node}`: changes the labels of a node.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Labels {
     /// Labels to set. A label without a value is removed.
     pub labels: BTreeMap<String, Option<String>>,
 }
 
 /// State of a node.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     /// The node answers.

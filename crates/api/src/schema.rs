@@ -1,31 +1,29 @@
 //! Stand-ins in the OpenAPI document for types of other crates, which have no schema.
 
-use std::collections::BTreeMap;
+#![expect(dead_code, reason = "only their schemas are used")]
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Any JSON object.
-pub type Object = BTreeMap<String, serde_json::Value>;
+pub(crate) use crate::routes::Object;
 
 /// A change of a stack.
 #[derive(Debug, JsonSchema)]
-pub struct Intent {
+pub(crate) struct Intent {
     /// The operation.
-    pub r#do: Operation,
+    r#do: Operation,
     /// The project, for `up`. Optional for `down` and `start`.
-    pub project: Option<Definition>,
+    project: Option<Definition>,
     /// Options, for `up` and `down`. `{}` is the default.
-    pub options: Option<Object>,
+    options: Option<Object>,
     /// The services, for the other operations. Empty for all.
-    pub services: Option<Vec<String>>,
+    services: Option<Vec<String>>,
 }
 
 /// An operation on a stack.
 #[derive(Debug, JsonSchema)]
 #[schemars(rename_all = "kebab-case")]
-#[expect(missing_docs, reason = "each is named like its command")]
-pub enum Operation {
+pub(crate) enum Operation {
     Up,
     Down,
     Start,
@@ -38,19 +36,19 @@ pub enum Operation {
 
 /// A project.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
-pub struct Definition {
+pub(crate) struct Definition {
     /// The output of `wharfie config --format json`.
-    pub project: Option<Object>,
+    project: Option<Object>,
 }
 
 /// The path of a packet.
 #[derive(Debug, JsonSchema)]
-pub struct PacketPath {
+pub(crate) struct PacketPath {
     /// The hops. If the packet is stopped, the last one says where.
-    pub hops: Vec<Object>,
+    hops: Vec<Object>,
     /// Where the packet arrives, if that is in the cluster.
-    pub target: Option<Object>,
+    target: Option<Object>,
     /// Further notes.
     #[schemars(default)]
-    pub notes: Vec<String>,
+    notes: Vec<String>,
 }

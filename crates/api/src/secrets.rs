@@ -2,16 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::SealedContent;
 use wharfie_core::desired::Definition;
 
 use crate::Fault;
+#[cfg(test)]
 use crate::schema;
 
 /// One entry of `GET /v1/secrets/{kind}`.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct SecretInfo {
     /// Name. Those of a stack are named `stack/name`.
@@ -36,7 +37,8 @@ pub struct SecretInfo {
 }
 
 /// `POST /v1/secrets/{kind}`: creates or changes a secret or config.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PutSecret {
     /// Name.
     pub name: String,
@@ -50,14 +52,16 @@ pub struct PutSecret {
 }
 
 /// The answer: what the name stands for now.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PutReply {
     /// Whether the content is another one than before.
     pub changed: bool,
 }
 
 /// `POST /v1/secrets/{kind}/remove`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoveSecrets {
     /// Names.
     pub names: Vec<String>,
@@ -67,7 +71,8 @@ pub struct RemoveSecrets {
 }
 
 /// One version of a secret or config, in the answer to `POST /v1/secrets/{kind}/history`. The body is its name.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct SecretVersion {
     /// Id of the version: its revision, with `~` and digits if it was lost.
     pub id: String,
@@ -82,7 +87,8 @@ pub struct SecretVersion {
 }
 
 /// `POST /v1/secrets/{kind}/rollback`.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RollBackSecret {
     /// Name.
     pub name: String,
@@ -121,10 +127,11 @@ pub struct CompareSecret {
 }
 
 /// `POST /v1/stacks/{name}/secrets`: encrypts the secrets and configs of a project. The body is the project.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct ProtectedProject {
     /// The project, without contents.
-    #[schemars(with = "Option<schema::Definition>")]
+    #[cfg_attr(test, schemars(with = "Option<schema::Definition>"))]
     pub project: Option<Box<Definition>>,
     /// Why it cannot be brought up.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -133,10 +140,11 @@ pub struct ProtectedProject {
 
 /// `POST /v1/secrets/run`: stores the contents that the agent keeps for a service in memory, for a container that the
 /// command creates. The answer is a list of [`PreparedFile`].
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct FilesForContainer {
     /// The project, with the objects that it refers to.
-    #[schemars(with = "schema::Definition")]
+    #[cfg_attr(test, schemars(with = "schema::Definition"))]
     pub project: Definition,
     /// The service.
     pub service: String,
@@ -145,7 +153,8 @@ pub struct FilesForContainer {
 }
 
 /// A file to mount into a container.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct PreparedFile {
     /// Path in the container.
     pub target: String,
@@ -154,28 +163,32 @@ pub struct PreparedFile {
 }
 
 /// `POST /v1/secrets/recovery-key`: creates the recovery key.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct CreateRecoveryKey {
     /// Whether to replace an existing one.
     pub replace: bool,
 }
 
 /// The new recovery key. It is not stored.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RecoveryKey {
     /// The key.
     pub key: String,
 }
 
 /// `POST /v1/secrets/rotate`: encrypts contents with new keys.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RotateKeys {
     /// Ids of the keys to replace. Empty to replace all that there are now, on all nodes.
     pub keys: BTreeSet<String>,
 }
 
 /// The answer.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Rotated {
     /// Number of contents that have a new key.
     pub count: usize,
@@ -187,7 +200,8 @@ pub struct Rotated {
 pub const MAX_BACKUP_BYTES: usize = 16 << 20;
 
 /// `POST /v1/restore`: restores a backup.
-#[derive(Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Restore {
     /// The backup, which is text.
     pub backup: String,
@@ -198,7 +212,8 @@ pub struct Restore {
 }
 
 /// The answer.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Restored {
     /// Names of the restored objects, by kind.
     pub objects: BTreeMap<String, Vec<String>>,

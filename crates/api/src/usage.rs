@@ -1,11 +1,11 @@
 //! Queries for metrics, and the answer to `GET /v1/usage`: the resources that nodes and containers use. Counters only
 //! grow: a rate is the difference of two answers.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Query of `GET /metrics` and `GET /v1/usage`.
-#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OfNode {
     /// Name or id of the only node to report.
     pub node: Option<String>,
@@ -17,7 +17,8 @@ pub const HISTORY_SAMPLES: usize = 120;
 pub const MAX_HISTORY_MINUTES: u32 = 60;
 
 /// Query of `GET /v1/usage/history`. Without a stack or a container it is about the hosts.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct HistoryQuery {
     /// Name or id of the only node to report.
@@ -29,12 +30,13 @@ pub struct HistoryQuery {
     /// Only the container of this name.
     pub container: Option<String>,
     /// Length of the period; an hour by default.
-    #[schemars(range(min = 1, max = MAX_HISTORY_MINUTES))]
+    #[cfg_attr(test, schemars(range(min = 1, max = MAX_HISTORY_MINUTES)))]
     pub minutes: Option<u32>,
 }
 
 /// The usage of one host, or of some of its containers together.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeHistory {
     /// Name of the node.
@@ -50,7 +52,8 @@ pub struct NodeHistory {
 pub type Rates = [u64; 6];
 
 /// Query of `GET /sd`.
-#[derive(Debug, Clone, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct Discover {
     /// The kind of targets.
     #[serde(default)]
@@ -60,9 +63,10 @@ pub struct Discover {
 }
 
 /// A kind of targets.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case")]
-#[schemars(inline)]
+#[cfg_attr(test, schemars(inline))]
 pub enum Targets {
     /// Containers with labels for Prometheus.
     #[default]
@@ -74,7 +78,8 @@ pub enum Targets {
 }
 
 /// One node.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct NodeUsage {
     /// Name.
@@ -95,7 +100,8 @@ pub struct NodeUsage {
 }
 
 /// One running container.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ContainerUsage {
     /// Id.
@@ -116,7 +122,8 @@ pub struct ContainerUsage {
 }
 
 /// Usage of a host or a container.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Counters {
     /// Processor time since it started, in nanoseconds.

@@ -1,12 +1,12 @@
 //! Messages about volumes in the agent's API.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::Fault;
 
 /// One volume in `GET /v1/volumes`: a local volume whose node is known to the whole cluster.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct TiedVolume {
     /// Name.
     pub name: String,
@@ -17,7 +17,8 @@ pub struct TiedVolume {
 }
 
 /// `POST /v1/volumes/move?on=NODE`: moves volumes from that node to another.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct MoveVolumes {
     /// Names of the volumes.
     pub names: Vec<String>,
@@ -29,7 +30,8 @@ pub struct MoveVolumes {
 }
 
 /// A line of the answer to [`MoveVolumes`].
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "kebab-case", tag = "is")]
 pub enum Moving {
     /// The current step.
@@ -54,14 +56,16 @@ pub enum Moving {
 /// `POST /v1/volumes/remove?on=NODE`: removes a volume from that node.
 ///
 /// `POST /v1/volumes/forget` removes only the cluster's record of the volume's node.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct RemoveVolume {
     /// Name of the volume.
     pub name: String,
 }
 
 /// Query of `POST /v1/stacks/{name}/data`, whose answer is the id of the node with the local data of a service.
-#[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct DataOf {
     /// The service.
     pub service: String,

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
 
@@ -17,7 +16,8 @@ const QUIET_MS: Millis = 10_000;
 const OUT_OF_MEMORY_MS: Millis = 2_000;
 
 /// A task that crashes again and again.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct CrashLoop {
     /// The task, as `service/number`.

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
 
@@ -140,8 +139,9 @@ pub struct PortBinding {
 }
 
 /// State of a container (Engine API, `State.Status`).
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "ContainerState")]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "ContainerState"))]
 #[serde(rename_all = "lowercase")]
 pub enum State {
     /// Created, but never started.

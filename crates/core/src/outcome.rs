@@ -1,7 +1,6 @@
 //! How a container has fared: its exit code, its health check and its last lines. It explains failures, also after the
 //! container is gone.
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::printable;
 use wharfie_time::Millis;
@@ -14,7 +13,8 @@ use crate::observed::State;
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// A line of a log.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct LogLine {
     /// When it was written, as the Engine formats it. Sorting by this text sorts by time.
@@ -26,7 +26,8 @@ pub struct LogLine {
 }
 
 /// The state and the last output of a container.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct ContainerOutcome {
     /// Id of the container.

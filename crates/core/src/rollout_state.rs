@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
 
@@ -63,8 +62,9 @@ pub struct Version {
 }
 
 /// State of a rollout.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[schemars(rename = "RolloutPhase")]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
+#[cfg_attr(feature = "schemas", schemars(rename = "RolloutPhase"))]
 #[serde(rename_all = "kebab-case", tag = "is", content = "why")]
 pub enum Phase {
     /// Tasks are being updated.

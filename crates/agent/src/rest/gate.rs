@@ -233,7 +233,7 @@ impl Rest {
             return self.change_once(call, next).await;
         }
         let page = match call.route.answer {
-            Answer::List(_) => match Page::of(&call.head.uri) {
+            Answer::List => match Page::of(&call.head.uri) {
                 Ok(page) => page,
                 Err(failure) => return error_response(StatusCode::BAD_REQUEST, failure),
             },

@@ -13,6 +13,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use tokio::sync::Mutex;
 use wharfie_access::directory::digest;
+use wharfie_api::common::MAX_IDEMPOTENCY_KEY_BYTES;
 use wharfie_core::heal::Millis;
 use wharfie_spawn::spawn;
 
@@ -25,8 +26,6 @@ use crate::kinds::{REQUEST_KEY, RequestNote};
 
 /// The header.
 const HEADER: &str = "idempotency-key";
-/// Longest key, in bytes.
-pub(super) const MAX_KEY_BYTES: usize = 255;
 /// How long a key is remembered.
 const RETENTION_MS: Millis = 24 * 3_600_000;
 /// Pause between removals of expired keys.
@@ -94,9 +93,9 @@ impl Rest {
         let Some(key) = call.head.headers.get(HEADER).map(HeaderValue::as_bytes) else {
             return self.change_if_current(call, next).await;
         };
-        if key.is_empty() || key.len() > MAX_KEY_BYTES {
+        if key.is_empty() || key.len() > MAX_IDEMPOTENCY_KEY_BYTES {
             return reply::<()>(Err(AgentError::invalid(format!(
-                "an Idempotency-Key must have 1 to {MAX_KEY_BYTES} bytes"
+                "an Idempotency-Key must have 1 to {MAX_IDEMPOTENCY_KEY_BYTES} bytes"
             ))));
         }
         let name = digest(&[call.caller.principal.name.as_bytes(), key].join(&b'\n'));

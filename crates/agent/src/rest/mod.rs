@@ -6,16 +6,16 @@ mod conditional;
 mod events;
 mod gate;
 mod idempotency;
-mod openapi;
 mod pages;
 mod problem;
-
 mod visible;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::Router;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
 use tokio::sync::Mutex;
 use wharfie_api::routes;
 
@@ -50,7 +50,7 @@ impl Rest {
     /// Adds the routes of this module, and puts the gate in front of all.
     pub(crate) fn guard(self: &Arc<Self>, others: Router) -> Router {
         Routes::new(self)
-            .serve(routes::API_DESCRIBE, openapi::serve)
+            .serve(routes::API_DESCRIBE, describe)
             .serve(routes::EVENTS, events::follow)
             .into_router()
             .merge(others)
@@ -59,4 +59,11 @@ impl Rest {
                 gate::gate,
             ))
     }
+}
+
+async fn describe() -> impl IntoResponse {
+    (
+        [(CONTENT_TYPE, "application/json")],
+        routes::OPENAPI_DOCUMENT,
+    )
 }

@@ -1,25 +1,12 @@
 //! Pages of lists, for clients that ask with `limit` or `offset`.
 
-use std::num::NonZeroU32;
-
 use axum::extract::Query;
 use axum::http::header::LINK;
 use axum::http::{HeaderMap, HeaderValue, Uri};
-use schemars::JsonSchema;
-use serde::Deserialize;
 use serde_json::Value;
+use wharfie_api::common::PageQuery;
 
 use crate::error::AgentError;
-
-#[derive(Deserialize, JsonSchema)]
-pub(super) struct PageQuery {
-    /// Most items in the answer. The header `Link` names the next page.
-    #[schemars(range(max = u32::MAX))]
-    limit: Option<NonZeroU32>,
-    /// Number of items to skip.
-    #[schemars(range(max = u32::MAX))]
-    offset: Option<u32>,
-}
 
 /// A part of a list.
 pub(super) struct Page {

@@ -3,14 +3,19 @@
 //! and for the OpenAPI document.
 
 #[cfg(test)]
+mod openapi;
+#[cfg(test)]
 mod round_trips;
 mod route;
 mod spec;
 mod table;
 
-pub use route::{Decoder, Lines, Method, NoBody, NoQuery, OnNode, Opaque, Route, Upgrade};
-pub use spec::{Answer, Filter, MakeSchema, Need, Payload, RouteSpec, Versioned};
+pub use route::{Decoder, Lines, Method, NoBody, NoQuery, Object, OnNode, Opaque, Route, Upgrade};
+pub use spec::{Answer, Filter, Need, Payload, RouteSpec, Versioned};
 pub use table::*;
+
+/// The OpenAPI document. `make docs` writes it, so that the program needs no code for schemas.
+pub const OPENAPI_DOCUMENT: &str = include_str!("../../../../docs/reference/openapi.json");
 
 /// The specifications of all routes.
 pub fn all() -> impl Iterator<Item = &'static RouteSpec> {

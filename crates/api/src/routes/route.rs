@@ -1,10 +1,10 @@
 //! A route with the types of its messages, so that the compiler checks each call.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::marker::PhantomData;
 
-use schemars::JsonSchema;
 use serde::de::{DeserializeOwned, Error as _};
 use serde::{Deserialize, Serialize};
 
@@ -33,6 +33,9 @@ impl Method {
     }
 }
 
+/// Any JSON object.
+pub type Object = BTreeMap<String, serde_json::Value>;
+
 /// The body of a route that takes none.
 #[derive(Debug)]
 pub enum NoBody {}
@@ -54,7 +57,8 @@ pub enum Upgrade {}
 pub enum Opaque {}
 
 /// The query of routes that act on one node.
-#[derive(Debug, Clone, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OnNode {
     /// Name or id of the node; by default the one that answers.
     pub on: Option<String>,

@@ -1,11 +1,6 @@
 //! What the agent needs to know of a route, to check its calls and to describe it.
 
-use schemars::{JsonSchema, Schema, SchemaGenerator};
-
 use super::Method;
-
-/// Makes the schema of a type.
-pub type MakeSchema = fn(&mut SchemaGenerator) -> Schema;
 
 /// Who may call a route, besides admins.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -69,14 +64,14 @@ impl Need {
 }
 
 /// The body of a successful answer.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
     /// A JSON value.
-    Json(MakeSchema),
+    Json,
     /// A JSON array, in pages if the client asks.
-    List(MakeSchema),
-    /// A stream or text of this media type, with the schema of each of its items.
-    Other(&'static str, MakeSchema),
+    List,
+    /// A stream or text of this media type.
+    Other(&'static str),
     /// Status 202 without a body.
     Accepted,
     /// The connection becomes a stream of bytes.
@@ -123,7 +118,7 @@ pub enum Versioned {
     Owner,
 }
 
-/// All that is declared of a route, with schemas in place of types.
+/// All that is declared of a route, except its types.
 #[derive(Debug, Clone, Copy)]
 pub struct RouteSpec {
     /// The method.
@@ -140,55 +135,12 @@ pub struct RouteSpec {
     pub changes: bool,
     /// Whether the audit trail has its calls. It has all refused ones.
     pub audited: bool,
-    /// The query, if it takes one.
-    pub query: Option<MakeSchema>,
-    /// The body, if it takes one.
-    pub body: Option<MakeSchema>,
     /// The body of a successful answer.
     pub answer: Answer,
     /// What users other than admins see of the answer. All of it, if there is no filter.
     pub filter: Option<Filter>,
     /// The object that `If-Match` refers to.
     pub versioned: Option<Versioned>,
-}
-
-fn schema<T: JsonSchema>(generator: &mut SchemaGenerator) -> Schema {
-    generator.subschema_for::<T>()
-}
-
-impl Answer {
-    pub(super) const fn json<T: JsonSchema>() -> Self {
-        Self::Json(schema::<T>)
-    }
-
-    pub(super) const fn list<T: JsonSchema>() -> Self {
-        Self::List(schema::<Vec<T>>)
-    }
-
-    pub(super) const fn lines<T: JsonSchema>() -> Self {
-        Self::Other("application/x-ndjson", schema::<T>)
-    }
-
-    pub(super) const fn events<T: JsonSchema>() -> Self {
-        Self::Other("text/event-stream", schema::<T>)
-    }
-
-    pub(super) const fn text() -> Self {
-        Self::Other("text/plain", schema::<String>)
-    }
-
-    pub(super) const fn accepted() -> Self {
-        Self::Accepted
-    }
-
-    pub(super) const fn upgrade() -> Self {
-        Self::Upgrade
-    }
-
-    /// The document leaves out routes between nodes, so the schema does not matter.
-    pub(super) const fn private() -> Self {
-        Self::json::<serde_json::Value>()
-    }
 }
 
 impl RouteSpec {
@@ -209,22 +161,10 @@ impl RouteSpec {
             need: Need::Admin,
             changes,
             audited: changes,
-            query: None,
-            body: None,
             answer,
             filter: None,
             versioned: None,
         }
-    }
-
-    pub(super) const fn query<T: JsonSchema>(mut self) -> Self {
-        self.query = Some(T::json_schema);
-        self
-    }
-
-    pub(super) const fn body<T: JsonSchema>(mut self) -> Self {
-        self.body = Some(schema::<T>);
-        self
     }
 
     pub(super) const fn needs(mut self, need: Need) -> Self {

@@ -5,7 +5,7 @@
 //! NAME: Method "/path" [Query] (Body) -> form(Reply) = "action" .rules(…);
 //! ```
 //!
-//! `Type as StandIn` names the schema of a type that has none. The forms are the constructors of [`Answer`], and the
+//! `Type as StandIn` names the schema of a type that has none. The macro `answer` lists the forms, and the
 //! rules are methods of [`RouteSpec`].
 
 use std::borrow::Cow;
@@ -22,13 +22,15 @@ use wharfie_core::ingress::traefik::Setup;
 use wharfie_core::network::CleanupReport;
 
 #[cfg(test)]
+use super::openapi::Schemas;
+#[cfg(test)]
 use super::round_trips::MessageType;
 use super::route::{count_params, not_json};
 use super::spec::Need::{
     Change, Connect, Create, Deploy, Login, NodeService, Operator, Secrets, See,
 };
 use super::{
-    Answer, Filter, Lines, Method, Need, NoBody, NoQuery, OnNode, Opaque, Payload, Route,
+    Answer, Filter, Lines, Method, Need, NoBody, NoQuery, Object, OnNode, Opaque, Payload, Route,
     RouteSpec, Upgrade, Versioned,
 };
 use crate::access::*;
@@ -43,7 +45,6 @@ use crate::ingress::{
 };
 use crate::jobs::*;
 use crate::network::*;
-use crate::schema::Object;
 use crate::secrets::*;
 use crate::*;
 
@@ -51,6 +52,34 @@ use crate::*;
 macro_rules! first {
     ($first:ty $(, $other:ty)*) => {
         $first
+    };
+}
+
+/// The body for a form of answers.
+macro_rules! answer {
+    (json) => {
+        Answer::Json
+    };
+    (list) => {
+        Answer::List
+    };
+    (lines) => {
+        Answer::Other("application/x-ndjson")
+    };
+    (events) => {
+        Answer::Other("text/event-stream")
+    };
+    (text) => {
+        Answer::Other("text/plain")
+    };
+    (accepted) => {
+        Answer::Accepted
+    };
+    (upgrade) => {
+        Answer::Upgrade
+    };
+    (private) => {
+        Answer::Json
     };
 }
 
@@ -98,17 +127,19 @@ macro_rules! routes {
 
         /// The specifications of the routes, in groups with a name.
         pub static GROUPS: &[(&str, &[RouteSpec])] = &[$(($group, &[$(
-            RouteSpec::new(
-                Method::$method,
-                $path,
-                $action,
-                $summary,
-                Answer::$form $(::<first!($($reply_schema,)? $reply)>)? (),
-            )
-            $(.query::<$query>())?
-            $(.body::<first!($($body_schema,)? $body)>())?
-            $(.$rule($($argument)?))*
+            RouteSpec::new(Method::$method, $path, $action, $summary, answer!($form)) $(.$rule($($argument)?))*
         ),*])),*];
+
+        /// The schemas of the routes, in the order of [`GROUPS`].
+        #[cfg(test)]
+        pub(super) fn schemas() -> Vec<Schemas> {
+            vec![$($(
+                Schemas::default()
+                $(.query::<$query>())?
+                $(.body::<first!($($body_schema,)? $body)>())?
+                $(.item::<first!($($reply_schema,)? $reply)>())?
+            ),*),*]
+        }
 
         /// The types of all bodies and answers.
         #[cfg(test)]

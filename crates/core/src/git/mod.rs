@@ -9,7 +9,6 @@ mod url;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::Invalid;
 use wharfie_time::Millis;
@@ -32,7 +31,8 @@ pub const DEFAULT_MAX_BYTES: u64 = 1 << 30;
 const MAX_NAME_BYTES: usize = 32;
 
 /// The settings of a followed repository.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct GitSettings {
     /// Its address.

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_compose::Invalid;
@@ -39,7 +38,8 @@ const DROPPED_SETTINGS: [&str; 11] = [
 ];
 
 /// Which branches get previews, and what these share with the main stack.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
 #[serde(default)]
 pub struct Previews {
     /// Names of branches. Each may have one `*`, which stands for any text.

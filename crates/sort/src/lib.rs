@@ -33,7 +33,11 @@ impl<T> Sort<T> for [T] {
     }
 }
 
+/// The permutation that sorts the items. It is empty if they are in order, which then costs no allocation.
 fn sorted_indices(len: usize, compare: &mut dyn FnMut(usize, usize) -> Ordering) -> Vec<usize> {
+    if (1..len).all(|at| compare(at - 1, at).is_le()) {
+        return Vec::new();
+    }
     let mut order: Vec<usize> = (0..len).collect();
     order.sort_by(|a, b| compare(*a, *b));
     order

@@ -113,8 +113,7 @@ where
                     return;
                 };
                 last_request = Instant::now();
-                // The runtime copies a future several times, so it gets a box.
-                spawn(Box::pin(answer(request, respond, Arc::clone(&client))));
+                spawn(answer(request, respond, Arc::clone(&client)));
                 continue;
             }
             () = &mut stopped, if !closing => {}

@@ -156,21 +156,21 @@ impl Entrance {
             from,
             guard,
         };
-        // A failed handshake concerns only the client. The runtime copies a future several times, so it gets a box.
+        // A failed handshake concerns only the client.
         let entrance = Arc::clone(self);
         let is_tls = self.http3.is_some();
         if state.further_ports.contains_key(&self.port) || is_tls && !state.streams.is_empty() {
-            spawn(Box::pin(entrance.serve_any(accepted)));
+            spawn(entrance.serve_any(accepted));
         } else if is_tls {
-            spawn(Box::pin(async move {
+            spawn(async move {
                 let peer = entrance.peer(&mut accepted).await?;
                 entrance.serve_tls(accepted, peer).await
-            }));
+            });
         } else {
-            spawn(Box::pin(async move {
+            spawn(async move {
                 let peer = entrance.peer(&mut accepted).await?;
                 entrance.serve_plain(accepted, peer).await
-            }));
+            });
         }
     }
 

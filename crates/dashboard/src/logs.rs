@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use axum::response::Response;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use maud::{Markup, html};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -19,6 +18,7 @@ use wharfie_core::report::ReportedContainer;
 use wharfie_host::LogOptions;
 use wharfie_host::lines::Lines;
 use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::join_all;
 
 use crate::feeds::Pace;
 use crate::html::table::{matcher, search};

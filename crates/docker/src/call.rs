@@ -7,11 +7,11 @@ use axum::body::Body;
 use axum::http::{HeaderMap, Method, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::upgrade::OnUpgrade;
 use serde_json::Value;
 use wharfie_access::{Action, Denied, OWNER_LABEL, Object, Owners, Principal, Role};
+use wharfie_spawn::join_all;
 
 use crate::check::shape::{self, Shape};
 use crate::check::{forged_label, object_of};

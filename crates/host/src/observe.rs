@@ -6,7 +6,6 @@ use bollard::models::{ContainerSummary, ContainerSummaryStateEnum, EndpointSetti
 use bollard::query_parameters::{
     ListContainersOptionsBuilder, ListNetworksOptions, ListVolumesOptionsBuilder,
 };
-use futures_util::future::{join_all, try_join_all};
 use wharfie_compose::model::Project;
 use wharfie_core::network::Attachment;
 use wharfie_core::network::publish::PublishedPort;
@@ -15,6 +14,7 @@ use wharfie_core::observed::{
 };
 use wharfie_core::{labels, names};
 use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::{join_all, try_join_all};
 
 use crate::compiled_here;
 use crate::{Engine, Error, podman};

@@ -6,9 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use wharfie_core::observed::{Container, State};
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use crate::Engine;
 

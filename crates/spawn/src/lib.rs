@@ -3,12 +3,16 @@
 //! Tokio compiles its whole life cycle of a task several times for each type of future or closure: about 15 kB. These
 //! functions box the work first, so all callers share that code.
 
+mod join;
+
 use std::any::Any;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use tokio::task::{JoinError, JoinHandle};
+
+pub use join::{join_all, try_join_all};
 
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 type AnyResult = Box<dyn Any + Send>;

@@ -50,6 +50,10 @@ fn stem(path: &Path) -> String {
     path.file_stem().unwrap().to_str().unwrap().to_owned()
 }
 
+fn without_tests(file: &str) -> &str {
+    file.split("#[cfg(test)]\nmod tests {").next().unwrap()
+}
+
 /// Says where the uses contradict an order, which begins at the top.
 fn violations(order: &[&str], uses: &Uses) -> Vec<String> {
     let position = |name: &str| order.iter().position(|listed| *listed == name);
@@ -95,8 +99,7 @@ fn first_names(tree: &str) -> Vec<&str> {
 /// The names at the root of its crate that a file refers to, outside of comments and tests. The file's module is `depth`
 /// levels below the root.
 fn names_in(text: &str, depth: usize) -> BTreeSet<String> {
-    let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap();
-    let lines = code
+    let lines = without_tests(text)
         .lines()
         .filter(|line| !line.trim_start().starts_with("//"));
     let code = lines.collect::<Vec<_>>().join("\n");
@@ -213,17 +216,21 @@ fn modules_of_core_use_only_those_below_them() {
     assert_layered(&order, &uses_of_modules("core"));
 }
 
-/// The lines of the files in a directory that contain a text.
+/// The lines with a text in the files of a directory, outside of their tests. Each begins with its path.
 fn lines_with(dir: &Path, text: &str) -> Vec<String> {
     let of_file = |path: PathBuf| {
         if path.is_dir() {
             return lines_with(&path, text);
         }
-        let content = fs::read_to_string(path).unwrap();
-        let lines = content.lines().filter(|line| line.contains(text));
-        lines.map(str::to_owned).collect()
+        let content = fs::read_to_string(&path).unwrap_or_default();
+        let lines = without_tests(&content)
+            .lines()
+            .filter(|line| line.contains(text));
+        let path = path.strip_prefix(crates()).unwrap().display();
+        lines.map(|line| format!("{path}: {line}")).collect()
     };
-    entries(dir).flat_map(of_file).collect()
+    let product = entries(dir).filter(|path| !OF_TESTS.contains(&stem(path).as_str()));
+    product.flat_map(of_file).collect()
 }
 
 #[test]
@@ -234,32 +241,20 @@ fn core_does_not_read_the_clock() {
     assert_eq!(uses, [""; 0]);
 }
 
-/// The files in a directory that contain a text outside of their tests.
-fn files_with(dir: &Path, text: &str) -> Vec<PathBuf> {
-    let of_file = |path: PathBuf| {
-        if path.is_dir() {
-            return files_with(&path, text);
-        }
-        let content = fs::read_to_string(&path).unwrap_or_default();
-        let code = content.split("#[cfg(test)]\nmod tests {").next().unwrap();
-        Vec::from_iter(code.contains(text).then_some(path))
-    };
-    let product = entries(dir).filter(|path| !OF_TESTS.contains(&stem(path).as_str()));
-    product.flat_map(of_file).collect()
-}
-
 #[test]
 fn the_program_sorts_and_spawns_with_shared_code() {
     let exempt = ["lab", "sim", "sort", "spawn"];
     let replacements = [
         ("tokio::spawn(", "wharfie_spawn"),
         ("task::spawn_blocking", "wharfie_spawn"),
+        ("future::join_all", "wharfie_spawn"),
+        ("future::try_join_all", "wharfie_spawn"),
         (".sort_by", "wharfie_sort"),
     ];
     for dir in entries(&crates()).filter(|dir| !exempt.contains(&stem(dir).as_str())) {
         for (call, better) in replacements {
-            let files = files_with(&dir.join("src"), call);
-            assert!(files.is_empty(), "use {better}, not {call}, in {files:?}");
+            let lines = lines_with(&dir.join("src"), call);
+            assert!(lines.is_empty(), "use {better}, not {call}, in {lines:#?}");
         }
     }
 }

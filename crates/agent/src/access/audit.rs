@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use axum::extract::{Query, State};
 use axum::response::Response;
-use futures_util::future::join_all;
 use wharfie_api::access::{AuditEntry, AuditQuery, AuditTrail, MAX_AUDIT_ENTRIES};
 use wharfie_api::routes;
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::{AccessManager, Manager};
 use crate::context::keep_latest;

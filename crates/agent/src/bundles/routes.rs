@@ -9,13 +9,12 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use futures_util::future::join_all;
 use tracing::warn;
 use wharfie_api::bundles::{BundleCheck, BundlePart};
 use wharfie_api::routes;
 use wharfie_core::bundles::{self, COPIES};
 use wharfie_core::report::DELIVERY_LEVEL;
-use wharfie_spawn::spawn;
+use wharfie_spawn::{join_all, spawn};
 
 use super::{fetch, is_new, keepers, with_store};
 use crate::context::Context;

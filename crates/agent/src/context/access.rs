@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 
-use futures_util::future::try_join_all;
 use serde_json::Value;
 use tokio::sync::{Mutex, watch};
 use wharfie_access::directory::{Directory, OWNER};
@@ -13,6 +12,7 @@ use wharfie_cluster::{Key, Replica};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
 use wharfie_sort::CollectMap;
+use wharfie_spawn::try_join_all;
 
 use super::Context;
 use super::audit::AuditLog;

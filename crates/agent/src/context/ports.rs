@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use wharfie_api::routes;
 use wharfie_core::Stack;
 use wharfie_core::ingress::{self, Settings};
 use wharfie_edge::forward::Port;
+use wharfie_spawn::join_all;
 
 use super::Context;
 use crate::error::AgentError;

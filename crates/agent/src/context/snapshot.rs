@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tracing::info;
 use wharfie_api::{Node, NodeState};
 use wharfie_core::ClusterSnapshot;
@@ -13,6 +12,7 @@ use wharfie_core::heal::Millis;
 use wharfie_core::presence::{self, Liveness, Member, Partition, Presence, Times};
 use wharfie_core::report::Report;
 use wharfie_core::schedule;
+use wharfie_spawn::join_all;
 
 use super::{Context, now};
 

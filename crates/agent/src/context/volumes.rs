@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use wharfie_api::{Node, bytes};
 use wharfie_compose::model::Project;
 use wharfie_core::data::describe_age;
@@ -14,6 +13,7 @@ use wharfie_core::volumes::GIVEN_UP;
 use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
 use wharfie_host::{Engine, VolumeDetails};
 use wharfie_sort::CollectMap;
+use wharfie_spawn::join_all;
 
 use super::{Context, now};
 use crate::error::AgentError;

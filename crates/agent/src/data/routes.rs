@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::extract::{FromRequest, Path, Query, Request, State};
 use axum::response::{IntoResponse, Response};
 use axum::{RequestExt, Router};
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_api::data::{
     DataProgress, DataSetInfo, OfDataSet, OfSnapshot, RestoreRepository, SnapshotInfo,
@@ -16,6 +15,7 @@ use wharfie_core::data::lease;
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{self, DATA_LEVEL, DataSet};
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use super::{DataManager, Progress};
 use crate::data_status;

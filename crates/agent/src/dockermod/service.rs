@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use hyper::Method;
 use serde_json::{Map, Value, json};
@@ -11,6 +10,7 @@ use tracing::{info, warn};
 use wharfie_access::Caller;
 use wharfie_api::Fetching;
 use wharfie_api::routes;
+use wharfie_spawn::join_all;
 
 use super::engine::{self, EngineRequest, EngineResponse};
 use super::find::{self, ListedContainer, Match};

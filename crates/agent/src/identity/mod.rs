@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::watch;
 use tracing::warn;
 use wharfie_api::{Request, What};
 use wharfie_core::identity::{self, Claims, Grant, IDENTITY_LEVEL, Issuer};
 use wharfie_host::{Engine, FollowedFile, StoredFile};
+use wharfie_spawn::join_all;
 use zeroize::Zeroizing;
 
 use crate::context::{Context, now};

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::join_all;
 use wharfie_api::Node;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::report::ReportedImage;
 use wharfie_core::{Image, Stack, builds, names};
 use wharfie_sort::CollectMap;
+use wharfie_spawn::join_all;
 
 use super::ImageManager;
 use super::provide::unavailable;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{MutexGuard, PoisonError};
 
-use futures_util::future::join_all;
 use tracing::warn;
 use wharfie_api::FetchImage;
 use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::{Image, Observed, builds, names};
 use wharfie_host::Engine;
 use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::join_all;
 
 use super::{ImageManager, sources};
 use crate::error::AgentError;

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use axum::extract::{Query, State};
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -18,7 +17,7 @@ use wharfie_api::{Node, NodeState};
 use wharfie_core::ingress::{Filter, Target, Transport};
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
 use wharfie_sort::{CollectMap, Sort};
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::IngressManager;
 use super::tasks::Tasks;

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::State;
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use wharfie_api::Node;
 use wharfie_api::routes;
 use wharfie_core::ingress::sleep::{Phase, SLEEP_LEVEL, Situation, Sleep, Usage, next};
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::IngressManager;
 use crate::context::{ServiceName, now};

@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::{Path, Query, Request, State};
 use axum::response::Response;
-use futures_util::future::join_all;
 use serde::Deserialize;
 use wharfie_api::jobs::{JobInfo, JobRequest, RunInfo, TaskOutput};
 use wharfie_api::routes;
@@ -15,7 +14,7 @@ use wharfie_core::jobs::vote::Ballot;
 use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
 use wharfie_core::presence::Partition;
 use wharfie_sort::CollectMap;
-use wharfie_spawn::spawn;
+use wharfie_spawn::{join_all, spawn};
 
 use super::JobManager;
 use super::attempt::{container_name, read_log};

@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use wharfie_api::Node;
@@ -17,6 +16,7 @@ use wharfie_api::usage::{
 };
 use wharfie_metrics::series::{KEPT_MS, Series, Totals};
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use super::MetricsManager;
 use super::view::View;

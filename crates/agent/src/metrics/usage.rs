@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_access::OWNER_LABEL;
 use wharfie_api::Node;
@@ -17,6 +16,7 @@ use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
 use wharfie_core::labels;
 use wharfie_metrics::Sample;
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use super::MetricsManager;
 use super::scrape::too_old;

@@ -2,6 +2,7 @@
 
 use wharfie_api::network::{CreateNetwork, NetworkInfo, NetworkRemoved};
 use wharfie_core::network::{self, NetworkRequest, slice_name, vip_name};
+use wharfie_spawn::join_all;
 
 use super::inspect::stacks_using;
 use crate::context::{Puts, now};
@@ -124,7 +125,7 @@ impl NetworkManager {
         remove_on: impl Fn(wharfie_api::Node) -> F,
     ) -> Result<NetworkRemoved, AgentError>
     where
-        F: Future<Output = Result<bool, AgentError>>,
+        F: Future<Output = Result<bool, AgentError>> + Send,
     {
         if !self.context.cache.networks().networks.contains_key(name) {
             return Err(AgentError::failed(format!(
@@ -146,7 +147,7 @@ impl NetworkManager {
             away: unreachable.into_iter().map(|n| n.name).collect(),
             ..NetworkRemoved::default()
         };
-        for (node, answer) in futures_util::future::join_all(removals).await {
+        for (node, answer) in join_all(removals).await {
             match answer {
                 Ok(true) => removed.nodes.push(node),
                 Ok(false) => {}

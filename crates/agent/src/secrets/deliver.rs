@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use tracing::{info, warn};
 use wharfie_core::extension::{self, OnSecretChange};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
 use wharfie_host::{Engine, ExecOptions, FollowedFile};
+use wharfie_spawn::join_all;
 
 use super::SecretManager;
 use crate::kinds::SecretObject;

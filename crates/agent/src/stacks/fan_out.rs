@@ -10,7 +10,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use wharfie_api::routes;
@@ -18,6 +17,7 @@ use wharfie_api::{Fault, LocalTasksRequest, Message, Node};
 use wharfie_cluster::{Record, now_millis};
 use wharfie_core::Intent;
 use wharfie_core::assignment::Assignments;
+use wharfie_spawn::join_all;
 
 use super::StackManager;
 use super::local::Work;

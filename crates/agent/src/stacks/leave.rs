@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use futures_util::future::{join_all, try_join_all};
 use tracing::warn;
 use wharfie_api::Node;
 use wharfie_cluster::Key;
 use wharfie_core::Stack;
+use wharfie_spawn::{join_all, try_join_all};
 
 use super::StackManager;
 use super::worker::StackState;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Path, Query, State};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 use tracing::warn;
@@ -23,7 +23,7 @@ use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::{Health, State as ContainerState};
 use wharfie_host::{Change, Engine};
 use wharfie_sort::Sort;
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::StackManager;
 use super::kept_logs::{self, KeptLog};

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use futures_util::future::join_all;
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
 use wharfie_core::desired::setting_changes;
 use wharfie_core::{Plan, Stack};
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use super::StackManager;
 use super::apply::{DryRun, Prepared, Target, extent};

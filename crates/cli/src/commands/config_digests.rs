@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use futures_util::future::try_join_all;
 use serde_json::{Map, Value, json};
 use wharfie_client::failure::Failure;
 use wharfie_compose::Project;
 use wharfie_sort::CollectMap;
+use wharfie_spawn::try_join_all;
 
 use crate::context::Context;
 use crate::control::Control;

@@ -5,11 +5,11 @@ use std::io::{IsTerminal, Read, Write};
 use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt;
-use futures_util::future::{join_all, try_join_all};
 use tokio::sync::mpsc;
 use wharfie_client::failure::Failure;
 use wharfie_host::copy::{self, ContainerSource, CopyTarget, LocalSource};
 use wharfie_sort::CollectMap;
+use wharfie_spawn::{join_all, try_join_all};
 
 use super::lifecycle::to_each;
 use super::pick::{self, Required};
@@ -205,7 +205,7 @@ impl Cp {
         act: impl Fn(&'c Container) -> F,
     ) -> Result<(), Failure>
     where
-        F: Future<Output = Result<(), Failure>>,
+        F: Future<Output = Result<(), Failure>> + Send,
     {
         if control.dry_run() {
             return Ok(output::lines([what])?);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use wharfie_api::bytes;
 use wharfie_api::routes::{self, OnNode, Route};
@@ -14,6 +13,7 @@ use wharfie_client::failure::{Failure, Message};
 use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use crate::context::Context;
 use crate::output::progress::{Progress, State};
@@ -419,7 +419,7 @@ impl Prune {
 }
 
 /// Removes images from several nodes, and prints what was removed.
-async fn remove_images<T: serde::Serialize + Sync>(
+async fn remove_images<T: serde::Serialize + Send + Sync>(
     context: &Context,
     agent: &Client,
     nodes: Vec<&Node>,

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
-use futures_util::future::try_join_all;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use wharfie_api::bytes;
 use wharfie_client::failure::Failure;
 use wharfie_host::ImageDetails;
 use wharfie_sort::{CollectMap, Sort};
+use wharfie_spawn::try_join_all;
 
 use super::pick;
 use crate::context::Context;

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures_util::future::join_all;
 use wharfie_api::{FetchImage, Node};
 use wharfie_compose::model::Project;
 use wharfie_core::reconcile::{UpOptions, selection};
 use wharfie_core::{Image, names};
+use wharfie_spawn::join_all;
 
 use super::image::fetch_image;
 use crate::control::{Control, Observed};

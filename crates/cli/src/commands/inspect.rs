@@ -1,11 +1,11 @@
 //! `wharfie inspect`.
 
 use clap::Args;
-use futures_util::future::try_join_all;
 use serde::Serialize;
 use serde_json::Value;
 use wharfie_client::failure::Failure;
 use wharfie_sort::Sort;
+use wharfie_spawn::try_join_all;
 
 use super::pick;
 use crate::context::Context;

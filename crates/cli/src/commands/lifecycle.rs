@@ -1,10 +1,10 @@
 //! Common parts of `start`, `stop`, `restart`, `rm`, `kill`, `pause` and `unpause`.
 
-use futures_util::future::join_all;
 use wharfie_api::routes;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_core::{Intent, Plan};
 use wharfie_host::Engine;
+use wharfie_spawn::join_all;
 
 use super::pick;
 use crate::context::{Context, Target};
@@ -84,7 +84,7 @@ impl Named {
         act: impl Fn(Engine, String) -> F,
     ) -> Result<(), Failure>
     where
-        F: Future<Output = Result<(), wharfie_host::Error>>,
+        F: Future<Output = Result<(), wharfie_host::Error>> + Send,
     {
         let mut containers = self.containers;
         containers.retain(|c| fits(c));
@@ -110,7 +110,7 @@ pub(super) async fn to_each<'c, F>(
     act: impl Fn(&'c Container) -> F,
 ) -> Result<(), Failure>
 where
-    F: Future<Output = Result<(), Failure>>,
+    F: Future<Output = Result<(), Failure>> + Send,
 {
     if control.dry_run() {
         return Ok(output::lines(

@@ -6,6 +6,7 @@ use clap::{Args, ValueEnum};
 use wharfie_client::failure::Failure;
 use wharfie_core::reconcile::lifecycle as plans;
 use wharfie_core::{Operation, Plan, names, reconcile};
+use wharfie_spawn::join_all;
 
 use crate::context::{self, Context};
 use crate::control::{Control, Execution};
@@ -98,7 +99,7 @@ impl Pull {
             .iter()
             .map(|p| control.execute(Some(project), &seen, p, &execution, &progress));
         tokio::select! {
-            results = futures_util::future::join_all(work) => {
+            results = join_all(work) => {
                 let failures: Vec<Failure> = results.into_iter().filter_map(Result::err).collect();
                 for failure in failures {
                     match failure {

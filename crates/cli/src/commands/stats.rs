@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::Args;
 use futures_util::StreamExt;
-use futures_util::future::try_join_all;
 use futures_util::stream::{BoxStream, SelectAll};
 use serde_json::{Value, json};
 use wharfie_api::bytes;
 use wharfie_client::failure::Failure;
 use wharfie_host::{Error, Usage};
+use wharfie_spawn::try_join_all;
 
 use super::pick::{self, Selection};
 use super::ps::short_id;

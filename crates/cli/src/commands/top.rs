@@ -1,8 +1,8 @@
 //! `wharfie top`.
 
 use clap::Args;
-use futures_util::future::try_join_all;
 use wharfie_client::failure::Failure;
+use wharfie_spawn::try_join_all;
 
 use super::pick;
 use super::top_cluster::{self, Sort};

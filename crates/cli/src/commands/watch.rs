@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use clap::{ArgAction, Args};
 use futures_util::StreamExt;
-use futures_util::future::{join_all, try_join_all};
 use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
 use wharfie_compose::model::{Hook, MountKind, Service, WatchRule};
 use wharfie_core::Intent;
 use wharfie_core::reconcile::{self, UpOptions, lifecycle as plans};
+use wharfie_spawn::{join_all, try_join_all};
 
 use super::shape::Place;
 use super::up::act;

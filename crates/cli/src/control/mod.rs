@@ -21,7 +21,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use wharfie_compose::model::{ImageBuild, Project, Service};
@@ -31,6 +30,7 @@ use wharfie_core::network::spans_nodes;
 use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Intent, Plan};
 use wharfie_host::{Engine, ExecuteContext, Scope, support};
+use wharfie_spawn::join_all;
 
 pub(crate) use wharfie_client::Client;
 
@@ -151,7 +151,8 @@ impl Control {
         look: impl Fn(Engine) -> F,
     ) -> Result<Vec<(String, T)>, Failure>
     where
-        F: Future<Output = Result<T, wharfie_host::Error>>,
+        F: Future<Output = Result<T, wharfie_host::Error>> + Send,
+        T: Send,
     {
         self.within(places::PATIENCE, look).await
     }
@@ -163,7 +164,8 @@ impl Control {
         look: impl Fn(Engine) -> F,
     ) -> Result<Vec<(String, T)>, Failure>
     where
-        F: Future<Output = Result<T, wharfie_host::Error>>,
+        F: Future<Output = Result<T, wharfie_host::Error>> + Send,
+        T: Send,
     {
         let Some(places) = &self.places else {
             let seen = look(self.engine.clone()).await?;

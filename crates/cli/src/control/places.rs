@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::sync::OnceCell;
 use wharfie_api::{Fault, Node};
 use wharfie_client::failure::{Failure, Message};
 use wharfie_host::Engine;
+use wharfie_spawn::join_all;
 
 use super::Client;
 use crate::output::warn;

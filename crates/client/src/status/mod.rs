@@ -6,7 +6,6 @@ mod stacks;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use wharfie_api::counted;
 use wharfie_api::data::{DataSetInfo, WhichDataSets};
@@ -19,6 +18,7 @@ use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::desired::service_of;
 use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{DELIVERY_LEVEL, NetworkFault, ROUTE_CHECK_LEVEL};
+use wharfie_spawn::join_all;
 
 use crate::Client;
 use crate::failure::Failure;

@@ -14,7 +14,7 @@ use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Image, Intent, Observed, Operation, Plan, Stack, names};
 use wharfie_host::{Engine, support};
 use wharfie_sort::{CollectMap, Sort};
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{spawn_blocking, try_join_all};
 
 use super::source;
 use crate::actions::plan::{self, Description};
@@ -291,7 +291,7 @@ impl Draft {
             .steps
             .iter()
             .map(|step| self.pull(&step.operation, progress));
-        let pulled = futures_util::future::try_join_all(pulls).await?;
+        let pulled = try_join_all(pulls).await?;
         if !pulled.is_empty() {
             view.api.send(routes::IMAGE_REFRESH, &()).await?;
         }

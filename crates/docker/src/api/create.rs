@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use axum::http::{Method, StatusCode};
 use axum::response::Response;
-use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use wharfie_access::{Action, OWNER_LABEL};
 use wharfie_core::schedule::Port;
 use wharfie_core::{State, labels};
+use wharfie_spawn::try_join_all;
 
 use super::containers::{name_in_use, require_confined, require_free_name};
 use super::images::{Copies, require_own_name};

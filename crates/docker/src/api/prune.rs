@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use axum::http::StatusCode;
 use axum::response::Response;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use wharfie_access::{Action, OWNER_LABEL, Object};
 use wharfie_core::labels::PROJECT;
+use wharfie_spawn::join_all;
 
 use super::lists::selected;
 use super::system::add;

@@ -3,9 +3,9 @@
 use axum::body::Body;
 use axum::http::{HeaderValue, Method, StatusCode};
 use axum::response::Response;
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use wharfie_access::Action;
+use wharfie_spawn::join_all;
 
 use crate::call::Call;
 use crate::check::redact;

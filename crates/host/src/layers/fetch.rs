@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::{Duration, SystemTime};
 
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
-use futures_util::{FutureExt, future};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use wharfie_core::builds::runs_on;
 use wharfie_sort::CollectMap;
-use wharfie_spawn::{spawn, spawn_blocking};
+use wharfie_spawn::{join_all, spawn, spawn_blocking};
 
 use super::gather::{ImageFile, Peer, fetch_missing, staged_file};
 use super::load::ImageArchive;
@@ -287,7 +287,7 @@ impl ImageFetch {
         });
         let by_id = Digest::parse(wanted);
         let (mut peers, mut reasons, mut missing) = (Vec::new(), Vec::new(), true);
-        for (source, contents) in future::join_all(asked).await {
+        for (source, contents) in join_all(asked).await {
             match contents {
                 // A request by id must return exactly that image.
                 Ok(contents)

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::{join, join_all};
+use futures_util::future::join;
 use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
 use wharfie_host::BoxedStream;
 use wharfie_mirror::{Mirror, send_live};
+use wharfie_spawn::join_all;
 
 use super::receive::{Message, SERVICE};
 use super::{Label, Replica};

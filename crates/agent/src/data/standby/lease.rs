@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use futures_util::StreamExt;
-use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout, timeout_at};
 use tracing::warn;
@@ -16,7 +15,7 @@ use wharfie_core::data::lease::{
     Answer, Ask, FENCE_MS, MIN_VOTERS, RENEW_MS, Request, Tally, could_fail_over,
 };
 use wharfie_core::heal::Millis;
-use wharfie_spawn::spawn;
+use wharfie_spawn::{join_all, spawn};
 use wharfie_time::millis;
 
 use super::fences::{Fences, namespaces};

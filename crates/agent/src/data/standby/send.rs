@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
+use wharfie_spawn::join_all;
 use wharfie_time::Backoff;
 
 use super::deliver::{Delivery, REASON_TIMEOUT, Sender};

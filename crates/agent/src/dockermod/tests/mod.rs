@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use Health::{ClosesEarly, Hangs, Healthy, Refuses, SendsGarbage, Silent};
-use futures_util::future::join_all;
 use serde_json::{Value, json};
 use wharfie_cluster::{NodeId, Replica, Store};
+use wharfie_spawn::join_all;
 
 use super::service::{Service, Timeouts};
 use super::templates::Templates;

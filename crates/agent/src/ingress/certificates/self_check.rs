@@ -4,7 +4,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
@@ -14,6 +13,7 @@ use wharfie_core::director::DNS_PORT;
 use wharfie_core::ingress::certificates::Challenge;
 use wharfie_edge::zone::check::Question;
 use wharfie_edge::zone::{Data, Name, Record};
+use wharfie_spawn::join_all;
 
 use super::client::get;
 use super::{CHALLENGE_PATH, CertificateManager};

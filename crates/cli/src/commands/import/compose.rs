@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use futures_util::future::try_join_all;
 use wharfie_access::OWNER_LABEL;
 use wharfie_api::counted;
 use wharfie_api::routes;
@@ -19,6 +18,7 @@ use wharfie_import::Inspected;
 use wharfie_import::compose::{self, Adoption, Origin};
 use wharfie_import::portainer::{self, ENV_FILE, ORIGINAL};
 use wharfie_sort::CollectMap;
+use wharfie_spawn::try_join_all;
 
 use super::files::{self, Files};
 use super::report::Report;

@@ -1,13 +1,13 @@
 //! `wharfie network drops`.
 
 use clap::Args;
-use futures_util::future::join_all;
 use wharfie_api::Node;
 use wharfie_api::network::{DroppedPacket, FirewallLogRequest};
 use wharfie_api::routes;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_sort::Sort;
+use wharfie_spawn::join_all;
 
 use crate::commands::node::nodes;
 use crate::context::Context;

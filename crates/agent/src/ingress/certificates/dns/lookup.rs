@@ -3,12 +3,11 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::join_all;
 use tokio::time::Instant;
 use wharfie_core::ingress::certificates::Dns;
 use wharfie_edge::zone::check::{Question, parents};
 use wharfie_edge::zone::{Name, Record, kind_of};
-use wharfie_spawn::spawn_blocking;
+use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::super::order::OrderError;
 use super::super::self_check::{Answer, probe_dns};

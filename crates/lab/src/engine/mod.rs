@@ -186,6 +186,8 @@ impl Engine {
             // `dockerd` runs itself again several times for each container. Half of the time of
             // such a start is garbage collection, although there is little garbage.
             .env("GOGC", "400")
+            // For `scripts/test`. Benchmarks leave it unset.
+            .envs(std::env::var_os("GOMAXPROCS").map(|count| ("GOMAXPROCS", count)))
             .current_dir("/")
             // A group of its own, so that Ctrl-C in a terminal goes to the lab and not to its
             // Engines.

@@ -24,6 +24,8 @@ use wharfie_api::{Fault, FaultKind, Info, Message, Node, Planned, Request};
 use wharfie_settings::listen::Token;
 
 /// A client for an agent. Each request opens a new connection.
+///
+/// Routes bring their own decoders. The bound `DeserializeOwned` keeps out those that do not answer with JSON.
 #[derive(Debug, Clone)]
 pub struct Client {
     socket: PathBuf,

@@ -67,7 +67,7 @@ fn or_null(value: &Value) -> &Value {
 
 fn sorted_keys(set: &Value) -> Vec<&String> {
     let mut keys: Vec<_> = set.as_object().into_iter().flat_map(|s| s.keys()).collect();
-    keys.sort();
+    keys.order();
     keys
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 
 use crate::attachment::{Attachment, Mac};
 use crate::boot_report::BootReport;
@@ -418,7 +418,7 @@ impl From<Container> for ReportedContainer {
             .map(|_| AnonymousVolumes::Unwritten);
         let mut ports = c.ports;
         // The Engine lists ports in any order.
-        ports.sort();
+        ports.order();
         Self {
             id: c.id,
             name: c.name,

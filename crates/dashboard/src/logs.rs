@@ -327,7 +327,7 @@ async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Re
                 });
             }
         }
-        notes.sort();
+        notes.order();
         notes.dedup();
         if shown.as_ref() != Some(&notes) {
             sink.send(&Update::Patch(html! { div #log-notes { @for note in &notes { (notice(Tone::Warning, &sentence(note))) } } })).await;

@@ -85,7 +85,7 @@ impl Engine {
             .map(|image| {
                 let mut tags = image.repo_tags;
                 tags.retain(|t| t != "<none>:<none>");
-                tags.sort();
+                tags.order();
                 ReportedImage {
                     id: image.id,
                     tags,

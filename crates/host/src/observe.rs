@@ -278,7 +278,7 @@ impl Engine {
             .values()
             .chain(project.disabled_services.values());
         let mut wanted: Vec<String> = services.map(|s| names::image(project, s)).collect();
-        wanted.sort();
+        wanted.order();
         wanted.dedup();
         let found = try_join_all(wanted.iter().map(|name| self.image(name))).await?;
         Ok(wanted
@@ -340,7 +340,7 @@ pub fn summaries(containers: Vec<Container>, all: bool) -> Vec<ProjectSummary> {
                 .filter_map(|c| c.labels.get(labels::CONFIG_FILES));
             let mut nodes: Vec<String> = containers.iter().map(|c| c.node.clone()).collect();
             nodes.retain(|n| !n.is_empty());
-            nodes.sort();
+            nodes.order();
             nodes.dedup();
             ProjectSummary {
                 name,

@@ -16,7 +16,7 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 
 use super::nft::{
     Chain, Data, Direction, Family, Field, Hook, HookPoint, LiveTable, Load, Rule, Set, Table,
@@ -130,7 +130,7 @@ fn apply_changes(
 fn gateway_ids(gateways: &[Gateway]) -> BTreeMap<Mac, u32> {
     let mut ids = BTreeMap::new();
     let mut sorted: Vec<Mac> = gateways.iter().map(|gateway| gateway.mac).collect();
-    sorted.sort();
+    sorted.order();
     sorted.dedup();
     for mac in sorted {
         let first = slots::hash(0, &mac.0) % u64::from(GATEWAY_IDS);

@@ -1,6 +1,6 @@
 //! Sorting, and collecting into sorted maps, with little code for each caller.
 //!
-//! The standard library compiles 5 kB of sorting code for each closure that it sorts by, and for each iterator that is
+//! The standard library compiles 5 kB of sorting code for each type and closure that it sorts by, and for each iterator that is
 //! collected into a [`BTreeMap`]. These replacements give the same results, and share their code.
 
 use std::cmp::Ordering;
@@ -8,6 +8,14 @@ use std::collections::BTreeMap;
 
 /// Stable sorting of slices.
 pub trait Sort<T> {
+    /// Like [`slice::sort`].
+    fn order(&mut self)
+    where
+        T: Ord,
+    {
+        self.order_by(T::cmp);
+    }
+
     /// Like [`slice::sort_by`].
     fn order_by(&mut self, compare: impl FnMut(&T, &T) -> Ordering);
 
@@ -92,6 +100,9 @@ mod tests {
             by_key.order_by_key(|pair| pair.0);
             by_cached_key.order_by_cached_key(|pair| pair.0);
             prop_assert_eq!([&by, &by_key, &by_cached_key], [&expected; 3]);
+            by.order();
+            expected.sort();
+            prop_assert_eq!(by, expected);
             prop_assert_eq!(pairs.clone().collect_map(), BTreeMap::from_iter(pairs));
         }
     }

@@ -329,7 +329,7 @@ impl AllowedIps {
     fn of(&self, peer: &PublicKey) -> Vec<IpNet> {
         let own = self.nets.iter().filter(|(_, of)| *of == peer);
         let mut nets: Vec<IpNet> = own.map(|(net, _)| *net).collect();
-        nets.sort();
+        nets.sort_unstable();
         nets
     }
 

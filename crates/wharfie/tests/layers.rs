@@ -249,6 +249,7 @@ fn the_program_sorts_and_spawns_with_shared_code() {
         ("task::spawn_blocking", "wharfie_spawn"),
         ("future::join_all", "wharfie_spawn"),
         ("future::try_join_all", "wharfie_spawn"),
+        (".sort()", "wharfie_sort"),
         (".sort_by", "wharfie_sort"),
     ];
     for dir in entries(&crates()).filter(|dir| !exempt.contains(&stem(dir).as_str())) {

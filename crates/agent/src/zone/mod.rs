@@ -468,7 +468,7 @@ impl AccessSettings {
             }
         }
         all.forward_for.clone_from(&self.forward_for);
-        faults.sort();
+        faults.order();
         faults.dedup();
         (all, faults)
     }

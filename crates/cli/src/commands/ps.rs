@@ -234,7 +234,7 @@ impl Ps {
     fn json(&self, c: &Container, project: &str) -> Value {
         let ports = ports_of(c);
         let mut published: Vec<&Port> = ports.iter().collect();
-        published.sort();
+        published.order();
         let publishers: Vec<Value> = published
             .iter()
             .map(|p| {

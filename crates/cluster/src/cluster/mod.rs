@@ -456,8 +456,8 @@ impl Cluster {
         let seen = self.addresses(seen.copied().collect());
         addresses.extend(seen);
         let (mut old, mut new) = (member.addresses.clone(), addresses.clone());
-        old.sort();
-        new.sort();
+        old.order();
+        new.order();
         if old == new || addresses.is_empty() {
             return;
         }

@@ -79,7 +79,7 @@ fn grouped(members: &Members) -> Vec<(usize, &String)> {
         .into_iter()
         .map(|(member, group)| (group, member))
         .collect();
-    all.sort();
+    all.order();
     all
 }
 

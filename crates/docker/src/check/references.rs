@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 use wharfie_core::schedule::Port;
+use wharfie_sort::Sort;
 
 use crate::{items, text};
 
@@ -114,7 +115,7 @@ impl References {
             &mut found.networks,
             &mut found.volumes,
         ] {
-            names.sort();
+            names.order();
             names.dedup();
         }
         found

@@ -179,7 +179,7 @@ impl Content {
             let ttl = set.iter().map(|r| r.ttl).min().unwrap_or_default();
             set.iter_mut().for_each(|r| r.ttl = ttl);
         }
-        kept.sort();
+        kept.order();
         let content = Self {
             params,
             records: kept.into(),

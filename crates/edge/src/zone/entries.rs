@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 
 use super::content::{Content, ZoneParams};
 use super::name::{Name, is_host_label};
@@ -191,7 +191,7 @@ impl Entries {
         let servers: Vec<Name> = servers.into_iter().collect();
         let (content, faults) = Content::new(params, &servers, records);
         warnings.extend(faults);
-        warnings.sort();
+        warnings.order();
         warnings.dedup();
         (content, warnings)
     }

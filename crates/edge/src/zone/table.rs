@@ -261,7 +261,7 @@ fn encode_set(set: &[Record], cut: bool, all: &[Record]) -> RrSet {
     let (mut additional, mut additional_count) = (Vec::new(), 0_u16);
     if matches!(set[0].kind, kind::NS | kind::MX | kind::SRV) {
         let mut targets: Vec<Name> = set.iter().filter_map(Record::target).collect();
-        targets.sort();
+        targets.order();
         targets.dedup();
         for target in targets {
             let from = all.partition_point(|r| r.name < target);

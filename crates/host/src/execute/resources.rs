@@ -7,7 +7,7 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use wharfie_compose::model::Network;
 use wharfie_core::labels;
 use wharfie_core::network::BRIDGE_NAME_OPTION;
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 use wharfie_time::Backoff;
 
 use super::Executor;
@@ -227,7 +227,7 @@ impl Engine {
             .filter(|n| n.name.as_deref() == Some(name))
             .filter_map(|n| Some((n.created, n.id?)))
             .collect();
-        same.sort();
+        same.order();
         for (_, id) in same.into_iter().skip(1) {
             let removed = self.docker.remove_network(&id).await;
             removed.map_err(|e| {

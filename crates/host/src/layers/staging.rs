@@ -6,6 +6,8 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
+use wharfie_sort::Sort;
+
 use super::Digest;
 use super::digest::Hasher;
 
@@ -149,7 +151,7 @@ fn remove_leftovers_above(root: &Path, in_use: &[Digest], now: SystemTime, most:
             kept.push((changed, size, image));
         }
     }
-    kept.sort();
+    kept.order();
     let mut all: u64 = kept.iter().map(|(_, size, _)| size).sum();
     for (_, size, image) in kept {
         if all <= most {

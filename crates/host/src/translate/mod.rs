@@ -18,7 +18,7 @@ use bollard::models::{
 use wharfie_compose::model::{Healthcheck, OptionalMapping, Port, Project, Service};
 use wharfie_core::network::firewall::is_started_by_agent;
 use wharfie_core::network::publish::{self, PublishedPort};
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 
 pub(crate) use mounts::{Content, Injected};
 pub(crate) use network::{OWN_MAC, first_network};
@@ -134,7 +134,7 @@ pub fn request(spec: &ContainerSpec, name: &str, api: ApiVersion) -> Request {
         .flat_map(|e| network::exposed(e))
         .collect();
     exposed.extend(network::ports(&service.ports).into_keys());
-    exposed.sort();
+    exposed.order();
     exposed.dedup();
     let mut variables = links::variables(service, &spec.linked_ports);
     variables.extend(service.environment.clone());

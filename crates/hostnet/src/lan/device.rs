@@ -48,7 +48,7 @@ pub fn device(namespace: &Namespace, name: &str) -> Result<Option<LanDevice>, Er
     let connected = connected(&mut rtnetlink)?.into_iter();
     let on_device = connected.filter(|(_, index, _)| *index == link.index);
     let mut subnets: Vec<IpNet> = on_device.map(|(subnet, ..)| subnet).collect();
-    subnets.sort();
+    subnets.order();
     subnets.dedup();
     let all = rtnetlink.links()?;
     let all: Vec<Link> = all.iter().map(Link::from_message).collect();

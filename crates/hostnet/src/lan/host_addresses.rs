@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
+use wharfie_sort::Sort;
 
 use super::super::rtnetlink::Rtnetlink;
 use super::super::{ENCRYPTION_DEVICE, Error, Namespace};
@@ -50,7 +51,7 @@ pub fn own_addresses(namespace: &Namespace) -> Result<Vec<OwnAddress>, Error> {
             })
         })
         .collect();
-    own.sort();
+    own.order();
     Ok(own)
 }
 

@@ -9,6 +9,7 @@ use netlink_packet_route::neighbour::{
 };
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
+use wharfie_sort::Sort;
 
 use super::super::rtnetlink::{Change, PROTOCOL, Rtnetlink};
 use super::super::{Error, Mac};
@@ -272,7 +273,7 @@ impl Entries {
             .iter()
             .filter(|endpoint| endpoint.host != overlay.local);
         let mut remote: Vec<&Endpoint> = remote.collect();
-        remote.sort();
+        remote.order();
         for endpoint in remote {
             entries(device, endpoint)
                 .into_iter()

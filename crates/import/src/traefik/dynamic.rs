@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use wharfie_core::ingress::traefik::list;
-use wharfie_sort::CollectMap;
+use wharfie_sort::{CollectMap, Sort};
 
 use super::{Flat, Translation, as_text, flatten, template};
 
@@ -138,7 +138,7 @@ impl Translation<'_> {
             } else if name.contains(".defaultgeneratedcert.domain.") {
                 let certified = &mut self.result.setup.certified;
                 certified.extend(list(value).map(str::to_ascii_lowercase));
-                certified.sort();
+                certified.order();
                 certified.dedup();
             }
         }

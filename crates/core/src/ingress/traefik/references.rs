@@ -141,7 +141,7 @@ impl<'a> Labels<'a> {
             };
             places.retain(|(of, _)| of == owner || has_router(of, router));
         }
-        places.sort();
+        places.order();
         self.load_balancer(family, &places, 0)
     }
 

@@ -65,6 +65,13 @@ async fn read(files: &CertificateFiles) -> Result<String, String> {
     Ok(pem)
 }
 
+/// Whether a secret has the certificate of files that settings with `listed` entries do not name.
+pub(super) fn is_unlisted(secret: &str, listed: usize) -> bool {
+    let position = secret.strip_prefix(FROM_FILES);
+    let position = position.and_then(|position| position.parse::<usize>().ok());
+    position.is_some_and(|position| position >= listed)
+}
+
 impl CertificateManager {
     /// Checks the files that a request adds, and notes that this node has them.
     pub(in crate::ingress) async fn claim_files(
@@ -83,16 +90,9 @@ impl CertificateManager {
         &self,
         first: usize,
     ) -> Result<(), AgentError> {
-        for certificate in &self.stored().await.certificates {
-            let position = certificate.secret.strip_prefix(FROM_FILES);
-            if position
-                .and_then(|p| p.parse::<usize>().ok())
-                .is_some_and(|p| p >= first)
-            {
-                self.secrets
-                    .store(&certificate.secret, None, "certificate file")
-                    .await?;
-            }
+        let (secrets, _) = self.secrets.all_with_prefix(FROM_FILES).await;
+        for secret in secrets.keys().filter(|secret| is_unlisted(secret, first)) {
+            self.secrets.store(secret, None, "certificate file").await?;
         }
         Ok(())
     }
@@ -157,5 +157,18 @@ impl CertificateManager {
                 () = tokio::time::sleep(pause), if !own.is_empty() => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_certificates_of_removed_files_are_unlisted() {
+        assert!(is_unlisted(&file_secret_name(0), 0));
+        assert!(is_unlisted(&file_secret_name(2), 2));
+        assert!(!is_unlisted(&file_secret_name(1), 2));
+        assert!(!is_unlisted("certificate.shop", 0));
     }
 }

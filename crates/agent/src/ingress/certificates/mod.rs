@@ -111,8 +111,7 @@ pub(crate) struct CertificateManager {
     wanted: watch::Sender<Wanted>,
     /// Signalled when a certificate or an order may have changed, or the nodes that are up.
     changed: watch::Sender<()>,
-    /// The certificates, with the number of changes of secrets at that time.
-    stored: Mutex<Option<(u64, Arc<Stored>)>>,
+    stored: Mutex<Option<(StoreState, Arc<Stored>)>>,
     account: tokio::sync::Mutex<Option<(Acme, Account)>>,
     delays: Delays,
     renewals: Renewals,
@@ -131,6 +130,13 @@ fn answer_route(token: &str, answer: &str) -> Route {
         }],
         ..Route::default()
     }
+}
+
+/// What the stored certificates were read from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct StoreState {
+    changes_of_secrets: u64,
+    listed_files: usize,
 }
 
 impl CertificateManager {
@@ -159,18 +165,27 @@ impl CertificateManager {
         self.changed.send_replace(());
     }
 
-    /// All certificates and orders. They are decrypted only if a secret has changed.
+    /// All certificates and orders. They are decrypted only after a change.
     pub(super) async fn stored(&self) -> Arc<Stored> {
-        let changes = self.secrets.changes();
+        let objects = self.context.cache.ingress();
+        let state = StoreState {
+            changes_of_secrets: self.secrets.changes(),
+            listed_files: objects
+                .settings
+                .as_ref()
+                .map_or(0, |s| s.certificate_files.len()),
+        };
         let lock = || self.stored.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((at, stored)) = &*lock()
-            && *at == changes
+            && *at == state
         {
             return Arc::clone(stored);
         }
-        let (secrets, is_complete) = self.secrets.all_with_prefix(CERTIFICATE).await;
+        let (mut secrets, is_complete) = self.secrets.all_with_prefix(CERTIFICATE).await;
+        // The node with the files may store them again before it learns that they were removed.
+        secrets.retain(|name, _| !files::is_unlisted(name, state.listed_files));
         let stored = Arc::new(Stored::read(secrets, is_complete));
-        *lock() = is_complete.then(|| (changes, Arc::clone(&stored)));
+        *lock() = is_complete.then(|| (state, Arc::clone(&stored)));
         stored
     }
 

@@ -181,7 +181,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
     }
 }
 
-/// Keeps a command in a function of its own. Inlined, they all form one of 600 kB, which is slow to optimise.
+/// Keeps a command in a function of its own. Inlined, they all form one of 600 kB.
 #[inline(never)]
 fn apart<'a>(
     command: impl Future<Output = Result<(), Failure>> + 'a,

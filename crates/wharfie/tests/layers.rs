@@ -216,26 +216,25 @@ fn modules_of_core_use_only_those_below_them() {
     assert_layered(&order, &uses_of_modules("core"));
 }
 
-/// The lines with a text in the files of a directory, outside of their tests. Each begins with its path.
-fn lines_with(dir: &Path, text: &str) -> Vec<String> {
-    let of_file = |path: PathBuf| {
+/// The files below a directory, without the modules in `skipped`.
+fn files_in(dir: &Path, skipped: &[&str]) -> Vec<PathBuf> {
+    let kept = entries(dir).filter(|path| !skipped.contains(&stem(path).as_str()));
+    kept.flat_map(|path| {
         if path.is_dir() {
-            return lines_with(&path, text);
+            files_in(&path, skipped)
+        } else {
+            vec![path]
         }
-        let content = fs::read_to_string(&path).unwrap_or_default();
-        let lines = without_tests(&content)
-            .lines()
-            .filter(|line| line.contains(text));
-        let path = path.strip_prefix(crates()).unwrap().display();
-        lines.map(|line| format!("{path}: {line}")).collect()
-    };
-    let product = entries(dir).filter(|path| !OF_TESTS.contains(&stem(path).as_str()));
-    product.flat_map(of_file).collect()
+    })
+    .collect()
 }
 
 #[test]
 fn core_does_not_read_the_clock() {
-    let mut uses = lines_with(&crates().join("core/src"), "wharfie_time::");
+    let files = files_in(&crates().join("core/src"), &[]);
+    let texts = Vec::from_iter(files.iter().map(|file| fs::read_to_string(file).unwrap()));
+    let mut uses = Vec::from_iter(texts.iter().flat_map(|text| text.lines()));
+    uses.retain(|line| line.contains("wharfie_time::"));
     assert!(!uses.is_empty());
     uses.retain(|line| line.contains("now") || line.contains("since_epoch"));
     assert_eq!(uses, [""; 0]);
@@ -253,9 +252,14 @@ fn the_program_sorts_and_spawns_with_shared_code() {
         (".sort_by", "wharfie_sort"),
     ];
     for dir in entries(&crates()).filter(|dir| !exempt.contains(&stem(dir).as_str())) {
-        for (call, better) in replacements {
-            let lines = lines_with(&dir.join("src"), call);
-            assert!(lines.is_empty(), "use {better}, not {call}, in {lines:#?}");
+        for file in files_in(&dir.join("src"), &OF_TESTS) {
+            let text = fs::read_to_string(&file).unwrap_or_default();
+            for (call, better) in replacements {
+                assert!(
+                    !without_tests(&text).contains(call),
+                    "use {better}, not {call}, in {file:?}"
+                );
+            }
         }
     }
 }

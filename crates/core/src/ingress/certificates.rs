@@ -246,6 +246,12 @@ pub fn file_secret_name(position: usize) -> String {
     format!("{FROM_FILES}{position}")
 }
 
+/// The inverse of [`file_secret_name`].
+#[must_use]
+pub fn file_position(secret: &str) -> Option<usize> {
+    secret.strip_prefix(FROM_FILES)?.parse().ok()
+}
+
 /// Whether a certificate can have a name. An address has no name that a client could ask for.
 pub(super) fn is_name(host: &str) -> bool {
     let plain = |label: &str| {

@@ -9,7 +9,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use tokio::io::AsyncReadExt;
 use wharfie_core::ingress::CertificateFiles;
-use wharfie_core::ingress::certificates::{FROM_FILES, file_secret_name};
+use wharfie_core::ingress::certificates::{FROM_FILES, file_position, file_secret_name};
 
 use super::CertificateManager;
 use super::stored::StoredCertificate;
@@ -67,9 +67,7 @@ async fn read(files: &CertificateFiles) -> Result<String, String> {
 
 /// Whether a secret has the certificate of files that settings with `listed` entries do not name.
 pub(super) fn is_unlisted(secret: &str, listed: usize) -> bool {
-    let position = secret.strip_prefix(FROM_FILES);
-    let position = position.and_then(|position| position.parse::<usize>().ok());
-    position.is_some_and(|position| position >= listed)
+    file_position(secret).is_some_and(|position| position >= listed)
 }
 
 impl CertificateManager {

@@ -23,7 +23,7 @@ use tracing::info;
 use wharfie_api::ingress::ImportedCertificate;
 use wharfie_api::time::show as date;
 use wharfie_core::ingress::certificates::{
-    Challenge, FROM_FILES, Issuer, Order, issuer, order_name, secret_name,
+    Challenge, Issuer, Order, file_position, issuer, order_name, secret_name,
 };
 use wharfie_core::ingress::{Acme, CERTIFICATE, CertificateFiles, Filter, Route, Rule, Settings};
 use wharfie_core::report::NetworkFault;
@@ -132,7 +132,7 @@ fn answer_route(token: &str, answer: &str) -> Route {
     }
 }
 
-/// What the stored certificates were read from.
+/// The state of the store when the certificates were read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct StoreState {
     changes_of_secrets: u64,
@@ -381,10 +381,7 @@ impl CertificateManager {
                     found.issuer
                 );
             };
-            let position = of
-                .strip_prefix(FROM_FILES)
-                .and_then(|p| p.parse::<usize>().ok());
-            let of = match position.and_then(|p| wanted.files.get(p)) {
+            let of = match file_position(of).and_then(|p| wanted.files.get(p)) {
                 Some(files) => format!("that in {}", files.paths.join(", ")),
                 None => format!("secret {of}"),
             };

@@ -1,5 +1,8 @@
 """Steps about copies of volumes. They need the kernel's freezer and its packet filter."""
 
+from collections.abc import Iterator
+from contextlib import contextmanager
+
 from checks import check, check_contains, check_equal, wait_until
 from machines import SPARE_HOST, Bed, Vm, init_pid
 from steps_cluster import third_node, wait_until_well
@@ -26,6 +29,16 @@ def running_on(vm: Vm) -> str:
     return container
 
 
+@contextmanager
+def hanging_agent(vm: Vm) -> Iterator[None]:
+    """systemd's watchdog would replace the agent after 90 s, and an emulated standby may take longer to start."""
+    vm.sh("systemctl service-watchdogs no; systemctl kill --kill-whom=main --signal=STOP wharfie")
+    try:
+        yield
+    finally:
+        vm.sh("systemctl kill --kill-whom=main --signal=CONT wharfie; systemctl service-watchdogs yes")
+
+
 def failover(bed: Bed) -> None:
     """A snapshot shows one instant. A container whose agent hangs is cut off, and its standby takes over."""
     with third_node(bed):
@@ -42,13 +55,10 @@ def failover(bed: Bed) -> None:
         ping = f"{in_network} ping -c 1 -W 10 {primary.address}"
         wait_until(lambda: check_contains(primary.sh(f"{in_network} nft list tables"), "wharfie_fence"))
         primary.sh(ping)
-        primary.sh("systemctl kill --kill-whom=main --signal=STOP wharfie")
-        try:
+        with hanging_agent(primary):
             wait_until(lambda: running_on(standby))
             check_equal("the old container", running_on(primary), container)
             primary.sh(f"! {ping}")
-        finally:
-            primary.sh("systemctl kill --kill-whom=main --signal=CONT wharfie")
         wait_until_well(bed, nodes=3)
         check_equal("the container of the old primary", primary.container("counter", "db"), "")
         check_contains(bed.wharfie("volume snapshots counter_data"), "unreplicated")

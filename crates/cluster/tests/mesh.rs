@@ -168,7 +168,8 @@ async fn reports_reach_all_nodes_even_later() {
     eventually("3 knows", || knows(3)).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+// With paused time, a busy machine makes the regular comparisons no more frequent.
+#[tokio::test(start_paused = true)]
 async fn a_small_change_of_a_large_report_causes_little_traffic() {
     let many = Many::start(2);
     let report = |first: u32| {

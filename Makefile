@@ -5,7 +5,7 @@ CARGO ?= cargo
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package function-order image soak lint docs clean prerequisites
+.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -141,13 +141,6 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package
 	@scripts/package $(ARCHS)
-
-function-order: ## record which functions an agent runs, so that packages keep them together
-	@scripts/prerequisites package
-	@scripts/prerequisites function-order
-	$(CARGO) build --locked -p wharfie-lab
-	program=$$(WITH_SYMBOLS=1 scripts/package-binary) && \
-		PYTHONPATH=tests/shop python3 -B tests/function-order/run "$$program" $${CARGO_TARGET_DIR:-target}/debug
 
 image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	@scripts/prerequisites package

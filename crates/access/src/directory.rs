@@ -8,7 +8,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use wharfie_compose::Invalid;
-use wharfie_sort::CollectMap;
 
 use crate::session::{PASSWORD, Password, SESSION, Session};
 use crate::{Owners, Principal, Role};
@@ -191,7 +190,7 @@ impl Directory {
         ) -> BTreeMap<String, T> {
             let all = with_prefix(objects, prefix);
             all.filter_map(|(name, object)| Some((name, object?)))
-                .collect_map()
+                .collect()
         }
         // Without an entry everybody would see the stack.
         let owners = with_prefix(objects, OWNER).map(|(stack, o)| (stack, o.unwrap_or_default()));
@@ -201,7 +200,7 @@ impl Directory {
             sockets: readable(objects, SOCKET),
             passwords: readable(objects, PASSWORD),
             sessions: readable(objects, SESSION),
-            owners: Arc::new(Owners(owners.collect_map())),
+            owners: Arc::new(Owners(owners.collect())),
         }
     }
 

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_compose::Invalid;
-use wharfie_sort::Sort;
 
 use crate::directory::{Directory, credential_id};
 use crate::{Principal, Role};
@@ -126,7 +125,7 @@ impl Directory {
             .values()
             .partition(|old| old.expires <= new.created);
         own.retain(|old| old.user == new.user);
-        own.order_by_key(|old| Reverse(old.created));
+        own.sort_by_key(|old| Reverse(old.created));
         let ended = expired
             .into_iter()
             .chain(own.into_iter().skip(MAX_SESSIONS_PER_USER - 1));

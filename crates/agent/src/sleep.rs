@@ -9,7 +9,6 @@ use tracing::{info, warn};
 use wharfie_core::Stack;
 use wharfie_core::director::Owner;
 use wharfie_core::ingress::sleep::{self, Phase, SLEEP_LEVEL, Sleep};
-use wharfie_sort::CollectMap;
 
 use crate::context::{Context, ServiceName, now};
 use crate::kinds::{AnyObjects, SLEEP};
@@ -100,7 +99,7 @@ impl Sleepers {
             let (stack, service) = name.split_once('/')?;
             Some(((stack.to_owned(), service.to_owned()), object.clone()))
         });
-        each.collect_map()
+        each.collect()
     }
 
     /// The stored phase of a service.

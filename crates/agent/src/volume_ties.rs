@@ -9,7 +9,6 @@ use wharfie_core::protection::is_tie_of_path;
 use wharfie_core::protection::tie_name;
 use wharfie_core::volumes::{GIVEN_UP, UsedVolumes};
 use wharfie_core::{Intent, labels};
-use wharfie_sort::CollectMap;
 
 use crate::context::{Context, Puts};
 use crate::error::AgentError;
@@ -101,7 +100,7 @@ pub(crate) fn used_volumes(
         .iter()
         .filter(|(name, tie)| is_of_stack(name, Some(&tie.stack), stack, project));
     let own = own.map(|(name, tie)| (name.clone(), tie.node.clone()));
-    UsedVolumes::new(project, own.collect_map(), home)
+    UsedVolumes::new(project, own.collect(), home)
 }
 
 /// Deletes the ties of the volumes that a `down -v` has removed. Returns a warning for each volume that is left.

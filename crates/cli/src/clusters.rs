@@ -11,7 +11,6 @@ use wharfie_client::{Client, Remote};
 use wharfie_host::{Address, Tls};
 use wharfie_settings::api::API_PORT;
 use wharfie_settings::listen::Token;
-use wharfie_sort::Sort;
 
 /// Name of the context for this machine's own agent.
 pub(crate) const DEFAULT: &str = "default";
@@ -72,7 +71,7 @@ impl Contexts {
             .filter_map(|name| Some((self.url(&name).ok()?, name)))
             .map(|(url, name)| (name, url))
             .collect();
-        all.order();
+        all.sort();
         all
     }
 

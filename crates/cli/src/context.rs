@@ -9,7 +9,6 @@ use wharfie_compose::{LoadOptions, Loaded};
 use wharfie_core::desired::Definition;
 use wharfie_core::pre_start;
 use wharfie_host::{DEFAULT_HOST, Dialer, client_config};
-use wharfie_sort::CollectMap;
 
 use crate::cli::Global;
 use crate::clusters::{self, Contexts};
@@ -154,7 +153,7 @@ impl Context {
     pub(crate) fn load_options(&self) -> Result<LoadOptions, Failure> {
         let environment: BTreeMap<String, String> = std::env::vars_os()
             .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
-            .collect_map();
+            .collect();
         let working_dir = std::env::current_dir().map_err(|e| {
             Failure::failed(format!("cannot determine the current directory: {e}"))
                 .help("change to a directory that exists")

@@ -14,7 +14,6 @@ use foca::{
 };
 use rand::rngs::StdRng;
 use serde::{Deserialize, Serialize};
-use wharfie_sort::CollectMap;
 
 use crate::id::NodeId;
 use crate::transport::MAX_DATAGRAM_BYTES;
@@ -413,7 +412,7 @@ impl Swim {
                 };
                 (m.id().node, (*m.id(), liveness))
             })
-            .collect_map()
+            .collect()
     }
 
     /// Whether any member may have changed since the last call.

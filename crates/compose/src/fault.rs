@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use miette::{Diagnostic, LabeledSpan, NamedSource, SourceCode, SourceSpan};
-use wharfie_sort::Sort;
 
 /// A location in a file.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -198,7 +197,7 @@ impl Faults {
         if self.0.is_empty() {
             return Ok(());
         }
-        self.0.order_by_key(|f| {
+        self.0.sort_by_key(|f| {
             f.location
                 .as_ref()
                 .map(|l| (l.file.clone(), l.line, l.column))

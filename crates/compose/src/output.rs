@@ -5,7 +5,6 @@ use std::cmp::Ordering;
 
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
-use wharfie_sort::Sort;
 
 use crate::model::{Project, Service};
 use crate::schema::{self, Object, Shape};
@@ -195,7 +194,7 @@ fn sort_keys(map: &mut Map<String, Value>) {
         return;
     }
     let mut entries: Vec<(String, Value)> = std::mem::take(map).into_iter().collect();
-    entries.order_by(|(a, _), (b, _)| compare_natural(a, b));
+    entries.sort_by(|(a, _), (b, _)| compare_natural(a, b));
     *map = entries.into_iter().collect();
 }
 

@@ -3,8 +3,6 @@
 use std::net::IpAddr;
 use std::path::Path;
 
-use wharfie_sort::Sort;
-
 use crate::node::{Entry, Map, Mark, Node, Value};
 use crate::paths::clean;
 
@@ -297,7 +295,7 @@ pub(crate) fn ports(text: &str) -> Result<Vec<Node>, String> {
     }
     let mut targets: Vec<u16> = (first..=last).collect();
     // The reference sorts a range as text, and the order of lists matters for comparisons.
-    targets.order_by_key(|p| format!("{p}/{protocol}"));
+    targets.sort_by_key(|p| format!("{p}/{protocol}"));
     Ok(targets
         .into_iter()
         .map(|target| {

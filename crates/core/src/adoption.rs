@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::network_hash;
-use wharfie_sort::CollectMap;
 
 use crate::observed::{Container, Network, Observed};
 use crate::shared;
@@ -33,7 +32,7 @@ impl Adopted {
             let network = seen.networks.get(&definition.name)?;
             Some((network.id.clone(), network_hash(definition)))
         });
-        Self(containers.chain(networks).collect_map())
+        Self(containers.chain(networks).collect())
     }
 
     /// Whether nothing is adopted.

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
-use wharfie_sort::CollectMap;
 
 use crate::desired::Stack;
 use crate::extension::{self, WhenIsolated};
@@ -113,7 +112,7 @@ pub fn merged(stack: &Stack, old: &Assignments, placed: &Tasks, majority: bool) 
 
 /// Stores each node's id once: ids are long, and a node has many tasks.
 mod by_node {
-    use super::{BTreeMap, CollectMap, Deserialize, Deserializer, Serialize, Serializer};
+    use super::{BTreeMap, Deserialize, Deserializer, Serialize, Serializer};
 
     pub(super) fn serialize<S: Serializer>(
         tasks: &BTreeMap<u32, String>,
@@ -134,7 +133,7 @@ mod by_node {
             let of = move |number| (number, node.clone());
             numbers.into_iter().map(of)
         });
-        Ok(tasks.collect_map())
+        Ok(tasks.collect())
     }
 }
 

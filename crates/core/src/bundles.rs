@@ -5,7 +5,6 @@ use std::path::Path;
 
 use wharfie_compose::Invalid;
 use wharfie_compose::model::{Bundle, DETACHED_DIR, Mount, MountKind, Project, Service, is_sha256};
-use wharfie_sort::CollectMap;
 
 use crate::extension;
 
@@ -72,7 +71,7 @@ pub fn sources(project: &Project) -> BTreeMap<String, Option<String>> {
     // A service that mounts the whole host or home directory is not there to write the project's files.
     let written: BTreeMap<&Path, &String> = written
         .filter(|(path, _)| path.starts_with(&project.working_dir))
-        .collect_map();
+        .collect();
     let writer = |source: &Path| {
         let outer = source.ancestors().find_map(|path| written.get(path));
         let inner = written
@@ -87,7 +86,7 @@ pub fn sources(project: &Project) -> BTreeMap<String, Option<String>> {
         mounts(project).filter(|(service, mount)| is_candidate(project, service, mount));
     candidates
         .map(|(_, mount)| (mount.source.clone(), writer(Path::new(&mount.source))))
-        .collect_map()
+        .collect()
 }
 
 /// The source of a mount whose files are on no node. `path` is below the project's directory.
@@ -129,7 +128,7 @@ pub fn of(project: &Project) -> Bundles {
     let each = mounts(project).filter_map(|(service, mount)| {
         Some((mount_key(&service.name, mount), mount.bundle.clone()?))
     });
-    each.collect_map()
+    each.collect()
 }
 
 /// The digests of a project's bundles.
@@ -164,7 +163,7 @@ pub fn lost<'p>(project: &'p Project, deployed: &'p Bundles) -> impl Iterator<It
 pub fn inherit(project: &mut Project, before: &Project) {
     let bundled = mounts(before)
         .filter_map(|(_, mount)| Some((&mount.source, &mount.bundle.as_ref()?.digest)));
-    let bundled: BTreeMap<&String, &String> = bundled.collect_map();
+    let bundled: BTreeMap<&String, &String> = bundled.collect();
     let is_on_node = !mounts(before).any(|(_, mount)| mount.is_detached());
     let unwritten = sources(project)
         .into_iter()
@@ -175,12 +174,12 @@ pub fn inherit(project: &mut Project, before: &Project) {
             .or_else(|| bundled.get(&detached_source(&project.working_dir, &source)))?;
         Some((source, (*digest).clone()))
     });
-    let digests = digests.collect_map();
+    let digests = digests.collect();
     attach(project, &digests, is_on_node);
     // After `up SERVICE` or a rollback, two services have different bundles of one source.
     let own: BTreeMap<String, &Mount> = mounts(before)
         .map(|(service, mount)| (mount_key(&service.name, mount), mount))
-        .collect_map();
+        .collect();
     for (service, mount) in mounts_mut(project).filter(|(_, mount)| mount.bundle.is_some()) {
         if let Some(old) = own
             .get(&mount_key(service, mount))

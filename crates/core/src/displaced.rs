@@ -12,8 +12,6 @@
 //!
 //! No task returns while the report of either node may be outdated.
 
-use wharfie_sort::CollectMap;
-
 use crate::assignment::{Assignment, Assignments, Tasks, runs_isolated};
 use crate::desired::{Stack, task};
 use crate::pod;
@@ -73,8 +71,7 @@ fn decide(
     // A pod moves as a whole.
     let owner = pod::owner(&stack.project, service);
     let observe = |node: &String| {
-        let mut observed =
-            snapshot.observe_tasks(stack, owner, &[(*number, node.clone())].collect_map());
+        let mut observed = snapshot.observe_tasks(stack, owner, &[(*number, node.clone())].into());
         observed.remove(number).unwrap_or_default()
     };
     let has_successor = assignment

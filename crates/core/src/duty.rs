@@ -2,8 +2,6 @@
 
 use std::cmp::Reverse;
 
-use wharfie_sort::Sort;
-
 use crate::hash;
 use crate::presence::Partition;
 use crate::report::DELIVERY_LEVEL;
@@ -28,7 +26,7 @@ pub fn ranked<'s>(snapshot: &'s ClusterSnapshot, key: &str) -> Vec<&'s NodeSnaps
         .zip(&snapshot.places)
         .filter(|(node, _)| is_able(node))
         .collect();
-    able.order_by_key(|(node, place)| {
+    able.sort_by_key(|(node, place)| {
         (
             place.readiness != Readiness::Ready,
             Reverse(hash::pair(key, hash::text(&node.id))),

@@ -9,7 +9,6 @@ use std::fmt::Write as _;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use wharfie_compose::model::ImageBuild;
-use wharfie_sort::Sort;
 
 /// Repository of the names that keep images from being deleted. No registry can have this domain (RFC 2606).
 const KEEP_REPOSITORY: &str = "wharfie.invalid/kept";
@@ -40,7 +39,7 @@ pub fn fingerprint(image: &Value) -> String {
     }
     let config = &image["Config"];
     let mut labels: Vec<_> = config["Labels"].as_object().into_iter().flatten().collect();
-    labels.order_by_key(|(name, _)| *name);
+    labels.sort_by_key(|(name, _)| *name);
     let content = json!([
         or_null(&image["Os"]),
         or_null(&image["Architecture"]),
@@ -67,7 +66,7 @@ fn or_null(value: &Value) -> &Value {
 
 fn sorted_keys(set: &Value) -> Vec<&String> {
     let mut keys: Vec<_> = set.as_object().into_iter().flat_map(|s| s.keys()).collect();
-    keys.order();
+    keys.sort();
     keys
 }
 

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
-use wharfie_sort::CollectMap;
 
 use crate::desired::{Definition, Stack, service_of, task};
 use crate::names;
@@ -435,7 +434,7 @@ fn mark_started(stack: &mut Stack, services: &[String]) {
 /// The task whose container a step removes.
 fn removed_task(observed: &Observed) -> impl Fn(&crate::Step) -> Option<String> {
     let by_id = observed.containers.iter().map(|c| (&c.id, c));
-    let by_id: BTreeMap<&String, &Container> = by_id.collect_map();
+    let by_id: BTreeMap<&String, &Container> = by_id.collect();
     move |step| match &step.operation {
         Operation::RemoveContainer { id, .. } => by_id.get(id).map(|c| task(&c.service, c.number)),
         _ => None,

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use serde_json::{Value, json};
 use wharfie_compose::model::{Condition, MountKind, Project, Service};
-use wharfie_sort::CollectMap;
 
 use crate::desired::service_of;
 use crate::extension::{self, Heal};
@@ -177,7 +176,7 @@ pub fn hold_back(
     let lacking = here
         .iter()
         .filter_map(|s| Some((s.name.clone(), format!("{WAITS_FOR}{}", lacks(s)?))));
-    let mut held: BTreeMap<String, String> = lacking.collect_map();
+    let mut held: BTreeMap<String, String> = lacking.collect();
     let mut open: Vec<String> = held.keys().cloned().collect();
     while let Some(name) = open.pop() {
         for service in here
@@ -218,5 +217,5 @@ pub fn awaited(Healing { plan, attempts, .. }: &Healing) -> BTreeMap<String, Str
         }
         _ => None,
     });
-    starts.collect_map()
+    starts.collect()
 }

@@ -1,7 +1,5 @@
 //! Decides from a snapshot where the tasks of a stack run, and which of them are this node's.
 
-use wharfie_sort::CollectMap;
-
 use crate::assignment::{self, Assignment, Assignments};
 use crate::desired::Stack;
 use crate::displaced::{self, DISPLACED_LEVEL};
@@ -79,13 +77,13 @@ impl ClusterSnapshot {
             let tasks = (1..=stack.count(service)).map(|n| (n, me.to_owned()));
             let rollout = current.get(service).and_then(|a| a.rollout.clone());
             let assignment = Assignment {
-                tasks: tasks.collect_map(),
+                tasks: tasks.collect(),
                 rollout,
                 ..Assignment::default()
             };
             (service.clone(), assignment)
         });
-        services.collect_map()
+        services.collect()
     }
 
     /// The tasks of a stack that this node runs or waits for.

@@ -7,7 +7,6 @@ use wharfie_compose::model::{
     Condition, Dependency, Deploy, Mapping, Mount, MountKind, PreStart, Project, Service,
     ServiceNetwork,
 };
-use wharfie_sort::CollectMap;
 
 use crate::observed::Container;
 use crate::{extension, names};
@@ -67,7 +66,7 @@ pub fn expand(project: &mut Project) -> Result<(), (String, String)> {
 pub fn collapse(project: &mut Project) {
     for services in [&mut project.services, &mut project.disabled_services] {
         let steps = services.extract_if(.., |_, service| service.labels.contains_key(STEP_OF));
-        let steps: BTreeMap<String, Service> = steps.collect_map();
+        let steps: BTreeMap<String, Service> = steps.collect();
         for service in services.values_mut() {
             service
                 .depends_on
@@ -82,7 +81,7 @@ fn wait_for_completion(step: &str) -> BTreeMap<String, Dependency> {
         required: true,
         ..Dependency::default()
     };
-    [(step.to_owned(), ended)].collect_map()
+    [(step.to_owned(), ended)].into()
 }
 
 /// Converts a step to a service. It gets the settings of its own service, except those that make
@@ -127,14 +126,14 @@ pub(crate) fn as_service(
             .clone()
             .into_iter()
             .chain(hook.environment.clone())
-            .collect_map(),
+            .collect(),
         user: or(&hook.user, &service.user),
         working_dir: or(&hook.working_dir, &service.working_dir),
         privileged: hook.privileged,
         labels: Mapping::from([(STEP_OF.to_owned(), format!("{} {hash}", service.name))]),
         networks: networks
             .map(|(key, of)| (key.clone(), priority(of)))
-            .collect_map(),
+            .collect(),
         volumes: volumes.filter(|m| !is_anonymous(m)).cloned().collect(),
         restart: "no".to_owned(),
         deploy: placed,

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::attachment::{Attachment, Mac};
 use crate::boot_report::BootReport;
@@ -296,7 +295,7 @@ pub fn fingerprints_by_id<'a>(
 ) -> BTreeMap<&'a str, &'a str> {
     let images = reports.flat_map(|report| &report.images);
     let known = images.filter(|image| !image.fingerprint.is_empty());
-    known.map(|i| (&*i.id, &*i.fingerprint)).collect_map()
+    known.map(|i| (&*i.id, &*i.fingerprint)).collect()
 }
 
 /// An image's name as Engines list it: without `docker.io/library/`, and with a tag.
@@ -418,7 +417,7 @@ impl From<Container> for ReportedContainer {
             .map(|_| AnonymousVolumes::Unwritten);
         let mut ports = c.ports;
         // The Engine lists ports in any order.
-        ports.order();
+        ports.sort();
         Self {
             id: c.id,
             name: c.name,

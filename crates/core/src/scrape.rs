@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
-use wharfie_sort::CollectMap;
 
 use crate::labels;
 use crate::observed::Container;
@@ -45,7 +44,7 @@ impl Scrape {
             let fits = name.len() + value.len() <= MAX_LABEL_BYTES;
             fits.then(|| (short.to_owned(), value.clone()))
         });
-        let found: BTreeMap<String, String> = found.take(MAX_LABELS).collect_map();
+        let found: BTreeMap<String, String> = found.take(MAX_LABELS).collect();
         if found.is_empty() {
             return None;
         }

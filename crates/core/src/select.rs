@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::model::{Project, Service};
-use wharfie_sort::CollectMap;
 
 use crate::refusal::Refusal;
 
@@ -23,7 +22,7 @@ pub fn selection<'a>(
             .services
             .iter()
             .map(|(n, s)| (n.as_str(), s))
-            .collect_map());
+            .collect());
     }
     let mut out = BTreeMap::new();
     let mut open: Vec<&str> = names.iter().map(String::as_str).collect();

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use crate::assignment::{Assignments, Reported, Tasks};
@@ -296,7 +295,7 @@ impl ClusterSnapshot {
         let stack = &project.name;
         let used: BTreeSet<&String> = tasks.values().collect();
         let nodes = self.nodes.iter().filter(|n| used.contains(&n.id));
-        let nodes: BTreeMap<&String, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect_map();
+        let nodes: BTreeMap<&String, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect();
         let mut containers = BTreeMap::new();
         for (id, node) in &nodes {
             for c in node
@@ -332,7 +331,7 @@ impl ClusterSnapshot {
             }
             (*number, seen)
         });
-        each.collect_map()
+        each.collect()
     }
 }
 
@@ -341,7 +340,7 @@ impl ClusterSnapshot {
 pub fn tasks(assignments: &Assignments) -> Tasks {
     let each = assignments.iter();
     each.map(|(service, a)| (service.clone(), a.tasks.clone()))
-        .collect_map()
+        .collect()
 }
 
 /// The `x-wharfie.move-after` of each service of a stack.

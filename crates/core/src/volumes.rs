@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{MountKind, Project};
-use wharfie_sort::CollectMap;
 
 use crate::assignment::Assignments;
 use crate::desired::{service_of, task};
@@ -30,10 +29,7 @@ pub fn remember_anonymous(
             .iter()
             .filter(|(source, _)| is_anonymous(source));
         let own = own.map(|(source, target)| (target.clone(), source.clone()));
-        known.insert(
-            task(&container.service, container.number),
-            own.collect_map(),
-        );
+        known.insert(task(&container.service, container.number), own.collect());
     }
     known.retain(|key, volumes| {
         let service = service_of(key);

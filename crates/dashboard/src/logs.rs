@@ -17,7 +17,6 @@ use wharfie_core::outcome::{LogLine, retain_since_down};
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LogOptions;
 use wharfie_host::lines::Lines;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::join_all;
 
 use crate::feeds::Pace;
@@ -273,7 +272,7 @@ async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Re
     let histories = join_all(readers.iter_mut().map(Reader::history)).await;
     let mut first = Vec::from_iter(histories.into_iter().flatten());
     first.extend(previous_lines(view, &status).await);
-    first.order_by(|a, b| a.1.time.cmp(&b.1.time));
+    first.sort_by(|a, b| a.1.time.cmp(&b.1.time));
     let if_empty = if view.params.get("q").is_empty() {
         "No lines yet."
     } else {
@@ -290,7 +289,7 @@ async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Re
     let mut known: BTreeMap<String, Option<Reader>> = readers
         .into_iter()
         .map(|reader| (reader.id.clone(), Some(reader)))
-        .collect_map();
+        .collect();
     let (mut following, mut shown) = (JoinSet::<Reader>::new(), None);
     loop {
         while let Some(Ok(reader)) = following.try_join_next() {
@@ -327,7 +326,7 @@ async fn read_all(view: &View, sink: &Sink, entries: &mpsc::Sender<Entry>) -> Re
                 });
             }
         }
-        notes.order();
+        notes.sort();
         notes.dedup();
         if shown.as_ref() != Some(&notes) {
             sink.send(&Update::Patch(html! { div #log-notes { @for note in &notes { (notice(Tone::Warning, &sentence(note))) } } })).await;

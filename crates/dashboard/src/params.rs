@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use wharfie_api::Node;
 use wharfie_core::report::ReportedContainer;
-use wharfie_sort::Sort;
 
 use crate::PREFIX;
 
@@ -141,7 +140,7 @@ impl<'a> Scope<'a> {
                     && is(self.container, &c.name)
             })
             .collect();
-        selected.order_by_key(|&(node, c)| {
+        selected.sort_by_key(|&(node, c)| {
             (
                 c.project.is_empty(),
                 &c.project,

@@ -22,7 +22,6 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::JoinHandle;
 use tracing::debug;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 
 pub use self::header::ClientHeader;
@@ -107,7 +106,7 @@ impl Targets {
         let mut all = self.all.clone();
         match self.affinity {
             // Rendezvous hashing: if a target disappears, only its own clients move to another one.
-            true => all.order_by_cached_key(|target| {
+            true => all.sort_by_cached_key(|target| {
                 let mut hasher = DefaultHasher::new();
                 client.to_canonical().hash(&mut hasher);
                 match target {

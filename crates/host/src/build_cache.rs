@@ -4,7 +4,6 @@ use std::collections::HashMap;
 
 use bollard::query_parameters::PruneBuildOptionsBuilder;
 use serde_json::Value;
-use wharfie_sort::Sort;
 
 use crate::{ApiVersion, Engine, Error, compiled_here};
 
@@ -47,7 +46,7 @@ impl Engine {
         };
         let mut records = Vec::from_iter(records.into_iter().flatten().filter(is_of_build));
         // Later steps hold the earlier ones.
-        records.order_by_key(|record| std::cmp::Reverse(time(record, "CreatedAt")));
+        records.sort_by_key(|record| std::cmp::Reverse(time(record, "CreatedAt")));
         for id in records.iter().filter_map(|record| record["ID"].as_str()) {
             let filters = HashMap::from([("id", vec![id])]);
             let options = PruneBuildOptionsBuilder::default()

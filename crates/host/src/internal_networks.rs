@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
 use wharfie_core::observed::Container;
-use wharfie_sort::CollectMap;
 
 use crate::compiled_here;
 use crate::{Engine, LocalNetwork};
@@ -34,7 +33,7 @@ impl InternalNetworks {
     /// was removed in the meantime, and counts as not internal.
     fn replace_cache(&self, networks: Vec<LocalNetwork>, containers: &[Container]) {
         let on = containers.iter().flat_map(|c| c.networks.values());
-        let mut known: BTreeMap<String, bool> = on.map(|id| (id.clone(), false)).collect_map();
+        let mut known: BTreeMap<String, bool> = on.map(|id| (id.clone(), false)).collect();
         for network in networks {
             let called = [network.id, network.name];
             known.extend(called.map(|called| (called, network.internal)));

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, HashMap};
 use bollard::query_parameters::{ListImagesOptions, ListVolumesOptionsBuilder};
 use wharfie_core::labels;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::compiled_here;
 use crate::{Engine, Error};
@@ -85,7 +84,7 @@ impl Engine {
             .map(|image| {
                 let mut tags = image.repo_tags;
                 tags.retain(|t| t != "<none>:<none>");
-                tags.order();
+                tags.sort();
                 ReportedImage {
                     id: image.id,
                     tags,
@@ -95,7 +94,7 @@ impl Engine {
             })
             .filter(|image| !image.tags.is_empty())
             .collect();
-        images.order_by(|a, b| a.id.cmp(&b.id));
+        images.sort_by(|a, b| a.id.cmp(&b.id));
         self.add_fingerprints(&mut images).await;
         Ok(images)
     }
@@ -151,10 +150,10 @@ impl Engine {
                 driver: v.driver,
                 mountpoint: v.mountpoint,
                 scope: v.scope.map(|s| s.to_string()).unwrap_or_default(),
-                labels: v.labels.into_iter().collect_map(),
+                labels: v.labels.into_iter().collect(),
             })
             .collect();
-        volumes.order_by(|a, b| a.name.cmp(&b.name));
+        volumes.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(volumes)
     }
 }
@@ -162,9 +161,7 @@ impl Engine {
 /// Parses labels that the Engine lists as `key=value`.
 fn parse_labels(lines: Vec<String>) -> BTreeMap<String, String> {
     let pairs = lines.iter().map(|l| l.split_once('=').unwrap_or((l, "")));
-    pairs
-        .map(|(k, v)| (k.to_owned(), v.to_owned()))
-        .collect_map()
+    pairs.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
 }
 
 /// Counts the generic resources that an Engine declares (`node-generic-resources`). It declares

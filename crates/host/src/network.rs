@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use bollard::query_parameters::ListNetworksOptions;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::compiled_here;
 use crate::{Engine, Error};
@@ -53,11 +52,11 @@ impl Engine {
                     internal: n.internal.unwrap_or(false),
                     ipv6: n.enable_ipv6.unwrap_or(false),
                     subnets: pools.into_iter().filter_map(|p| p.subnet).collect(),
-                    labels: n.labels.unwrap_or_default().into_iter().collect_map(),
+                    labels: n.labels.unwrap_or_default().into_iter().collect(),
                 }
             })
             .collect();
-        networks.order_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        networks.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         Ok(networks)
     }
 

@@ -13,7 +13,6 @@ use wharfie_core::observed::{
     Container, Health, Image, Network, Observed, PortBinding, State, Volume,
 };
 use wharfie_core::{labels, names};
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::{join_all, try_join_all};
 
 use crate::compiled_here;
@@ -113,7 +112,7 @@ impl Engine {
             (id, started.ok().flatten())
         });
         let started: BTreeMap<String, Option<jiff::Timestamp>> =
-            join_all(started).await.into_iter().collect_map();
+            join_all(started).await.into_iter().collect();
         let of = |id: &String| started.get(id).copied().flatten();
         for container in containers.iter_mut().filter(|c| joined(c)) {
             let times = of(&container.id).zip(of(&container.joined));
@@ -139,7 +138,7 @@ impl Engine {
         let filters = filter("label", format!("{}={project}", labels::PROJECT));
         let mut containers = self.list_of_projects(&filters, size).await?;
         containers
-            .order_by(|a, b| (&a.service, a.number, &a.name).cmp(&(&b.service, b.number, &b.name)));
+            .sort_by(|a, b| (&a.service, a.number, &a.name).cmp(&(&b.service, b.number, &b.name)));
         Ok(containers)
     }
 
@@ -150,7 +149,7 @@ impl Engine {
     #[compiled_here]
     pub async fn all_containers(&self, size: bool) -> Result<Vec<Container>, Error> {
         let mut containers = self.list(&HashMap::new(), size).await?;
-        containers.order_by(|a, b| a.id.cmp(&b.id));
+        containers.sort_by(|a, b| a.id.cmp(&b.id));
         Ok(containers)
     }
 
@@ -215,7 +214,7 @@ impl Engine {
             .filter_map(|n| {
                 let name = n.name?;
                 let labels: BTreeMap<String, String> =
-                    n.labels.unwrap_or_default().into_iter().collect_map();
+                    n.labels.unwrap_or_default().into_iter().collect();
                 let ours = labels
                     .get(labels::PROJECT)
                     .is_some_and(|p| p == scope.name());
@@ -225,7 +224,7 @@ impl Engine {
                 };
                 (ours || wanted(&name)).then_some((name, network))
             })
-            .collect_map())
+            .collect())
     }
 
     async fn volumes(&self, scope: Scope<'_>) -> Result<BTreeMap<String, Volume>, Error> {
@@ -239,14 +238,14 @@ impl Engine {
             .await
             .map_err(|e| Error::from_engine("cannot list volumes", e))?;
         let volume = |v: bollard::models::Volume| Volume {
-            labels: v.labels.into_iter().collect_map(),
+            labels: v.labels.into_iter().collect(),
         };
         let mut volumes: BTreeMap<String, Volume> = list
             .volumes
             .unwrap_or_default()
             .into_iter()
             .map(|v| (v.name.clone(), volume(v)))
-            .collect_map();
+            .collect();
         // Volumes with a name that the project uses, but without its label.
         let others: Vec<&str> = scope
             .project()
@@ -278,14 +277,14 @@ impl Engine {
             .values()
             .chain(project.disabled_services.values());
         let mut wanted: Vec<String> = services.map(|s| names::image(project, s)).collect();
-        wanted.order();
+        wanted.sort();
         wanted.dedup();
         let found = try_join_all(wanted.iter().map(|name| self.image(name))).await?;
         Ok(wanted
             .into_iter()
             .zip(found)
             .filter_map(|(name, image)| Some((name, image?)))
-            .collect_map())
+            .collect())
     }
 
     /// Ports that an image declares, such as `6379/tcp`.
@@ -340,7 +339,7 @@ pub fn summaries(containers: Vec<Container>, all: bool) -> Vec<ProjectSummary> {
                 .filter_map(|c| c.labels.get(labels::CONFIG_FILES));
             let mut nodes: Vec<String> = containers.iter().map(|c| c.node.clone()).collect();
             nodes.retain(|n| !n.is_empty());
-            nodes.order();
+            nodes.sort();
             nodes.dedup();
             ProjectSummary {
                 name,
@@ -379,8 +378,7 @@ pub(crate) fn attachment(endpoint: &EndpointSettings) -> Attachment {
 }
 
 fn container(summary: ContainerSummary) -> Container {
-    let labels: BTreeMap<String, String> =
-        summary.labels.unwrap_or_default().into_iter().collect_map();
+    let labels: BTreeMap<String, String> = summary.labels.unwrap_or_default().into_iter().collect();
     let label = |key: &str| labels.get(key).cloned().unwrap_or_default();
     let status = summary.status.unwrap_or_default();
     let name = summary
@@ -414,18 +412,18 @@ fn container(summary: ContainerSummary) -> Container {
             .iter()
             .filter_map(|(name, e)| Some((name.clone(), e.ip_address.clone()?)))
             .filter(|(_, address)| !address.is_empty())
-            .collect_map(),
+            .collect(),
         attachments: endpoints
             .iter()
             .map(|(name, e)| (name.clone(), attachment(e)))
             .filter(|(_, at)| *at != Attachment::default())
-            .collect_map(),
+            .collect(),
         joined: joined.unwrap_or_default(),
         stranded: false,
         networks: endpoints
             .into_iter()
             .map(|(name, e)| (name, e.network_id.unwrap_or_default()))
-            .collect_map(),
+            .collect(),
         depends_on: labels::dependencies(&label(labels::DEPENDS_ON))
             .map(str::to_owned)
             .collect(),

@@ -13,7 +13,6 @@ use tokio::io::AsyncWrite;
 use tokio::time::Instant;
 use wharfie_compose::model::{Project, Service};
 use wharfie_core::Observed;
-use wharfie_sort::CollectMap;
 
 use crate::compiled_here;
 use crate::streams::Output;
@@ -391,7 +390,7 @@ impl Engine {
         });
         let request = ContainerSpec {
             bundle_paths: Default::default(),
-            given: given.collect_map(),
+            given: given.collect(),
             project: one_off.project,
             service: one_off.service,
             number: 1,

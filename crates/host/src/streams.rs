@@ -7,7 +7,6 @@ use bollard::query_parameters::{EventsOptionsBuilder, LogsOptionsBuilder};
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use wharfie_core::labels;
-use wharfie_sort::CollectMap;
 
 use crate::{Engine, Error};
 
@@ -123,11 +122,8 @@ impl Engine {
             let event =
                 item.map_err(|e| Error::from_engine("cannot read the Engine's events", e))?;
             let actor = event.actor.unwrap_or_default();
-            let attributes: BTreeMap<String, String> = actor
-                .attributes
-                .unwrap_or_default()
-                .into_iter()
-                .collect_map();
+            let attributes: BTreeMap<String, String> =
+                actor.attributes.unwrap_or_default().into_iter().collect();
             let get = |key: &str| attributes.get(key).cloned().unwrap_or_default();
             Ok(ContainerEvent {
                 id: actor.id.unwrap_or_default(),

@@ -6,7 +6,6 @@ use std::fmt::Write as _;
 use serde_json::Value;
 use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::{Operation, Plan};
-use wharfie_sort::Sort;
 
 use crate::build::Builder;
 use crate::{ApiVersion, translate};
@@ -376,9 +375,9 @@ pub fn check(project: &Project, plan: &Plan, api: ApiVersion, builder: Builder) 
             );
         }
     }
-    findings.refused.order_by(|a, b| a.path.cmp(&b.path));
+    findings.refused.sort_by(|a, b| a.path.cmp(&b.path));
     findings.refused.dedup();
-    findings.notices.order_by(|a, b| a.path.cmp(&b.path));
+    findings.notices.sort_by(|a, b| a.path.cmp(&b.path));
     findings.notices.dedup();
     findings
 }

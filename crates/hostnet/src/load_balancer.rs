@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use wharfie_sort::CollectMap;
 
 use super::nft::{
     End, Field, Key, Load, Rule, Set, Table, Type, Value, Verdict, concat, range_of, ranges,
@@ -81,7 +80,7 @@ impl LoadBalancer {
             number: modulus << COUNTER_BITS | u32::try_from(counter).unwrap_or(0),
             chain,
             modulus,
-            tasks: (0..modulus).zip(&slots).map(task).collect_map(),
+            tasks: (0..modulus).zip(&slots).map(task).collect(),
         }
     }
 }
@@ -100,7 +99,7 @@ pub(crate) fn tasks_by_slot(set: &Set, prefix: &[u8], ipv6: bool) -> Vec<IpAddr>
         };
         Some((slot, address))
     });
-    entries.collect_map().into_values().collect()
+    entries.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 /// Builds masquerading rules for the cases where the client's address cannot be kept: tasks of

@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
-use wharfie_sort::CollectMap;
 
 use super::load_balancer::{LoadBalancer, address_type, masquerade_rules, set_name};
 use super::nft::{
@@ -195,7 +194,7 @@ fn parts(port: &Published, ipv6: bool, known: Option<&Set>, salt: u64) -> Parts 
     let rule = Rule::new().dnat(&fields, selector, &map, ipv6, NewPort::FromMap);
     Parts {
         chain: Some((balancer.chain, rule)),
-        port: [(key_prefix.into(), balancer.verdict)].collect_map(),
+        port: [(key_prefix.into(), balancer.verdict)].into(),
         tasks: balancer.tasks,
     }
 }

@@ -16,7 +16,6 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use wharfie_sort::{CollectMap, Sort};
 
 use super::nft::{
     Chain, Data, Direction, Family, Field, Hook, HookPoint, LiveTable, Load, Rule, Set, Table,
@@ -130,7 +129,7 @@ fn apply_changes(
 fn gateway_ids(gateways: &[Gateway]) -> BTreeMap<Mac, u32> {
     let mut ids = BTreeMap::new();
     let mut sorted: Vec<Mac> = gateways.iter().map(|gateway| gateway.mac).collect();
-    sorted.order();
+    sorted.sort();
     sorted.dedup();
     for mac in sorted {
         let first = slots::hash(0, &mac.0) % u64::from(GATEWAY_IDS);
@@ -274,7 +273,7 @@ fn table(ids: &BTreeMap<Mac, u32>) -> Table {
         let mark = Value::Bytes(concat(&[Field::Mark(MARK | id)]));
         (concat(&[Field::Mac(*mac)]).into(), mark)
     };
-    gateways.elements = ids.iter().map(element).collect_map();
+    gateways.elements = ids.iter().map(element).collect();
     table.sets.insert("gateways".into(), gateways);
     let mark = Rule::new()
         .direction(Direction::Original)

@@ -8,8 +8,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use wharfie_sort::{CollectMap, Sort};
-
 /// The number of slots for up to [`FEW_BACKENDS`] backends: 1, 2, 3 or 4 of them get equal shares.
 const SLOTS_FOR_FEW: usize = 12;
 const FEW_BACKENDS: usize = 4;
@@ -45,8 +43,7 @@ pub(crate) fn assign_round_robin(
             .take(count)
             .collect();
     }
-    let mut held: BTreeMap<IpAddr, usize> =
-        desired.iter().map(|backend| (*backend, 0)).collect_map();
+    let mut held: BTreeMap<IpAddr, usize> = desired.iter().map(|backend| (*backend, 0)).collect();
     for backend in known {
         held.entry(*backend).and_modify(|count| *count += 1);
     }
@@ -107,13 +104,13 @@ fn slot_count(backends: usize) -> usize {
 fn quotas(held: &BTreeMap<IpAddr, usize>, count: usize) -> BTreeMap<IpAddr, usize> {
     let (share, mut extra) = (count / held.len(), count % held.len());
     let mut order: Vec<(&IpAddr, &usize)> = held.iter().collect();
-    order.order_by_key(|(_, held)| std::cmp::Reverse(**held));
+    order.sort_by_key(|(_, held)| std::cmp::Reverse(**held));
     let quota = |(backend, _): (&IpAddr, &usize)| {
         let more = usize::from(extra > 0);
         extra -= more;
         (*backend, share + more)
     };
-    order.into_iter().map(quota).collect_map()
+    order.into_iter().map(quota).collect()
 }
 
 /// Assigns slots by rendezvous hashing: each slot goes to the backend with the highest weight for

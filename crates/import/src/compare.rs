@@ -8,7 +8,6 @@ use serde_json::Value;
 use wharfie_compose::model::{MountKind, Project, Service};
 use wharfie_core::labels;
 use wharfie_core::volumes::is_anonymous;
-use wharfie_sort::CollectMap;
 
 use crate::json::{entries, list, text, texts};
 
@@ -155,7 +154,7 @@ fn has_ports(service: &Service, container: &Value) -> bool {
 fn variables<'a>(service: &'a Service, seen: &'a Inspected) -> impl Iterator<Item = &'a str> {
     let of = |described: &'a Value| -> BTreeMap<&str, &str> {
         let lines = texts(described, "/Config/Env").into_iter();
-        lines.filter_map(|line| line.split_once('=')).collect_map()
+        lines.filter_map(|line| line.split_once('=')).collect()
     };
     let (actual, mut desired) = (of(&seen.container), of(&seen.image));
     for (name, value) in &service.environment {

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
-use wharfie_sort::Sort;
 
 use crate::json::{entries, list, text};
 
@@ -17,7 +16,7 @@ fn normal(value: &Value) -> Value {
     match value {
         Value::Array(items) => {
             let mut items: Vec<Value> = items.iter().map(normal).filter(|v| !v.is_null()).collect();
-            items.order_by_cached_key(Value::to_string);
+            items.sort_by_cached_key(Value::to_string);
             Some(items).filter(|items| !items.is_empty()).into()
         }
         Value::Object(fields) => {

@@ -17,7 +17,6 @@ use std::path::{Path, PathBuf};
 use wharfie_core::ingress::certificates::Credentials;
 use wharfie_core::ingress::traefik::{Labelled, Setup, default_rule, list};
 use wharfie_core::ingress::{AccessLog, CertificateFiles, LabelKind, Settings, expression};
-use wharfie_sort::CollectMap;
 
 pub use self::acme::{Certificate, read_acme_json, read_key_file};
 pub use self::flatten::{Flat, flatten, is_static};
@@ -153,12 +152,12 @@ impl Traefik {
             arguments: texts(&described["Args"]),
             variables: variables
                 .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .collect_map(),
+                .collect(),
             directory: Path::new("/").join(text(&config["WorkingDir"])),
             labels: entries(&config["Labels"])
                 .map(|(name, value)| (name, text(&value)))
-                .collect_map(),
-            published: (host["NetworkMode"] != "host").then(|| published.collect_map()),
+                .collect(),
+            published: (host["NetworkMode"] != "host").then(|| published.collect()),
             mounts: mounts
                 .map(|mount| {
                     (
@@ -166,7 +165,7 @@ impl Traefik {
                         text(&mount["Source"]).into(),
                     )
                 })
-                .collect_map(),
+                .collect(),
             gateways: gateways.filter(|address| !address.is_empty()).collect(),
             extra_hosts: texts(&host["ExtraHosts"]),
             ..Self::default()
@@ -298,7 +297,7 @@ impl Translation<'_> {
         setup.labels = own
             .filter(|_| !setup.ignores_labels)
             .map(|(label, value)| (label.clone(), value.clone()))
-            .collect_map();
+            .collect();
 
         let any = Labelled {
             stack: "stack",

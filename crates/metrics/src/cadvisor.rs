@@ -2,8 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use wharfie_sort::Sort;
-
 use crate::collector::Inspected;
 use crate::reading::{Disk, FileSystem, Interface, Reading, Sample};
 use crate::text::Kind::{Counter, Gauge};
@@ -37,7 +35,7 @@ pub(crate) fn series(cgroup: &str, container: &Inspected) -> Labels {
     });
     // The stack and the service come first, so that no other label displaces them.
     let mut own: Vec<_> = own.collect();
-    own.order_by_key(|(name, _)| !name.starts_with("com.docker.compose."));
+    own.sort_by_key(|(name, _)| !name.starts_with("com.docker.compose."));
     for (name, value) in own.into_iter().take(MAX_LABELS) {
         let name = format!("container_label_{}", sanitize(name));
         if !names.contains(&name) {

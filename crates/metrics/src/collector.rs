@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use wharfie_sort::{CollectMap, Sort};
-
 use crate::cadvisor;
 use crate::cgroup::{Files, Location, OPEN_FILES};
 use crate::file::Reader;
@@ -200,7 +198,7 @@ impl Collector {
                 .is_some_and(|at| is_outdated(at, LIMITS_MAX_AGE_MS, now))
         };
         let mut due: Vec<&mut Watched> = self.watched.values_mut().filter(is_due).collect();
-        due.order_by_key(|watched| watched.limits_read);
+        due.sort_by_key(|watched| watched.limits_read);
         for watched in due.into_iter().take(LIMITS_PER_READING) {
             watched.limits_read = None;
         }
@@ -268,7 +266,7 @@ impl Collector {
             load: procfs::load(&self.text("proc/loadavg")),
             host,
             file_systems: self.read_file_systems(),
-            devices: paths.collect_map(),
+            devices: paths.collect(),
             containers: self.read_containers(now),
         }
     }

@@ -2,8 +2,6 @@
 
 use std::path::Path;
 
-use wharfie_sort::CollectMap;
-
 use crate::cgroup::{self, Location};
 use crate::collector::Inspected;
 use crate::discovery::Candidate;
@@ -35,7 +33,7 @@ pub fn check(input: &str) {
 
     let container = Inspected {
         name: input.to_owned(),
-        labels: [(input.to_owned(), input.to_owned())].collect_map(),
+        labels: [(input.to_owned(), input.to_owned())].into(),
         ..Inspected::default()
     };
     let mut text = Text::new(Format::accepted(input));

@@ -11,7 +11,6 @@ use rustix::fs::{
     chownat, lgetxattr, llistxattr, lremovexattr, lsetxattr, utimensat,
 };
 use rustix::io::Errno;
-use wharfie_sort::Sort;
 
 use crate::index::Attributes;
 
@@ -52,7 +51,7 @@ fn extended_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let is_data =
         |name: &&[u8]| !name.is_empty() && !OF_THE_HOST.iter().any(|own| name.starts_with(own));
     let mut names: Vec<Vec<u8>> = names.filter(is_data).map(<[u8]>::to_vec).collect();
-    names.order();
+    names.sort();
     Ok(names)
 }
 

@@ -8,7 +8,6 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use rustix::fs::{FileType, OFlags, Stat, fstatfs, readlinkat};
-use wharfie_sort::Sort;
 
 use crate::attributes;
 use crate::blocks::Content;
@@ -101,7 +100,7 @@ impl Scan {
         mut visit: impl FnMut(&Found<'_>, &mut Links) -> io::Result<()>,
     ) -> io::Result<()> {
         let mut sources: Vec<&Source> = self.sources.iter().collect();
-        sources.order_by_key(|source| source.name.as_bytes());
+        sources.sort_by_key(|source| source.name.as_bytes());
         for source in sources {
             let mut links = Links::default();
             walk(&source.path, source.name.as_bytes(), &mut |found| {

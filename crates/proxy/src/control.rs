@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
 use wharfie_edge::forward::Port;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 use crate::config::{Config, Listen};
@@ -131,7 +130,7 @@ fn take_over(socket: &Path) -> io::Result<Inherited> {
             .and_then(|json| serde_json::from_slice(&json).ok())
             .unwrap_or_default(),
         listeners: reply.listeners.into_iter().zip(&mut sockets).collect(),
-        forwards: reply.forwards.into_iter().zip(sockets).collect_map(),
+        forwards: reply.forwards.into_iter().zip(sockets).collect(),
     })
 }
 

@@ -18,7 +18,6 @@ use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use wharfie_edge::ConnectionLimiter;
 use wharfie_edge::forward::{Forwards, Port, Targets};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn;
 
 use self::accept::{Context, Listener, serve_http3};
@@ -190,7 +189,7 @@ impl Server {
             };
             (port, targets)
         });
-        let failed = self.forwards.set(&desired.collect_map());
+        let failed = self.forwards.set(&desired.collect());
         failed
             .into_iter()
             .map(|(port, error)| (port.number, error))

@@ -241,23 +241,21 @@ fn core_does_not_read_the_clock() {
 }
 
 #[test]
-fn the_program_sorts_and_spawns_with_shared_code() {
-    let exempt = ["lab", "sim", "sort", "spawn"];
-    let replacements = [
-        ("tokio::spawn(", "wharfie_spawn"),
-        ("task::spawn_blocking", "wharfie_spawn"),
-        ("future::join_all", "wharfie_spawn"),
-        ("future::try_join_all", "wharfie_spawn"),
-        (".sort()", "wharfie_sort"),
-        (".sort_by", "wharfie_sort"),
+fn the_program_spawns_with_shared_code() {
+    let exempt = ["lab", "sim", "spawn"];
+    let calls = [
+        "tokio::spawn(",
+        "task::spawn_blocking",
+        "future::join_all",
+        "future::try_join_all",
     ];
     for dir in entries(&crates()).filter(|dir| !exempt.contains(&stem(dir).as_str())) {
         for file in files_in(&dir.join("src"), &OF_TESTS) {
             let text = fs::read_to_string(&file).unwrap_or_default();
-            for (call, better) in replacements {
+            for call in calls {
                 assert!(
                     !without_tests(&text).contains(call),
-                    "use {better}, not {call}, in {file:?}"
+                    "use wharfie_spawn, not {call}, in {file:?}"
                 );
             }
         }

@@ -16,7 +16,6 @@ use wharfie_core::ingress::ambassador::{self, AMBASSADOR, Ambassador, read_remot
 use wharfie_core::ingress::forwarded::{ForwardedPort, read_target};
 use wharfie_edge::forward::{ClientHeader, Destination, Port};
 use wharfie_proxy::Forward;
-use wharfie_sort::CollectMap;
 
 use crate::context::Context;
 use crate::error::AgentError;
@@ -58,7 +57,7 @@ impl Ambassadors {
         let each = own.filter_map(|(name, value)| {
             Some((name.to_owned(), Ambassador::deserialize(value).ok()?))
         });
-        each.collect_map()
+        each.collect()
     }
 
     /// Those of stacks too.

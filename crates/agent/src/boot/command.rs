@@ -7,7 +7,6 @@ use std::process::Stdio;
 
 use tokio::process::Command;
 use wharfie_settings::Settings;
-use wharfie_sort::CollectMap;
 
 /// Longest reason of a failure in the node's report.
 const MAX_REASON_CHARS: usize = 400;
@@ -16,9 +15,7 @@ const MAX_REASON_CHARS: usize = 400;
 pub(super) fn environment() -> BTreeMap<String, String> {
     // The empty name hides one in `.env`, which all files share.
     let fixed = [("COMPOSE_PROJECT_NAME", ""), ("WHARFIE_START_AGENT", "0")];
-    let mut all = fixed
-        .map(|(name, value)| (name.to_owned(), value.to_owned()))
-        .collect_map();
+    let mut all = BTreeMap::from(fixed.map(|(name, value)| (name.to_owned(), value.to_owned())));
     for name in ["PATH", "HOME", "DOCKER_CONFIG"] {
         all.extend(std::env::var(name).map(|value| (name.to_owned(), value)));
     }

@@ -12,7 +12,6 @@ use tracing::{info, warn};
 use wharfie_core::boot::ReportedFile;
 use wharfie_core::boot::files::{Fingerprint, Removal, needs_up, removal};
 use wharfie_settings::Settings;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::spawn_blocking;
 
 use super::records::{self, Attempt, LocalFile};
@@ -131,7 +130,7 @@ impl Follower {
                 file.stack.clone_from(stack);
             }
         }
-        files.order_by_key(|file| {
+        files.sort_by_key(|file| {
             let followed = self.records.get(&file.stack).map(|record| &record.path);
             (followed != Some(&file.path), file.loaded.is_err())
         });
@@ -355,7 +354,7 @@ impl Follower {
             };
             (stack.clone(), reported)
         });
-        files.collect_map()
+        files.collect()
     }
 }
 

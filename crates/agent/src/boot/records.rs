@@ -6,7 +6,6 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use wharfie_cluster::Stamp;
 use wharfie_core::boot::files::{ClusterFile, Fingerprint};
-use wharfie_sort::CollectMap;
 
 use crate::context::{Context, with_replica};
 use crate::error::AgentError;
@@ -56,7 +55,7 @@ impl Attempt {
 pub(super) fn read_local(context: &Context) -> Result<BTreeMap<String, LocalFile>, AgentError> {
     let all = context.replica.store().locals(LOCAL_PREFIX)?.into_iter();
     let all = all.filter_map(|(stack, bytes)| Some((stack, serde_json::from_slice(&bytes).ok()?)));
-    Ok(all.collect_map())
+    Ok(all.collect())
 }
 
 /// Writes or deletes this node's record of a stack.

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use sha2::{Digest, Sha256};
 use wharfie_compose::{LoadOptions, Project};
 use wharfie_core::boot::files::{Fingerprint, project_name, stack_of_file};
-use wharfie_sort::Sort;
 
 use super::command;
 
@@ -43,7 +42,7 @@ pub(super) fn scan(dir: &Path) -> io::Result<Vec<StackFile>> {
             loaded,
         });
     }
-    files.order_by(|a, b| a.path.cmp(&b.path));
+    files.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(files)
 }
 

@@ -6,7 +6,6 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Serialize};
 use wharfie_core::bundles;
-use wharfie_sort::Sort;
 
 use super::{fetch, with_store};
 use crate::context::Context;
@@ -56,7 +55,7 @@ pub(crate) async fn save(context: &Context, stacks: BTreeSet<String>) -> SavedBu
                 }),
                 Err(failure) => omit(&stack, &failure.what),
             }
-            saved.order_by_key(|bundle| bundle.data.len());
+            saved.sort_by_key(|bundle| bundle.data.len());
             while saved
                 .iter()
                 .map(|bundle| bundle.data.len() / 4 * 3)

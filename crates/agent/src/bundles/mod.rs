@@ -28,7 +28,6 @@ pub(crate) use backup::{SavedBundle, restore, save};
 pub(crate) use keep::keep_bundles;
 pub(crate) use routes::routes;
 use store::Store;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 /// Time for the copy of one bundle from another node.
@@ -244,7 +243,7 @@ fn keepers(context: &Context, stack: &str, count: usize) -> Vec<Node> {
         .members()
         .into_iter()
         .map(|node| (node.id.clone(), node))
-        .collect_map();
+        .collect();
     duty::ranked(&snapshot, stack)
         .into_iter()
         .take(count)

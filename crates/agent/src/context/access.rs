@@ -11,7 +11,6 @@ use wharfie_api::access::Revoked;
 use wharfie_cluster::{Key, Replica};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::try_join_all;
 
 use super::Context;
@@ -52,7 +51,7 @@ impl Access {
         let unstored = replica.unstored();
         let result = ACCESS
             .all(replica)
-            .map(|objects| *stored = objects.into_iter().collect_map());
+            .map(|objects| *stored = objects.into_iter().collect());
         let mut objects = stored.clone();
         for record in unstored
             .into_iter()

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tracing::warn;
 use wharfie_api::access::{AuditEntry, AuditQuery};
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn_blocking;
 
 use super::now;
@@ -116,7 +115,7 @@ impl AuditLog {
 
 /// Sorts entries by time, and keeps as many of the latest as a query asks for.
 pub(crate) fn keep_latest(entries: &mut Vec<AuditEntry>, query: &AuditQuery) {
-    entries.order_by_key(|entry| entry.time);
+    entries.sort_by_key(|entry| entry.time);
     entries.drain(
         ..entries
             .len()

@@ -17,7 +17,6 @@ use wharfie_core::ingress::{self, Route};
 use wharfie_core::presence::Presence;
 use wharfie_core::protection::tie_name;
 use wharfie_core::snapshot::{StackEntry, StoredState};
-use wharfie_sort::CollectMap;
 
 use super::objects::Snapshots;
 use super::{DirectorObjects, NetworkObjects, Puts, now};
@@ -197,9 +196,7 @@ impl StateCache {
         let volumes = parsed.volumes.iter();
         StoredState {
             stacks: Arc::clone(&parsed.stacks),
-            volumes: volumes
-                .map(|(k, v)| (k.clone(), v.node.clone()))
-                .collect_map(),
+            volumes: volumes.map(|(k, v)| (k.clone(), v.node.clone())).collect(),
             removed: parsed.removed.clone(),
         }
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use serde_json::Value;
 use wharfie_cluster::{Record, Replica};
 use wharfie_core::director::{Address, Addresses, Director, Owner, RecordSet, SETTINGS};
-use wharfie_sort::CollectMap;
 
 use crate::kinds::{ADDRESS, DIRECTOR, RECORD};
 
@@ -93,7 +92,7 @@ impl DirectorObjects {
                 records
                     .iter()
                     .filter_map(|r| Some((r.name.clone(), value(r)?)))
-                    .collect_map(),
+                    .collect(),
             ),
             changed,
         })

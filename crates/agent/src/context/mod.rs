@@ -27,7 +27,6 @@ use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_core::{ingress, pod};
 use wharfie_host::Engine;
 use wharfie_settings::Settings;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 use crate::error::AgentError;
@@ -190,7 +189,7 @@ impl Context {
                 claims: objects.claims.clone(),
                 owners: owners
                     .map(|(stack, o)| (stack.clone(), o.owner.clone()))
-                    .collect_map(),
+                    .collect(),
             },
             old_proxy: objects.old_proxy.clone(),
             traefik: objects.traefik.clone(),

@@ -10,7 +10,6 @@ use wharfie_core::network::{
     self, Holder, Networks, NodeAddresses, Slices, StaticAddresses, Vips, slice_of_name,
     vip_of_name,
 };
-use wharfie_sort::CollectMap;
 
 use super::Puts;
 use crate::kinds::{NETWORK, SLICE, VIP, Wakes, rules_of};
@@ -45,9 +44,9 @@ impl NetworkObjects {
         let vips = VIP.all(replica)?.into_iter();
         let vips = vips.filter_map(|(name, vip)| Some((vip_of_name(&name)?, vip)));
         Ok(Self {
-            networks: NETWORK.all(replica)?.into_iter().collect_map(),
+            networks: NETWORK.all(replica)?.into_iter().collect(),
             slices,
-            vips: vips.collect_map(),
+            vips: vips.collect(),
         })
     }
 

@@ -5,7 +5,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::watch;
 use wharfie_cluster::{Error, Replica};
-use wharfie_sort::CollectMap;
 
 use crate::kinds::{AnyObjects, KINDS, ObjectKind, Objects, Reread};
 
@@ -31,7 +30,7 @@ impl Default for Snapshots {
             };
             Some((rules.name, unread))
         });
-        Self(cached.collect_map())
+        Self(cached.collect())
     }
 }
 

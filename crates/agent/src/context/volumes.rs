@@ -12,7 +12,6 @@ use wharfie_core::snapshot::tasks;
 use wharfie_core::volumes::GIVEN_UP;
 use wharfie_core::{ClusterSnapshot, Stack, jobs, schedule};
 use wharfie_host::{Engine, VolumeDetails};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::join_all;
 
 use super::{Context, now};
@@ -75,7 +74,7 @@ impl Context {
             .await
             .into_iter()
             .map(|(n, v)| (n.id, v))
-            .collect_map();
+            .collect();
         let places = &mut Arc::make_mut(snapshot).places;
         for place in places.iter_mut() {
             if let Some(volumes) = lists.remove(&place.id).flatten() {

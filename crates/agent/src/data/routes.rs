@@ -14,7 +14,6 @@ use wharfie_api::routes::{self, OnNode};
 use wharfie_core::data::lease;
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{self, DATA_LEVEL, DataSet};
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use super::{DataManager, Progress};
@@ -164,7 +163,7 @@ async fn list_snapshots(State(manager): Manager) -> Response {
         .collect();
     reply(lists.map(|lists| {
         let mut all = lists.concat();
-        all.order_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
+        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
         all
     }))
 }

@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use tracing::warn;
 use wharfie_core::data::retention::Snapshot;
 use wharfie_mirror::{Mirror, remove, replace_file};
-use wharfie_sort::Sort;
 
 use super::link::{Priority, on_thread};
 use super::{DataManager, random_id};
@@ -148,7 +147,7 @@ impl Store {
         let mut all: Vec<Snapshot> = entries(&self.0.join("snapshots"))
             .filter_map(read)
             .collect();
-        all.order_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
+        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
         all
     }
 

@@ -10,7 +10,6 @@ use wharfie_core::protection::is_path;
 use wharfie_core::reconcile::lifecycle;
 use wharfie_core::{Container, Operation, Plan, Stack, labels};
 use wharfie_host::{Engine, Scope};
-use wharfie_sort::Sort;
 
 use crate::context::Context;
 use crate::error::AgentError;
@@ -97,7 +96,7 @@ pub(crate) fn stacks_using(context: &Context, members: &[String]) -> Vec<String>
         .iter()
         .filter(|(_, entry)| !services_mounting(&entry.stack, members).is_empty());
     let mut using: Vec<String> = using.map(|(name, _)| name.clone()).collect();
-    using.order_by_key(|name| (owners.contains(name), name.clone()));
+    using.sort_by_key(|name| (owners.contains(name), name.clone()));
     using
 }
 

@@ -1,7 +1,5 @@
 //! Finds a container on any node by its id, an id prefix, or its name.
 
-use wharfie_sort::Sort;
-
 /// A container in a node's report.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ListedContainer {
@@ -35,7 +33,7 @@ pub(super) fn find_container(reference: &str, containers: &[ListedContainer]) ->
         let mut fit: Vec<ListedContainer> =
             containers.iter().filter(|c| rule(c)).cloned().collect();
         // Two nodes may use the same Engine.
-        fit.order_by(|a, b| (&a.id, a.node).cmp(&(&b.id, b.node)));
+        fit.sort_by(|a, b| (&a.id, a.node).cmp(&(&b.id, b.node)));
         fit.dedup_by(|a, b| a.id == b.id);
         match fit.len() {
             0 => {}

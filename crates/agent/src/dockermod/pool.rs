@@ -4,8 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use wharfie_sort::Sort;
-
 use super::nodes::Node;
 
 /// State that is kept between requests.
@@ -47,7 +45,7 @@ impl Pool {
             .into_iter()
             .filter(|n| n.up && !excluded.contains(&n.id))
             .collect();
-        members.order_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
+        members.sort_by(|a, b| (&a.name, &a.id).cmp(&(&b.name, &b.id)));
         members
     }
 

@@ -5,7 +5,6 @@ use wharfie_core::duty;
 use wharfie_core::git::{Phase, rollout_verdict};
 use wharfie_core::ingress::definition::hosts;
 use wharfie_core::origin::Commit;
-use wharfie_sort::Sort;
 
 use crate::context::Context;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
@@ -104,6 +103,6 @@ pub(crate) fn followed_stacks(context: &Context) -> Vec<FollowedStack> {
         })
     });
     let mut all: Vec<FollowedStack> = described.collect();
-    all.order_by(|a, b| a.name.cmp(&b.name));
+    all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }

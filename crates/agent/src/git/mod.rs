@@ -28,7 +28,6 @@ use wharfie_api::Node;
 use wharfie_core::git::{Deployment, Phase, Repository};
 use wharfie_core::presence::Confidence;
 use wharfie_core::{ClusterSnapshot, duty};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn;
 
 use crate::context::Context;
@@ -309,7 +308,7 @@ impl GitManager {
         let own: BTreeMap<&String, &Repository> = repositories
             .iter()
             .filter(|(name, r)| !r.is_paused && is_own(name))
-            .collect_map();
+            .collect();
         let (unfinished, now) = (self.unfinished(snapshot, repositories), Instant::now());
         let mut state = self.state();
         state

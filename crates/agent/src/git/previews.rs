@@ -10,7 +10,6 @@ use wharfie_core::Intent;
 use wharfie_core::git::{Deployment, Heads, Phase, Preview, choose_previews};
 use wharfie_core::reconcile::DownOptions;
 use wharfie_core::secrets::{Kind, own_name};
-use wharfie_sort::CollectMap;
 
 use super::GitManager;
 use super::poll::Polled;
@@ -26,7 +25,7 @@ impl GitManager {
             .iter()
             .filter(|(stack, deployment)| deployment.commit.repository == name && *stack != name);
         own.map(|(stack, deployment)| (stack.clone(), deployment.clone()))
-            .collect_map()
+            .collect()
     }
 
     /// Makes the previews follow the branches. Returns why some branches have none, or cannot lose theirs.

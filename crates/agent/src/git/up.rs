@@ -21,7 +21,6 @@ use wharfie_api::routes;
 use wharfie_core::git::{DeployOrder, Phase};
 use wharfie_core::origin::Commit;
 use wharfie_core::presence::Partition;
-use wharfie_sort::Sort;
 
 use super::deploy::{Outcome, Work};
 use super::program::PrivateDir;
@@ -91,7 +90,7 @@ fn without_values(text: String, variables: &BTreeMap<String, String>) -> String 
         .iter()
         .filter(|(_, value)| value.len() >= MIN_HIDDEN_BYTES)
         .collect();
-    telling.order_by_key(|(_, value)| Reverse(value.len()));
+    telling.sort_by_key(|(_, value)| Reverse(value.len()));
     telling.into_iter().fold(text, |text, (name, value)| {
         let name = format!("${{{name}}}");
         text.replace(value, &name)

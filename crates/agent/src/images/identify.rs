@@ -6,7 +6,6 @@ use wharfie_api::Node;
 use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::report::ReportedImage;
 use wharfie_core::{Image, Stack, builds, names};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::join_all;
 
 use super::ImageManager;
@@ -50,7 +49,7 @@ impl ImageManager {
         for (name, reference) in references {
             work.push(identify(name, reference));
         }
-        join_all(work).await.into_iter().flatten().collect_map()
+        join_all(work).await.into_iter().flatten().collect()
     }
 
     /// Describes the image with an id as the build of a name. `None` if no reachable node has it.

@@ -7,7 +7,6 @@ use tracing::{debug, info, warn};
 use wharfie_core::builds::{Needed, keep_name};
 use wharfie_core::heal::Millis;
 use wharfie_host::{OwnImageRemoval, RemovedImages};
-use wharfie_sort::CollectMap;
 
 use super::ImageManager;
 use crate::context::{now, with_replica};
@@ -75,7 +74,7 @@ impl ImageManager {
         Ok(stored
             .into_iter()
             .filter_map(|(id, bytes)| Some((id, serde_json::from_slice(&bytes).ok()?)))
-            .collect_map())
+            .collect())
     }
 
     /// Removes Wharfie's images whose keep names are `surplus`, and those without a name that no version ever needed.

@@ -8,7 +8,6 @@ use wharfie_api::FetchImage;
 use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::{Image, Observed, builds, names};
 use wharfie_host::Engine;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::join_all;
 
 use super::{ImageManager, sources};
@@ -86,7 +85,7 @@ impl ImageManager {
             let is_build = image.is(project.builds.get(*name)?);
             is_build.then_some((&image.fingerprint, &image.id))
         });
-        let observed: BTreeMap<&String, &String> = observed.collect_map();
+        let observed: BTreeMap<&String, &String> = observed.collect();
         let report = self.report();
         for (fingerprint, id) in observed {
             if !report.keeps_image(fingerprint)
@@ -222,7 +221,7 @@ impl ImageManager {
             }
         }
         // All nodes are asked for a reference that none reports, so those come last.
-        references.order_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
+        references.sort_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
         let keep_name = builds::keep_name(&build.fingerprint);
         for reference in references {
             match self.fetch_as(&keep_name, &reference).await {

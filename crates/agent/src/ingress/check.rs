@@ -16,7 +16,6 @@ use wharfie_api::routes;
 use wharfie_api::{Node, NodeState};
 use wharfie_core::ingress::{Filter, Target, Transport};
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::IngressManager;
@@ -116,7 +115,7 @@ impl IngressManager {
             let addresses = c.attachments.values().flat_map(|at| at.addresses());
             addresses.map(|address| (address, c.id.as_str()))
         });
-        let local: BTreeMap<IpAddr, &str> = local.collect_map();
+        let local: BTreeMap<IpAddr, &str> = local.collect();
         let probes = targets
             .into_iter()
             .filter(|target| services.direct.contains_key(&target.key()));
@@ -224,7 +223,7 @@ impl IngressManager {
     async fn check_targets(&self, query: &CheckRoutes) -> Vec<RouteFinding> {
         let mut nodes = self.context.nodes.remaining();
         nodes.retain(|node| node.me || node.may_answer());
-        nodes.order_by(|a, b| a.name.cmp(&b.name));
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
         let (nodes, older): (Vec<_>, Vec<_>) = nodes.into_iter().partition(|node| {
             let report = self.context.nodes.report_of(node);
             node.me || report.is_none_or(|report| report.level >= ROUTE_CHECK_LEVEL)

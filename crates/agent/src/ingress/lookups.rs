@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::spawn;
 
 use super::Services;
@@ -86,7 +85,7 @@ impl Lookups {
                 .get_or_insert_with(|| self.refresh(name.clone(), resolve));
             (name, known.addresses.clone())
         });
-        each.collect_map()
+        each.collect()
     }
 
     fn refresh<F>(&self, name: String, resolve: fn(String) -> F) -> JoinHandle<()>
@@ -105,7 +104,7 @@ impl Lookups {
                 };
                 // Resolvers rotate their answers. The order of the families is the host's preference.
                 let prefers_v6 = found.first().is_some_and(SocketAddr::is_ipv6);
-                found.order_by_key(|address| (address.is_ipv6() != prefers_v6, *address));
+                found.sort_by_key(|address| (address.is_ipv6() != prefers_v6, *address));
                 if let Some(known) = lock(&names).get_mut(&name).filter(|k| k.addresses != found) {
                     known.addresses = found;
                     on_change();

@@ -8,7 +8,6 @@ use wharfie_core::Stack;
 use wharfie_core::ingress::{FRONT_DOOR_LEVEL, Target};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks, task_paths};
 use wharfie_proxy::RelayedTask;
-use wharfie_sort::CollectMap;
 
 use super::{IngressManager, Services};
 
@@ -51,7 +50,7 @@ impl IngressManager {
         targets: impl Iterator<Item = &'t Target>,
         visit: &mut dyn FnMut(&NetworkSnapshot<'_>, String, Option<Definition<'_>>),
     ) {
-        let targets: BTreeMap<String, &Target> = targets.map(|t| (t.key(), t)).collect_map();
+        let targets: BTreeMap<String, &Target> = targets.map(|t| (t.key(), t)).collect();
         self.networks.state().with_snapshot(|snapshot| {
             for (target, (stack, service)) in targets
                 .values()

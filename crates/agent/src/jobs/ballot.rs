@@ -7,7 +7,6 @@ use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, timeout_at};
 use wharfie_api::routes;
 use wharfie_core::jobs::vote::{Answer, Ballot, Tally};
-use wharfie_sort::CollectMap;
 
 use super::JobManager;
 use super::journal::{GRANTS, local_value};
@@ -25,7 +24,7 @@ impl JobManager {
             members: members
                 .iter()
                 .map(|n| (n.id.clone(), n.labels.clone()))
-                .collect_map(),
+                .collect(),
             ..Tally::default()
         };
         let mut answers = FuturesUnordered::new();

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use wharfie_core::jobs::{Attempt, TaskId};
-use wharfie_sort::CollectMap;
 
 use super::JobManager;
 use crate::context::{Context, with_replica};
@@ -46,7 +45,7 @@ pub(super) fn read_all<T: DeserializeOwned>(
             .inspect_err(|e| tracing::error!("{prefix}{job} cannot be read: {e}"));
         Some((job, value.ok()?))
     });
-    Ok(read.collect_map())
+    Ok(read.collect())
 }
 
 impl JobManager {

@@ -21,7 +21,6 @@ use wharfie_core::jobs::vote::Grants;
 use wharfie_core::jobs::{
     self, Job, Journal, Ledger, Ledgers, Outcome, Reported, Scheduler, TaskId,
 };
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn;
 
 use crate::context::{Context, now, with_replica};
@@ -202,7 +201,7 @@ impl JobManager {
             .filter(|(_, e)| !e.stack.job_versions.is_empty());
         let desired: BTreeMap<_, _> = with_jobs
             .map(|(name, e)| (name.clone(), e.clone()))
-            .collect_map();
+            .collect();
         let mut state = self.state();
         let is_outdated = |name: &String, of: &mut StackJobs| {
             desired

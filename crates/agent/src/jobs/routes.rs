@@ -13,7 +13,6 @@ use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
 use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
 use wharfie_core::presence::Partition;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::{join_all, spawn};
 
 use super::JobManager;
@@ -175,9 +174,7 @@ impl JobManager {
                 Vec::new()
             }
         };
-        let records = self
-            .write([(key, ledger)].collect_map(), ballot.now)
-            .await?;
+        let records = self.write([(key, ledger)].into(), ballot.now).await?;
         drop(deciding);
         join_all(
             records

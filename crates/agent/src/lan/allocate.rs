@@ -13,7 +13,6 @@ use wharfie_core::director::{
     label_fault,
 };
 use wharfie_core::schedule::Readiness;
-use wharfie_sort::CollectMap;
 
 use crate::context::{Puts, now};
 use crate::error::AgentError;
@@ -205,7 +204,7 @@ impl LanManager {
         lan.subnets.insert(self.context.nodes.id(), of_node);
         devices.insert(self.context.nodes.id(), own);
         let devices = devices.into_iter();
-        lan.devices = devices.filter_map(|(id, of)| Some((id, of?))).collect_map();
+        lan.devices = devices.filter_map(|(id, of)| Some((id, of?))).collect();
         lan.taken.extend(self.taken_addresses());
         lan.vacant.extend(self.vacant_addresses());
         lan.taken.extend(&objects.reserved);

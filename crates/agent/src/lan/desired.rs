@@ -13,7 +13,6 @@ use wharfie_core::presence::{Partition, partition};
 use wharfie_core::schedule::{self, Readiness, Tasks};
 use wharfie_core::snapshot::tasks as tasks_of;
 use wharfie_hostnet::{Mac, Redirected, Redirecting};
-use wharfie_sort::CollectMap;
 
 use super::rules::{self, LiveNodes};
 use super::state::LanPeer;
@@ -110,7 +109,7 @@ impl LanManager {
         let services = own().filter(|c| !c.service.is_empty());
         let services: BTreeMap<&str, &str> = services
             .map(|c| (c.name.as_str(), c.service.as_str()))
-            .collect_map();
+            .collect();
         let names = |owner: &Owner| {
             let service = match owner {
                 Owner::Container { name, .. } => services.get(name.as_str()),
@@ -123,14 +122,14 @@ impl LanManager {
         let reserved_to_probe = reserved_to_probe(&objects.addresses, &me, director, names, &taken);
         let allocated = objects.addresses.values();
         let holders = allocated.flat_map(|a| a.all().map(|ip| (ip, a.node.clone())));
-        let holders: BTreeMap<IpAddr, String> = holders.collect_map();
+        let holders: BTreeMap<IpAddr, String> = holders.collect();
         let mut previous = self.state.previous_holders();
         let new = previous.update(holders, &me);
         let previous_holder = |redirect: &Redirect| {
             let node = previous.get(&redirect.address, &me)?;
             Some((redirect.address, node.to_owned()))
         };
-        let previous_holders = redirects.iter().filter_map(previous_holder).collect_map();
+        let previous_holders = redirects.iter().filter_map(previous_holder).collect();
         drop(previous);
         let container_addresses: BTreeSet<IpAddr> = own()
             .flat_map(|c| c.networks.values())
@@ -219,7 +218,7 @@ impl LanManager {
         let stacks = stacks.into_iter();
         stacks
             .map(|name| (name.to_owned(), place(name).unwrap_or_default()))
-            .collect_map()
+            .collect()
     }
 }
 

@@ -11,7 +11,6 @@ use wharfie_api::routes;
 use wharfie_core::director::{Director, Owner, Range, SETTINGS, unpublished_services};
 use wharfie_edge::zone::{Key as TsigKey, Name};
 use wharfie_hostnet::{self as net, Namespace};
-use wharfie_sort::Sort;
 
 use crate::context::Puts;
 use crate::error::AgentError;
@@ -160,7 +159,7 @@ impl LanManager {
                 }
             }
         }
-        warnings.order();
+        warnings.sort();
         warnings.dedup();
         Ok(warnings)
     }

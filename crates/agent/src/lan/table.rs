@@ -6,7 +6,6 @@ use wharfie_api::director::{DirectorContainer, DirectorLine, DirectorTable};
 use wharfie_core::director::{Address, Director, Families, Owner, families_of};
 use wharfie_core::network::{NodeContainer, service_ports};
 use wharfie_core::observed::Health;
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::lan::LanManager;
 
@@ -25,7 +24,7 @@ impl LanManager {
             .members()
             .into_iter()
             .map(|n| (n.id, n.name))
-            .collect_map();
+            .collect();
         let containers = |is_own: &IsOwned| -> Vec<DirectorContainer> {
             let live = network_state.nodes().filter(|n| n.live);
             let each = live.flat_map(|node| {
@@ -137,7 +136,7 @@ impl LanManager {
                     .map(move |f| format!("node {}: {}", node.name, f.what))
             });
         let faults = faults.collect();
-        lines.order_by(|a, b| a.addresses.cmp(&b.addresses));
+        lines.sort_by(|a, b| a.addresses.cmp(&b.addresses));
         DirectorTable {
             settings: objects.settings.clone().map(|settings| Director {
                 // The table does not need the secrets.

@@ -16,7 +16,6 @@ use wharfie_core::State;
 use wharfie_core::report::Report;
 use wharfie_host::Engine;
 use wharfie_metrics::{Collector, Inspected, Reading};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::{spawn, spawn_blocking};
 
 use crate::context::{Context, now};
@@ -71,7 +70,7 @@ impl Cache {
         let containers = report.containers.iter();
         let running = containers.filter(|c| matches!(c.state, State::Running | State::Paused));
         let running = running.map(|c| (c.id.as_str(), c.name.as_str()));
-        self.collector.follow(&running.collect_map())
+        self.collector.follow(&running.collect())
     }
 
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {

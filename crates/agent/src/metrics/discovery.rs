@@ -15,7 +15,6 @@ use wharfie_api::{Node, host_of};
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::scrape::Scrape;
 use wharfie_metrics::discovery::{Candidate, node_target};
-use wharfie_sort::{CollectMap, Sort};
 
 use super::MetricsManager;
 use super::view::View;
@@ -88,7 +87,7 @@ fn containers(
         let as_asked = || asked.filter(|_| node.me).map(|a| a.host().to_owned());
         let host = host_of_node(context, &node).or_else(as_asked);
         let running = report.containers.iter().filter(|c| c.is_running());
-        let by_id: BTreeMap<&str, &ReportedContainer> = running.map(|c| (&*c.id, c)).collect_map();
+        let by_id: BTreeMap<&str, &ReportedContainer> = running.map(|c| (&*c.id, c)).collect();
         for container in by_id.values() {
             let Some(scrape) = &container.scrape else {
                 continue;
@@ -114,7 +113,7 @@ fn candidate<'a>(
     owner: &'a ReportedContainer,
 ) -> Candidate<'a> {
     let mut networks: Vec<_> = owner.attachments.iter().collect();
-    networks.order_by_key(|(_, attachment)| attachment.inside);
+    networks.sort_by_key(|(_, attachment)| attachment.inside);
     let addresses = networks.into_iter();
     let addresses = addresses.filter_map(|(name, at)| Some((&**name, at.addresses().next()?)));
     let ports = owner.ports.iter().filter(|port| port.protocol == "tcp");
@@ -124,11 +123,7 @@ fn candidate<'a>(
         (port.private, public.map(|(ip, p)| SocketAddr::new(ip, p)))
     });
     Candidate {
-        labels: scrape
-            .labels
-            .iter()
-            .map(|(k, v)| (&**k, &**v))
-            .collect_map(),
+        labels: scrape.labels.iter().map(|(k, v)| (&**k, &**v)).collect(),
         name: &container.name,
         stack: &container.project,
         service: &container.service,

@@ -15,7 +15,6 @@ use wharfie_api::usage::{
     Counters, HISTORY_SAMPLES, HistoryQuery, MAX_HISTORY_MINUTES, NodeHistory, NodeUsage, Rates,
 };
 use wharfie_metrics::series::{KEPT_MS, Series, Totals};
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use super::MetricsManager;
@@ -214,7 +213,7 @@ pub(super) async fn history(
             .map(|node| manager.history_of(node, &query, &view)),
     )
     .await;
-    answers.order_by(|a, b| a.name.cmp(&b.name));
+    answers.sort_by(|a, b| a.name.cmp(&b.name));
     Json(answers).into_response()
 }
 

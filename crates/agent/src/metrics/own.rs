@@ -15,7 +15,6 @@ use wharfie_core::snapshot::NodeSnapshot;
 use wharfie_core::{ClusterSnapshot, Health, State};
 use wharfie_metrics::text::{Kind, Labels, Text, Value};
 use wharfie_proxy::RouteCounts;
-use wharfie_sort::CollectMap;
 
 use super::MetricsManager;
 use super::view::View;
@@ -269,7 +268,7 @@ impl MetricsManager {
             .set(snapshot.partition == Partition::Majority);
         // Two nodes may have the same name until one is renamed, and a series must be unique.
         let nodes = snapshot.nodes.iter().rev().map(|n| (n.name.as_str(), n));
-        let nodes: BTreeMap<&str, &NodeSnapshot> = nodes.collect_map();
+        let nodes: BTreeMap<&str, &NodeSnapshot> = nodes.collect();
         let rows = nodes.iter().map(|(name, node)| ([("node", *name)], *node));
         write_table(text, &NODE_METRICS, rows);
         let mut family = text.gauge("wharfie_cluster_node_drained", "1 if the node is drained.");

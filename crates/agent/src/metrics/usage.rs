@@ -15,7 +15,6 @@ use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage, OfNode};
 use wharfie_core::labels;
 use wharfie_metrics::Sample;
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use super::MetricsManager;
@@ -44,7 +43,7 @@ pub(super) async fn usage(
         node.containers
             .retain(|c| view.sees_container(&c.stack, c.owner.as_deref()));
     }
-    usage.order_by(|a, b| a.name.cmp(&b.name));
+    usage.sort_by(|a, b| a.name.cmp(&b.name));
     Json(usage).into_response()
 }
 

@@ -18,7 +18,6 @@ use wharfie_hostnet::{
     VXLAN_PORT,
 };
 use wharfie_settings::Settings;
-use wharfie_sort::CollectMap;
 use wharfie_tunnel::{PrivateKey, PublicKey};
 
 use super::site_state::SiteState;
@@ -232,7 +231,7 @@ fn plan_peers(state: &NetworkState) -> PeerPlans {
         };
         Some((node.overlay_address()?, plan))
     });
-    plans.collect_map()
+    plans.collect()
 }
 
 /// Decides how one node sends packets to another, from what both report. `None` if the address of one is
@@ -288,7 +287,7 @@ fn remaining_plans(
         };
         (peer.plan != Plan::Clear && is_used(address)).then_some((*address, blocked))
     });
-    remaining.collect_map()
+    remaining.collect()
 }
 
 /// Configures encryption in the kernel.

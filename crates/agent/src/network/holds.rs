@@ -15,7 +15,6 @@ use wharfie_core::ingress::sleep::Sleep;
 use wharfie_core::network::publish::{PublishedPort, ingress_network};
 use wharfie_core::network::{NodeContainer, VipKey};
 use wharfie_hostnet::{Error, Hold, Namespace, NflogReader, Protocol, hold_connections};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn;
 
 use super::NetworkManager;
@@ -50,7 +49,7 @@ impl NetworkState {
             };
             Some((name.clone(), held))
         });
-        each.collect_map()
+        each.collect()
     }
 
     /// The containers of a service's tasks on all nodes.

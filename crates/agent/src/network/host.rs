@@ -9,7 +9,6 @@ use tracing::debug;
 use wharfie_core::network::{Attachment, BRIDGE_PREFIX, Mac, Route, bridge_name};
 use wharfie_core::report::Report;
 use wharfie_hostnet::{LinkMonitor, Namespace};
-use wharfie_sort::CollectMap;
 
 use crate::network::NetworkManager;
 
@@ -45,7 +44,7 @@ impl NetworkManager {
             };
             Some((name.clone(), at))
         });
-        each.collect_map()
+        each.collect()
     }
 
     /// Routes of this host, as it last reported them.
@@ -78,12 +77,7 @@ pub(super) fn bridges() -> BTreeMap<String, Mac> {
         Ok::<_, wharfie_hostnet::Error>(bridges)
     };
     match read_bridges() {
-        Ok(read) => {
-            known.bridges = read
-                .into_iter()
-                .map(|(n, mac)| (n, Mac(mac.0)))
-                .collect_map()
-        }
+        Ok(read) => known.bridges = read.into_iter().map(|(n, mac)| (n, Mac(mac.0))).collect(),
         Err(e) => debug!("{e}"),
     }
     known.bridges.clone()

@@ -10,7 +10,6 @@ use wharfie_core::network::{
     self, Claims, Layout, Network, bridge_name, conflicts, route_overlaps, slices_of,
 };
 use wharfie_core::report::{Report, ReportedContainer};
-use wharfie_sort::{CollectMap, Sort};
 
 use super::host::reported_routes;
 use super::{active_networks, host};
@@ -50,7 +49,7 @@ impl NetworkManager {
                 parts.insert(node.name.clone(), part);
                 containers.extend(on_network.into_iter().map(|c| attached(node, name, c)));
             }
-            containers.order_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+            containers.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
             NetworkInfo {
                 name: name.clone(),
                 object: object.clone(),
@@ -80,7 +79,7 @@ impl NetworkManager {
             let routes = reported_routes(&node.name, report);
             let object = objects.networks.get_key_value(name);
             let object = object.map(|(n, o)| (n.clone(), o.clone()));
-            let overlaps = route_overlaps(&object.into_iter().collect_map(), &routes).into_iter();
+            let overlaps = route_overlaps(&object.into_iter().collect(), &routes).into_iter();
             faults.extend(overlaps.map(|(_, subnet, route)| {
                 format!("its subnet {subnet} overlaps the route {route}")
             }));
@@ -156,5 +155,5 @@ fn service_addresses(objects: &NetworkObjects, network: &str) -> BTreeMap<String
         let name = format!("{}/{}", key.stack, key.service);
         (name, vip.addresses().collect())
     });
-    addresses.collect_map()
+    addresses.collect()
 }

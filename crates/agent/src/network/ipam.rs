@@ -10,7 +10,6 @@ use wharfie_compose::model::Project;
 use wharfie_core::LocalTasks;
 use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
 use wharfie_host::translate::NetworkAssignment;
-use wharfie_sort::CollectMap;
 
 use super::firewalled_start::firewalled_services;
 use super::resolver;
@@ -231,7 +230,7 @@ impl NetworkManager {
         let faults = faults.filter(|f| f.holder().stack == stack);
         let faults: BTreeMap<String, String> = faults
             .map(|f| (f.holder().service.clone(), f.to_string()))
-            .collect_map();
+            .collect();
         move |service, name| {
             // A service with a static address has only one task.
             if let Some(why) = faults.get(service) {

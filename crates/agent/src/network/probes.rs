@@ -13,7 +13,6 @@ use wharfie_core::network::encrypt::Plan;
 use wharfie_core::network::probe::{ProbeTarget, Silences, targets};
 use wharfie_core::report::NetworkFault;
 use wharfie_hostnet::{ClosedFirewall, Mac, Namespace, OverlayProbe, VXLAN_PORT, probe_overlays};
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::spawn_blocking;
 
 use super::encryption::plan_between;
@@ -95,9 +94,7 @@ impl NetworkManager {
         let members = self.context.nodes.members();
         let up = members.iter().filter(|n| n.state == NodeState::Up);
         let reports = up.filter_map(|n| Some((n.id.as_str(), self.context.nodes.report_of(n)?)));
-        let reports: BTreeMap<_, _> = reports
-            .filter(|(_, r)| r.engine_away.is_none())
-            .collect_map();
+        let reports: BTreeMap<_, _> = reports.filter(|(_, r)| r.engine_away.is_none()).collect();
         let works = |node: &str, network: &str| {
             reports.get(node).is_some_and(|report| {
                 let mut faults = report.network_faults.iter();
@@ -113,7 +110,7 @@ impl NetworkManager {
                 );
                 (is_open && !all.is_empty()).then(|| (peer.to_owned(), all))
             });
-            usable.collect_map()
+            usable.collect()
         })
     }
 
@@ -187,7 +184,7 @@ fn path_fault(
 ) -> Option<NetworkFault> {
     let (me, peer, plan) = plan_to(state, peer)?;
     let mut pair = [me, peer];
-    pair.order_by_key(|node| &node.name);
+    pair.sort_by_key(|node| &node.name);
     let ([a, b], [from, to]) = (pair.map(|n| &n.name), [pair[0].address?, pair[1].address?]);
     if peer.inner.is_some() {
         return Some(NetworkFault {

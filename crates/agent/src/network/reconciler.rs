@@ -22,7 +22,6 @@ use wharfie_hostnet::{
     ENCRYPTION_DEVICE, Error as NetError, IsolatedNetwork, Isolation, Isolator, Namespace,
     VXLAN_PORT, VethPair,
 };
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 use super::bridge_bypass::BridgeBypass;
@@ -546,7 +545,7 @@ impl Reconciler {
             .iter()
             .filter(|c| needs_configuration(state, firewalls, c))
             .map(|c| (&c.id, c))
-            .collect_map();
+            .collect();
         self.containers.retain(|id, _| configured.contains_key(id));
         update_quarantine(containers, firewalls, quarantine, repair);
         let (mut failed, mut veth_pairs) = (Vec::new(), BTreeSet::new());

@@ -8,7 +8,6 @@ use wharfie_api::nodes::{NodePath, PathKind};
 use wharfie_cluster::Replica;
 use wharfie_core::network::punch::TunnelPath;
 use wharfie_core::site::{self, Reach, SiteReport};
-use wharfie_sort::CollectMap;
 
 use crate::network::NetworkManager;
 
@@ -122,6 +121,6 @@ impl NetworkManager {
             };
             (id, path)
         });
-        paths.collect_map()
+        paths.collect()
     }
 }

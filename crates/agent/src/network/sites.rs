@@ -20,7 +20,6 @@ use wharfie_core::network::tunnel_mtu;
 use wharfie_core::report::{NetworkFault, Report};
 use wharfie_core::site::{self, End, LinkFacts, SITES_LEVEL};
 use wharfie_hostnet::{ENCRYPTION_PORT, SharedPort};
-use wharfie_sort::CollectMap;
 
 use super::site_state::{STORE_KEY, SiteState, Tunnel};
 use crate::context::with_replica;
@@ -262,7 +261,7 @@ impl SiteTracker {
             Some((peer.node.id.clone(), judged.or(last)?))
         });
         SiteState {
-            reaches: reaches.collect_map(),
+            reaches: reaches.collect(),
             ..SiteState::default()
         }
     }
@@ -402,7 +401,7 @@ impl SiteTracker {
     fn unlinked(&mut self, peers: &[Peer<'_>]) -> BTreeSet<NetworkFault> {
         let (now, mut faults) = (Instant::now(), BTreeSet::new());
         let nodes: BTreeMap<NodeId, &Node> =
-            peers.iter().map(|peer| (peer.id, peer.node)).collect_map();
+            peers.iter().map(|peer| (peer.id, peer.node)).collect();
         self.last_links.retain(|id, _| nodes.contains_key(id));
         for peer in peers {
             let last = self.last_links.entry(peer.id).or_insert(LastLink {

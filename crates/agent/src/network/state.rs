@@ -19,7 +19,6 @@ use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
 use wharfie_core::{Stack, State, site};
 use wharfie_edge::forward::Port;
-use wharfie_sort::CollectMap;
 
 use super::site_state::SiteState;
 use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
@@ -244,7 +243,7 @@ impl NetworkManager {
             let reported = report.as_ref()?.encryption.clone()?;
             Some((node.id.clone(), reported))
         });
-        let mut encryption: BTreeMap<String, Encryption> = encryption.collect_map();
+        let mut encryption: BTreeMap<String, Encryption> = encryption.collect();
         // This node's own report may be out of date.
         encryption.insert(me.clone(), self.own_encryption());
         let remaining = reports
@@ -357,11 +356,7 @@ pub(super) fn node_container(c: &ReportedContainer) -> NodeContainer {
         health: c.health,
         dying: c.dying,
         joined: c.joined.clone(),
-        networks: c
-            .attachments
-            .iter()
-            .map(|(n, a)| (n.clone(), *a))
-            .collect_map(),
+        networks: c.attachments.iter().map(|(n, a)| (n.clone(), *a)).collect(),
     }
 }
 

@@ -12,7 +12,6 @@ use wharfie_core::network::trace::{Facts, Hop, PacketPath, Question, trace};
 use wharfie_core::network::{Node, NodeContainer};
 use wharfie_core::report::NetworkFault;
 use wharfie_hostnet::{self as net, Listener, listeners};
-use wharfie_sort::CollectMap;
 
 use super::encryption::plan_between;
 use super::firewall::compile_firewalls;
@@ -67,7 +66,7 @@ impl NetworkManager {
             let report = self.context.nodes.report_of(n)?;
             Some((n.id.clone(), report.network_faults.clone()))
         });
-        let faults: BTreeMap<String, Vec<NetworkFault>> = faults.collect_map();
+        let faults: BTreeMap<String, Vec<NetworkFault>> = faults.collect();
         let lan_trace = trace_lan_address(&state, &request.to);
         let (from, to) = match &lan_trace {
             // The node that holds the address forwards connections of any client.

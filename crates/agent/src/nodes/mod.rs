@@ -18,7 +18,6 @@ use wharfie_api::{Node, NodeState};
 use wharfie_cluster::{Mesh, Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 
 use crate::error::AgentError;
@@ -164,7 +163,7 @@ impl Nodes {
     /// All nodes without their reports: first this one, then the others by name.
     pub(crate) fn members(&self) -> Vec<Node> {
         let mut nodes = self.peers.nodes();
-        nodes.order_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
+        nodes.sort_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
         nodes
     }
 

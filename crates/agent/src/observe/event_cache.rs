@@ -10,7 +10,6 @@ use tokio::time::Instant;
 use tracing::debug;
 use wharfie_core::State;
 use wharfie_core::report::{Report, ReportedContainer};
-use wharfie_sort::CollectMap;
 
 use crate::context::{ContainerEvent, Context, now};
 
@@ -63,7 +62,7 @@ impl EventCache {
     /// Adds the result of a query that was sent at a given time.
     fn add_inspected(&mut self, ids: BTreeSet<String>, found: Vec<ReportedContainer>, at: Instant) {
         let mut found: BTreeMap<String, ReportedContainer> =
-            found.into_iter().map(|c| (c.id.clone(), c)).collect_map();
+            found.into_iter().map(|c| (c.id.clone(), c)).collect();
         for id in ids {
             // It may have ended since the query.
             if !self.ended.contains_key(&id) {

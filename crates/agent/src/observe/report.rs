@@ -11,7 +11,6 @@ use wharfie_api::Fault;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_core::site::SITES_LEVEL;
 use wharfie_host::Engine;
-use wharfie_sort::CollectMap;
 use wharfie_time::Backoff;
 
 use super::Observer;
@@ -98,12 +97,12 @@ impl EngineCache {
         {
             let each = devices.into_iter();
             let each = each.map(|device| (device.clone(), bridges.remove(device)));
-            self.devices = each.collect_map();
+            self.devices = each.collect();
         }
         let devices = self.devices.iter();
         devices
             .filter_map(|(device, network)| Some((device.clone(), network.clone()?)))
-            .collect_map()
+            .collect()
     }
 }
 
@@ -235,7 +234,7 @@ async fn observe_loop(
         new.devices = observer.lan.lan_devices();
         new.data = observer.data.borrow().values().cloned().collect();
         new.runs = observer.ended_runs.borrow().clone();
-        new.troubles = troubled.map(|s| (s.name, s.troubles)).collect_map();
+        new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
         let mut recent = events.lock().unwrap_or_else(PoisonError::into_inner);
         if !recent.apply(&mut new, Some(began)) {

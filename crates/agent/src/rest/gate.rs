@@ -15,7 +15,6 @@ use wharfie_access::{CLIENT_LEFT, Caller};
 use wharfie_api::jobs::JobRequest;
 use wharfie_api::routes::{self, Answer, Need, Payload, RouteSpec};
 use wharfie_api::{RolloutChange, What};
-use wharfie_sort::CollectMap;
 
 use super::pages::Page;
 use super::{Params, Rest, problem, visible};
@@ -121,7 +120,7 @@ async fn admit(rest: &Arc<Rest>, request: Request, next: Next) -> Result<Respons
         params: params
             .iter()
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
-            .collect_map(),
+            .collect(),
         caller,
         head,
         body: Bytes::new(),

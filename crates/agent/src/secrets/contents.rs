@@ -11,7 +11,6 @@ use wharfie_core::extension::{self, OnSecretChange};
 use wharfie_core::secrets::{self, Kind, own_name, scope};
 use wharfie_core::{Operation, Plan};
 use wharfie_host::{ContentSource, StoredContents, StoredFile};
-use wharfie_sort::CollectMap;
 
 use super::SecretManager;
 use crate::error::AgentError;
@@ -43,7 +42,7 @@ impl SecretManager {
         let used = used.filter(|(_, _, object)| object.external || object.stored.is_some());
         let used: BTreeMap<(Kind, &str), &FileObject> = used
             .map(|(kind, key, object)| ((kind, key), object))
-            .collect_map();
+            .collect();
         let mut contents = StoredContents::new();
         for ((kind, key), object) in used {
             let source = match &object.stored {

@@ -8,7 +8,6 @@ use base64::engine::general_purpose::STANDARD;
 use wharfie_cluster::Identity;
 use wharfie_cluster::seal::{PrivateKey, PublicKey};
 use wharfie_compose::model::SealedContent;
-use wharfie_sort::CollectMap;
 use zeroize::Zeroizing;
 
 use super::SecretManager;
@@ -124,7 +123,7 @@ impl SecretManager {
             let copy = lock(scope, key, &self.key_of_node(node)?)?;
             Some((node.clone(), copy))
         });
-        copies.collect_map()
+        copies.collect()
     }
 
     /// Encrypts a content for nodes, and for the recovery key. Without nodes, only this one can read it.

@@ -12,7 +12,6 @@ use wharfie_compose::model::SealedContent;
 use wharfie_core::ingress::certificates;
 use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 use wharfie_core::{data, git, protection};
-use wharfie_sort::Sort;
 
 use super::SecretManager;
 use crate::context::with_replica;
@@ -289,7 +288,7 @@ impl SecretManager {
         let records = with_replica(&self.context.replica, move |r| r.list(kind.word())).await?;
         let users = self.users();
         let mut members = self.context.nodes.remaining();
-        members.order_by(|a, b| a.name.cmp(&b.name));
+        members.sort_by(|a, b| a.name.cmp(&b.name));
         let infos = records.into_iter().filter_map(|record| {
             let (name, revision, time) = (record.name.clone(), record.revision, record.time());
             let object = read_object(record)?;

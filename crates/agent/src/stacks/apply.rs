@@ -11,7 +11,6 @@ use wharfie_api::Fault;
 use wharfie_compose::model::Project;
 use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, labels, names, shared};
 use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
-use wharfie_sort::CollectMap;
 
 use super::StackManager;
 use crate::bundles;
@@ -306,7 +305,7 @@ impl StackManager {
 
         tokio::select! {
             missing = self.images.provide_builds(project, &services, seen) => {
-                missing.into_iter().map(|(service, why)| (service, why.text())).collect_map()
+                missing.into_iter().map(|(service, why)| (service, why.text())).collect()
             }
             // The plan starts no step then. The next transfer continues with the received data.
             Some(()) = cancelled(cancel) => BTreeMap::new(),

@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use wharfie_access::directory::digest;
 use wharfie_core::heal::Millis;
 use wharfie_core::outcome::ContainerOutcome;
-use wharfie_sort::Sort;
 
 const DIRECTORY: &str = "previous-logs";
 const MAX_AGE_MS: Millis = 7 * 24 * 3_600_000;
@@ -66,7 +65,7 @@ fn list(state_dir: &Path) -> Vec<Entry> {
         })
     });
     let mut entries: Vec<Entry> = entries.collect();
-    entries.order_by_key(|entry| std::cmp::Reverse(entry.removed));
+    entries.sort_by_key(|entry| std::cmp::Reverse(entry.removed));
     entries
 }
 

@@ -12,7 +12,6 @@ use wharfie_core::Stack;
 use wharfie_core::assignment::Assignments;
 use wharfie_core::schedule::{self, Decision, Move, Verdict};
 use wharfie_core::snapshot::{Placement, tasks};
-use wharfie_sort::CollectMap;
 
 use super::StackManager;
 use super::placement::phrase_wait;
@@ -39,7 +38,7 @@ impl NodeNames {
 impl StackManager {
     fn node_names(&self) -> NodeNames {
         let nodes = self.context.nodes.members().into_iter();
-        NodeNames(nodes.map(|node| (node.id, node.name)).collect_map())
+        NodeNames(nodes.map(|node| (node.id, node.name)).collect())
     }
 
     /// Drains a node, or lets tasks return to it.

@@ -22,7 +22,6 @@ use wharfie_core::outcome::ContainerOutcome;
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::{Health, State as ContainerState};
 use wharfie_host::{Change, Engine};
-use wharfie_sort::Sort;
 use wharfie_spawn::{join_all, spawn_blocking};
 
 use super::StackManager;
@@ -159,7 +158,7 @@ impl StackManager {
         };
         let mut containers = engine.containers(stack, false).await.unwrap_or_default();
         // Those that are only starting must not use up the quota.
-        containers.order_by_key(|c| c.exit_code.is_none() && c.health == Health::Starting);
+        containers.sort_by_key(|c| c.exit_code.is_none() && c.health == Health::Starting);
         let mut counts = BTreeMap::new();
         containers.retain(|c| {
             let is_suspect = c.exit_code.is_some_and(|code| code != 0)
@@ -246,7 +245,7 @@ impl StackManager {
             }
         }
         let order = |o: &ContainerOutcome| std::cmp::Reverse(o.removed.unwrap_or(Millis::MAX));
-        all.containers.order_by_key(order);
+        all.containers.sort_by_key(order);
         all
     }
 }

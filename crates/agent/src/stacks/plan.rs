@@ -9,7 +9,6 @@ use axum::response::{IntoResponse, Response};
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
 use wharfie_core::desired::setting_changes;
 use wharfie_core::{Plan, Stack};
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use super::StackManager;
@@ -104,7 +103,7 @@ impl StackManager {
                 Err(fault) => faults.push(fault),
             }
         }
-        planned.order_by(|a, b| a.node.cmp(&b.node));
+        planned.sort_by(|a, b| a.node.cmp(&b.node));
         match faults.is_empty() {
             true => Ok(Planned {
                 nodes: planned,

@@ -7,7 +7,6 @@ use wharfie_api::Fault;
 use wharfie_compose::model::Service;
 use wharfie_core::reconcile::{self, UpOptions, lifecycle};
 use wharfie_core::{LocalTasks, Observed, Operation, Plan, Stack, jobs, names, needs};
-use wharfie_sort::CollectMap;
 
 use super::StackManager;
 use super::apply::{Execution, Extent, FetchImages, Prepared, Silent, Target};
@@ -91,7 +90,7 @@ impl StackManager {
         let pull = (task.pull_policy != "never").then(|| "missing".to_owned());
         let project = jobs::project_with(&site.stack, [task]);
         let local = LocalTasks {
-            here: [(service.clone(), [1].into())].collect_map(),
+            here: [(service.clone(), [1].into())].into(),
             ..LocalTasks::default()
         };
         while !super::needs::hold_back(self, &mut project.clone(), &mut local.clone(), needs::all)

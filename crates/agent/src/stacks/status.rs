@@ -13,7 +13,6 @@ use wharfie_core::rollout::Phase;
 use wharfie_core::schedule::{self, Cluster, Tasks};
 use wharfie_core::snapshot::{self, StackEntry};
 use wharfie_core::{ClusterSnapshot, Stack, pod};
-use wharfie_sort::{CollectMap, Sort};
 
 use super::StackManager;
 use crate::error::AgentError;
@@ -102,7 +101,7 @@ fn paused_rollouts(entry: &StackEntry) -> BTreeMap<String, String> {
                 _ => None,
             },
         );
-    paused.collect_map()
+    paused.collect()
 }
 
 fn rolled_back(entry: &StackEntry) -> Vec<String> {
@@ -154,7 +153,7 @@ fn describe(
     if manager.context.is_alone() {
         on = nodes.iter().filter(|n| n.me).collect();
     }
-    on.order_by(|a, b| a.name.cmp(&b.name));
+    on.sort_by(|a, b| a.name.cmp(&b.name));
     // Of the nodes that answer, the one with most tasks.
     let most = on.iter().filter(|n| n.me || n.may_answer());
     let most = most.max_by_key(|n| (count.get(n.id.as_str()), n.id == entry.stack.home));
@@ -182,8 +181,7 @@ fn describe(
     let mut troubles = shown.map(|s| s.troubles).unwrap_or_default();
     let mut crash_loops = Vec::new();
     let volumes = entry.stack.project.volumes.values();
-    let mut volumes: BTreeMap<_, Vec<_>> =
-        volumes.map(|v| (v.name.clone(), Vec::new())).collect_map();
+    let mut volumes: BTreeMap<_, Vec<_>> = volumes.map(|v| (v.name.clone(), Vec::new())).collect();
     for node in nodes
         .iter()
         .filter(|n| n.me || n.state != NodeState::Removed)
@@ -219,7 +217,7 @@ fn describe(
             .active
             .iter()
             .map(|service| (service.clone(), replicas(&entry, service)))
-            .collect_map(),
+            .collect(),
         halted: entry.stack.halted.iter().cloned().collect(),
         troubles,
         crash_loops,

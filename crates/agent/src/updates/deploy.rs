@@ -15,7 +15,6 @@ use wharfie_core::desired::service_of;
 use wharfie_core::report::DELIVERY_LEVEL;
 use wharfie_core::updates::{self, Offer, UpdateState};
 use wharfie_core::{Stack, data};
-use wharfie_sort::CollectMap;
 
 use super::{UpdateManager, Watched};
 use crate::data_status;
@@ -209,7 +208,7 @@ impl UpdateManager {
             ));
         }
         let request = Request {
-            images: [(offer.image.clone(), image.id.clone())].collect_map(),
+            images: [(offer.image.clone(), image.id.clone())].into(),
             if_revision: Some(info.revision),
             ..Request::new(What::Intent(Box::new(updates::request(
                 &stack,

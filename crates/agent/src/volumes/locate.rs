@@ -9,7 +9,6 @@ use wharfie_compose::model::Project;
 use wharfie_core::Stack;
 use wharfie_core::desired::Definition;
 use wharfie_core::schedule::LocalData;
-use wharfie_sort::CollectMap;
 
 use super::VolumeManager;
 use crate::context::Context;
@@ -45,7 +44,7 @@ async fn find_node(
     let stack = Stack {
         project,
         active: [service.clone()].into(),
-        scale: [(service.clone(), 1)].collect_map(),
+        scale: [(service.clone(), 1)].into(),
         ..Stack::default()
     };
     let mut found = context.find_volumes(&snapshot, &stack).await?;

@@ -12,7 +12,6 @@ use wharfie_core::protection::tie_name;
 use wharfie_core::schedule::{self, Verdict};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
 use wharfie_host::{Engine, LocalVolume};
-use wharfie_sort::CollectMap;
 
 use crate::context::cache::{self};
 use crate::context::{Context, with_replica};
@@ -153,9 +152,7 @@ pub(super) fn placement(
     let is_used =
         |volume: &&String| !services_mounting(stack, std::slice::from_ref(*volume)).is_empty();
     let used = names.iter().filter(is_used);
-    let tied: BTreeMap<String, String> = used
-        .map(|v| (tie_name(name, v), to.id.clone()))
-        .collect_map();
+    let tied: BTreeMap<String, String> = used.map(|v| (tie_name(name, v), to.id.clone())).collect();
     let waiting: BTreeSet<(String, u32)> = manager
         .explain(name, stack, false)
         .into_iter()
@@ -216,7 +213,7 @@ pub(super) fn placement(
         (service.clone(), Assignment { tasks, ..before })
     });
     Ok(Placement {
-        assignments: each.collect_map(),
+        assignments: each.collect(),
         volumes: tied,
     })
 }

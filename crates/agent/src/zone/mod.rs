@@ -37,7 +37,6 @@ use entries::{
 use host_addresses::HostAddresses;
 use records::RecordSets;
 use versions::StoredVersions;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn_blocking;
 
 pub(crate) use check::host_resolvers;
@@ -468,7 +467,7 @@ impl AccessSettings {
             }
         }
         all.forward_for.clone_from(&self.forward_for);
-        faults.order();
+        faults.sort();
         faults.dedup();
         (all, faults)
     }
@@ -520,7 +519,7 @@ impl ZoneManager {
             })
             .collect();
         // All nodes must build the same zone, so the order must be the same too.
-        nodes.order_by(|a, b| a.id.cmp(&b.id));
+        nodes.sort_by(|a, b| a.id.cmp(&b.id));
         nodes
     }
 

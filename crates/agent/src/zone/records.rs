@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharfie_api::dns::{AddRecord, ImportRecords, RemoveRecord};
 use wharfie_core::director::{RecordSet, record_name, record_of_name};
 use wharfie_edge::zone::{Name, Record, import, kind_name, kind_of, read_record, show};
-use wharfie_sort::Sort;
 
 use crate::error::AgentError;
 
@@ -109,7 +108,7 @@ fn insert_record(sets: &mut RecordSets, object: String, record: &Record, replace
     };
     if !set.values.contains(&value) {
         set.values.push(value);
-        set.values.order();
+        set.values.sort();
     }
 }
 

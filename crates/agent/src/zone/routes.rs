@@ -13,7 +13,6 @@ use wharfie_api::dns::{
 };
 use wharfie_api::routes;
 use wharfie_edge::zone::{Entries, Name, Record, export, kind_name, show};
-use wharfie_sort::Sort;
 
 use super::current::CurrentZones;
 use super::entries::{parse_record_set, zone_params_and_fault};
@@ -136,7 +135,7 @@ fn zone_info(current: &CurrentZones) -> ZoneInfo {
     let is_added = |r: &Record| added.contains(&key(r));
     let mut records: Vec<&Record> = zone.content().records().iter().collect();
     // A name comes before the names below it.
-    records.order_by_cached_key(|r| {
+    records.sort_by_cached_key(|r| {
         let mut labels: Vec<Vec<u8>> = r.name.labels().map(<[u8]>::to_vec).collect();
         labels.reverse();
         labels

@@ -10,7 +10,6 @@ use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
 use wharfie_api::{routes, time};
 use wharfie_client::failure::Failure;
 use wharfie_compose::protection::has_back_end;
-use wharfie_sort::CollectMap;
 
 use super::volume_copies::follow;
 use crate::context::Context;
@@ -141,7 +140,7 @@ impl Restore {
                 false => std::path::absolute(&self.file)?.display().to_string(),
             },
             password: read_password()?,
-            environment: variables.collect_map(),
+            environment: variables.collect(),
             key: read_key(&self.key)?,
             stack: context.named_stack(),
         };

@@ -4,7 +4,6 @@ use clap::Args;
 use wharfie_client::failure::Failure;
 use wharfie_compose::model;
 use wharfie_core::{Operation, Plan, names, reconcile};
-use wharfie_sort::CollectMap;
 
 use crate::context::{self, Context};
 use crate::control::{BuildFlags, Control, Execution};
@@ -113,12 +112,8 @@ impl Build {
             build: BuildFlags {
                 no_cache: self.no_cache,
                 pull: self.pull,
-                args: self
-                    .build_args
-                    .iter()
-                    .map(|a| parse_argument(a))
-                    .collect_map(),
-                ssh: self.ssh.iter().map(|a| parse_argument(a)).collect_map(),
+                args: self.build_args.iter().map(|a| parse_argument(a)).collect(),
+                ssh: self.ssh.iter().map(|a| parse_argument(a)).collect(),
                 provenance: self.provenance.clone(),
                 sbom: self.sbom.clone(),
                 memory,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 use wharfie_client::failure::Failure;
 use wharfie_compose::Project;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::try_join_all;
 
 use crate::context::Context;
@@ -20,7 +19,7 @@ pub(super) async fn resolve_digests(
     let mut pinned: BTreeMap<String, String> = images
         .filter(|i| !i.is_empty())
         .map(|i| (i, String::new()))
-        .collect_map();
+        .collect();
     if pinned.is_empty() {
         return Ok(pinned);
     }

@@ -8,7 +8,6 @@ use futures_util::StreamExt;
 use tokio::sync::mpsc;
 use wharfie_client::failure::Failure;
 use wharfie_host::copy::{self, ContainerSource, CopyTarget, LocalSource};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::{join_all, try_join_all};
 
 use super::lifecycle::to_each;
@@ -160,7 +159,7 @@ impl Cp {
             .iter()
             .map(|c| c.id.as_str())
             .zip(landings)
-            .collect_map();
+            .collect();
         let (by_id, by_node) = (&by_id, &control);
         self.each(context, &control, &containers, &what, |c| async move {
             let Some(landing) = by_id.get(c.id.as_str()) else {

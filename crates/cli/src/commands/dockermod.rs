@@ -9,7 +9,6 @@ use wharfie_api::routes;
 use wharfie_api::template;
 use wharfie_client::failure::Failure;
 use wharfie_settings::{FILE, Given};
-use wharfie_sort::Sort;
 
 use super::dockermod_import::{Becomes, Outcome, outcomes, without_comments};
 use super::template::{fault, read, valid_name};
@@ -157,7 +156,7 @@ impl Import {
             files.push(entry.map_err(cannot)?.path());
         }
         files.retain(|f| f.extension().is_some_and(|e| e == "json"));
-        files.order();
+        files.sort();
         let one = |file: PathBuf| {
             let name = file.file_stem().unwrap_or_default().to_string_lossy();
             valid_name(&name)?;

@@ -12,7 +12,6 @@ use wharfie_client::Client;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use crate::context::Context;
@@ -174,7 +173,7 @@ fn rows(nodes: &[Node]) -> Vec<Row> {
         }
     }
     let mut rows: Vec<Row> = rows.into_values().collect();
-    rows.order_by(|a, b| (a.names.is_empty(), &a.names).cmp(&(b.names.is_empty(), &b.names)));
+    rows.sort_by(|a, b| (a.names.is_empty(), &a.names).cmp(&(b.names.is_empty(), &b.names)));
     rows
 }
 

@@ -8,7 +8,6 @@ use serde_json::{Value, json};
 use wharfie_api::bytes;
 use wharfie_client::failure::Failure;
 use wharfie_host::ImageDetails;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::try_join_all;
 
 use super::pick;
@@ -46,7 +45,7 @@ impl Images {
             selection.services.is_empty() || selection.services.contains(&c.service)
         };
         containers.retain(|c| !selection.named.is_empty() || of_service(c));
-        containers.order_by(|a, b| a.name.cmp(&b.name));
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
         let key = |c: &Container| (c.image_id.clone(), c.node.clone());
         let mut ids: Vec<(String, String)> = containers.iter().map(key).collect();
         ids.sort_unstable();
@@ -59,7 +58,7 @@ impl Images {
         let images: BTreeMap<(String, String), ImageDetails> = ids
             .into_iter()
             .zip(details.into_iter().map(Option::unwrap_or_default))
-            .collect_map();
+            .collect();
         let rows: Vec<(&Container, &ImageDetails)> = containers
             .iter()
             .filter_map(|c| Some((c, images.get(&key(c))?)))

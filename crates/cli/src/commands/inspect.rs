@@ -4,7 +4,6 @@ use clap::Args;
 use serde::Serialize;
 use serde_json::Value;
 use wharfie_client::failure::Failure;
-use wharfie_sort::Sort;
 use wharfie_spawn::try_join_all;
 
 use super::pick;
@@ -51,7 +50,7 @@ fn sort_by_names(mut containers: Vec<Container>, names: &[String]) -> Vec<Contai
         };
         names.iter().position(means)
     };
-    containers.order_by_key(place);
+    containers.sort_by_key(place);
     containers
 }
 

@@ -10,7 +10,6 @@ use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 use wharfie_core::desired::task;
 use wharfie_core::labels;
-use wharfie_sort::Sort;
 
 use super::pick::{self, Selection};
 use crate::context::{Context, Target};
@@ -124,7 +123,7 @@ impl Ps {
         if let (Some(project), false) = (target.and_then(Target::project), self.orphans) {
             containers.retain(|c| project.any_service(&c.service).is_some());
         }
-        containers.order_by(|a, b| a.name.cmp(&b.name));
+        containers.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(if self.services {
             output::lines(
                 containers
@@ -234,7 +233,7 @@ impl Ps {
     fn json(&self, c: &Container, project: &str) -> Value {
         let ports = ports_of(c);
         let mut published: Vec<&Port> = ports.iter().collect();
-        published.order();
+        published.sort();
         let publishers: Vec<Value> = published
             .iter()
             .map(|p| {

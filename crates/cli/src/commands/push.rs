@@ -5,7 +5,6 @@ use futures_util::StreamExt;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_compose::model::Service;
 use wharfie_core::reconcile;
-use wharfie_sort::Sort;
 
 use crate::context::{self, Context};
 use crate::control::Control;
@@ -57,7 +56,7 @@ impl Push {
                 None => left_out.push(*name),
             }
         }
-        references.order();
+        references.sort();
         references.dedup();
         let control = Control::connect_for(context, &project.name, None).await?;
         if context.dry_run() {

@@ -7,7 +7,6 @@ use wharfie_client::failure::Failure;
 use wharfie_compose::{Loaded, limits};
 use wharfie_core::Plan;
 use wharfie_core::reconcile::UpOptions;
-use wharfie_sort::CollectMap;
 
 use super::{images_of_others, secret_commands};
 use crate::context::Context;
@@ -128,7 +127,7 @@ impl Shape {
             force_recreate: self.force_recreate,
             no_recreate: self.no_recreate,
             remove_orphans: self.remove_orphans,
-            scale: self.scale.iter().cloned().collect_map(),
+            scale: self.scale.iter().cloned().collect(),
             build: self.images.build,
             no_build: self.images.no_build,
             pull: self.images.policy(),

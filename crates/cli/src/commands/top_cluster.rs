@@ -11,7 +11,6 @@ use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
-use wharfie_sort::{CollectMap, Sort as _};
 
 use super::stats::draw_frame;
 use crate::context::Context;
@@ -118,14 +117,14 @@ impl<'a> Frame<'a> {
             let rates = before.and_then(|before| Rates::between(&before.host, &node.host, time));
             nodes.push((node, rates));
             let known = before.into_iter().flat_map(|before| &before.containers);
-            let known: BTreeMap<&str, &Counters> = known.map(|c| (&*c.id, &c.usage)).collect_map();
+            let known: BTreeMap<&str, &Counters> = known.map(|c| (&*c.id, &c.usage)).collect();
             for container in &node.containers {
                 let before = known.get(&*container.id);
                 let rates = before.and_then(|old| Rates::between(old, &container.usage, time));
                 containers.push((container, &*node.name, rates));
             }
         }
-        containers.order_by_key(|&(container, node, rates)| {
+        containers.sort_by_key(|&(container, node, rates)| {
             let rates = rates.unwrap_or_default();
             let amount = match sort {
                 // Differences below the table's precision would only shuffle its rows.

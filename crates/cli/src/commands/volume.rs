@@ -12,7 +12,6 @@ use wharfie_client::failure::{Failure, Message};
 use wharfie_core::data::describe_age;
 use wharfie_core::protection::is_path;
 use wharfie_core::report::AnonymousVolumes;
-use wharfie_sort::Sort;
 
 use super::volume_copies::{self, Backup, Promote, Restore, Snapshot, Snapshots};
 use super::volume_inventory::{VolumeInventory, rows};
@@ -363,7 +362,7 @@ pub(super) async fn move_all_from(
         .iter()
         .filter(|node| node.id != from.id && node.may_answer() && !node.drained)
         .collect();
-    targets.order_by_key(|node| node.report.as_ref().map(|report| report.containers.len()));
+    targets.sort_by_key(|node| node.report.as_ref().map(|report| report.containers.len()));
     let mut sets = volume_copies::all_sets(context).await?;
     sets.retain(|set| {
         set.node == from.id && set.standby == 0 && !set.members.iter().any(|member| is_path(member))

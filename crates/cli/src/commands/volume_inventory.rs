@@ -11,7 +11,6 @@ use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::labels;
 use wharfie_core::protection::is_path;
 use wharfie_host::VolumeDetails;
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::context::Context;
 use crate::control::{Client, Control};
@@ -63,7 +62,7 @@ impl VolumeInventory {
             agent,
             nodes,
             observed: seen,
-            tied: tied.into_iter().map(|t| (t.name.clone(), t)).collect_map(),
+            tied: tied.into_iter().map(|t| (t.name.clone(), t)).collect(),
         })
     }
 
@@ -210,6 +209,6 @@ pub(super) fn rows(
             (row.copies, row.backup_age_ms) = (set.copies.clone(), set.backup_age_ms);
         }
     }
-    rows.order_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
+    rows.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
     rows
 }

@@ -6,7 +6,6 @@ use clap::Args;
 use serde_json::{Value, json};
 use wharfie_client::failure::Failure;
 use wharfie_host::VolumeDetails;
-use wharfie_sort::Sort;
 
 use super::pick;
 use crate::context::Context;
@@ -47,7 +46,7 @@ impl Volumes {
                 .collect();
             volumes.retain(|(node, v)| used.contains(&(node.as_str(), v.name.as_str())));
         }
-        volumes.order_by(|(m, a), (n, b)| (&a.name, m).cmp(&(&b.name, n)));
+        volumes.sort_by(|(m, a), (n, b)| (&a.name, m).cmp(&(&b.name, n)));
         Ok(if self.quiet {
             output::lines(volumes.iter().map(|(_, v)| &v.name))
         } else if self.format == Listing::Json {

@@ -11,7 +11,6 @@ use wharfie_compose::Loaded;
 use wharfie_compose::model::{Hook, MountKind, Service, WatchRule};
 use wharfie_core::Intent;
 use wharfie_core::reconcile::{self, UpOptions, lifecycle as plans};
-use wharfie_sort::Sort;
 use wharfie_spawn::{join_all, try_join_all};
 
 use super::shape::Place;
@@ -177,7 +176,7 @@ impl<'a> Watching<'a> {
     /// Watches files and applies the rules, until it fails or is cancelled.
     pub(crate) async fn run(&self) -> Result<(), Failure> {
         let mut roots: Vec<PathBuf> = self.rules.iter().map(|r| r.path.clone()).collect();
-        roots.order();
+        roots.sort();
         roots.dedup();
         // Start watching before the initial copy, so that no change is missed.
         let mut watcher = FileWatcher::new(roots)?;

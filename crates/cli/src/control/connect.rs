@@ -10,7 +10,6 @@ use wharfie_api::{Fault, Info, Node, NodeState, StackInfo};
 use wharfie_client::failure::Failure;
 use wharfie_core::adoption::Adopted;
 use wharfie_host::{Address, Engine, client_config};
-use wharfie_sort::CollectMap;
 
 use super::places::{self, Places};
 use super::{Client, Control, background};
@@ -276,7 +275,7 @@ impl Control {
             managed
                 .iter()
                 .flat_map(|info| info.adopted.clone())
-                .collect_map(),
+                .collect(),
         );
         let Some(places) = self.places.clone() else {
             if let Some(on) = on {

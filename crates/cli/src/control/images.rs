@@ -8,7 +8,6 @@ use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_core::builds::{self, Candidates, Choice};
 use wharfie_core::report::Report;
 use wharfie_core::{Image, Observed, Plan, names};
-use wharfie_sort::CollectMap;
 
 use super::Control;
 use crate::output::warn;
@@ -78,7 +77,7 @@ impl Control {
     pub(crate) fn prepared(&self, seen: &Observed) -> Self {
         let known = seen.images.iter().filter(|(_, image)| !image.id.is_empty());
         Self {
-            prepared: known.map(|(n, i)| (n.clone(), i.id.clone())).collect_map(),
+            prepared: known.map(|(n, i)| (n.clone(), i.id.clone())).collect(),
             ..self.clone()
         }
     }

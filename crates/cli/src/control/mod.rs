@@ -46,7 +46,6 @@ use wharfie_client::failure::{Failure, Message};
 use places::Places;
 use report::Reporter;
 use wharfie_api::routes::{self, Route};
-use wharfie_sort::{CollectMap, Sort};
 
 pub(crate) use self::protect::near_miss;
 use crate::output::progress::{self, Progress};
@@ -459,7 +458,7 @@ impl Control {
             all.extend(containers);
         }
         if self.several() {
-            all.order_by(|a, b| {
+            all.sort_by(|a, b| {
                 let key = |c: &Container| (c.service.clone(), c.number, c.name.clone());
                 key(a).cmp(&key(b)).then_with(|| a.node.cmp(&b.node))
             });
@@ -496,7 +495,7 @@ impl Control {
                 nodes: vec![stack.node],
             });
         }
-        projects.order_by(|a, b| a.name.cmp(&b.name));
+        projects.sort_by(|a, b| a.name.cmp(&b.name));
         Ok(projects)
     }
 
@@ -517,7 +516,7 @@ impl Control {
             let moves = |c: &&Container| c.networks.keys().any(|n| spanning.contains(n));
             let moved = seen.containers.iter().filter(moves);
             let why = "its network becomes the cluster's";
-            options.replace = moved.map(|c| (c.id.clone(), why.to_owned())).collect_map();
+            options.replace = moved.map(|c| (c.id.clone(), why.to_owned())).collect();
         }
         if self.several() {
             // A global service has as many tasks as there are nodes for it.

@@ -5,7 +5,6 @@ use wharfie_api::{Labels, Node, TokenReply, TokenRequest};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_cluster::Token;
-use wharfie_sort::{CollectMap, Sort};
 
 use super::facts::Member;
 use super::shell::Script;
@@ -38,7 +37,7 @@ impl Cluster<'_> {
                 agent.ok_or_else(|| host.blame(silent))?.members
             }
         };
-        members.order_by_key(|member| (!member.here, member.name.clone()));
+        members.sort_by_key(|member| (!member.here, member.name.clone()));
         Ok(members)
     }
 
@@ -98,7 +97,7 @@ impl Cluster<'_> {
     pub(crate) async fn remember(&self, id: &str, destination: &str) -> Result<(), Failure> {
         match self {
             Self::Agent(agent) => {
-                let labels = [(SSH_LABEL.to_owned(), Some(destination.to_owned()))].collect_map();
+                let labels = [(SSH_LABEL.to_owned(), Some(destination.to_owned()))].into();
                 let route = routes::NODE_LABEL.at([id]);
                 let node = agent.send(route, &Labels { labels }).await;
                 node.map(drop)

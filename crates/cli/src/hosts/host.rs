@@ -8,7 +8,6 @@ use wharfie_client::failure::Failure;
 use wharfie_cluster::{DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, PREVIOUS_FILE, STORE_FILE};
 use wharfie_host::doctor::Finding;
 use wharfie_settings::FILE;
-use wharfie_sort::Sort;
 
 use super::facts::{Agent, Facts};
 use super::health::{self, Expected};
@@ -30,7 +29,7 @@ pub(crate) async fn each<T>(work: impl IntoIterator<Item = impl Future<Output = 
     let numbered = numbered.map(|(number, work)| async move { (number, work.await) });
     let results = stream::iter(numbered).buffer_unordered(HOSTS_AT_A_TIME);
     let mut results: Vec<_> = results.collect().await;
-    results.order_by_key(|(number, _)| *number);
+    results.sort_by_key(|(number, _)| *number);
     results.into_iter().map(|(_, result)| result).collect()
 }
 

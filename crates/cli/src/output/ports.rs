@@ -2,8 +2,6 @@
 
 use std::collections::HashMap;
 
-use wharfie_sort::Sort;
-
 /// One port of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Port {
@@ -20,7 +18,7 @@ pub(crate) struct Port {
 /// The ports as `0.0.0.0:8080->80/tcp, 443/tcp`. Consecutive ports are joined into ranges.
 pub(crate) fn describe(ports: &[Port]) -> String {
     let mut ports = ports.to_vec();
-    ports.order();
+    ports.sort();
     let mut groups: HashMap<(String, String), (u16, u16)> = HashMap::new();
     let mut order = Vec::new();
     let mut shown = Vec::new();

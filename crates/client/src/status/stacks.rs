@@ -6,7 +6,6 @@ use wharfie_api::StackInfo;
 use wharfie_core::desired::{service_of, task};
 use wharfie_core::outcome::{ContainerOutcome, OUT_OF_MEMORY};
 use wharfie_core::rollout::USER_PAUSE;
-use wharfie_sort::CollectMap;
 
 use super::{Problem, Status, Subject};
 
@@ -64,7 +63,7 @@ impl Status {
     /// Tasks that their Engine restarts or that are unhealthy, with a description, by stack and task.
     fn unwell_tasks(&self) -> BTreeMap<(&str, String), String> {
         let stacks: BTreeMap<&str, &StackInfo> =
-            self.stacks.iter().map(|s| (&*s.name, s)).collect_map();
+            self.stacks.iter().map(|s| (&*s.name, s)).collect();
         let containers = self.current_reports().flat_map(|(_, r)| &r.containers);
         let unwell = containers.filter(|c| !c.oneoff).filter_map(|c| {
             let state = match (c.state, c.exit_code) {
@@ -82,7 +81,7 @@ impl Status {
             let is_desired = stack.services.contains(&c.service);
             is_desired.then_some(((stack.name.as_str(), task), text))
         });
-        unwell.collect_map()
+        unwell.collect()
     }
 
     /// Names of the stacks whose containers may tell why they fail.

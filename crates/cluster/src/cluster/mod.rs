@@ -19,7 +19,6 @@ use serde::{Deserialize, Serialize};
 use tokio::runtime::Handle;
 use tokio::sync::{broadcast, watch};
 use tracing::{info, warn};
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 
 use crate::compiled_here;
@@ -456,8 +455,8 @@ impl Cluster {
         let seen = self.addresses(seen.copied().collect());
         addresses.extend(seen);
         let (mut old, mut new) = (member.addresses.clone(), addresses.clone());
-        old.order();
-        new.order();
+        old.sort();
+        new.sort();
         if old == new || addresses.is_empty() {
             return;
         }
@@ -587,7 +586,7 @@ impl Cluster {
                 }
             })
             .collect();
-        nodes.order_by(|a, b| (!a.me, &a.member.name).cmp(&(!b.me, &b.member.name)));
+        nodes.sort_by(|a, b| (!a.me, &a.member.name).cmp(&(!b.me, &b.member.name)));
         nodes
     }
 

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use rand::seq::IteratorRandom;
 use tokio::sync::Semaphore;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 use wharfie_time::Backoff;
 
@@ -163,7 +162,7 @@ fn close_idle(mesh: &Mesh) {
         .collect();
     let spare = links.len().saturating_sub(2 * FANOUT);
     drop(links);
-    idle.order_by_key(|(used, _)| *used);
+    idle.sort_by_key(|(used, _)| *used);
     for (_, link) in idle.into_iter().take(spare) {
         link.close(CloseReason::Redundant);
     }

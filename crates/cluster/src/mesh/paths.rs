@@ -13,7 +13,6 @@ use futures_util::future::select_ok;
 use rand::seq::SliceRandom;
 use tokio::task::{AbortHandle, JoinSet};
 use tracing::{debug, warn};
-use wharfie_sort::{CollectMap, Sort};
 
 use super::links::register_link;
 use super::{Mesh, PeerLink};
@@ -180,7 +179,7 @@ async fn search_path(mesh: Arc<Mesh>, socket: Arc<RelaySocket>, peer: NodeId, ne
     let current = socket.relay_of(peer);
     let mut asked = mesh.neighbours();
     asked.shuffle(&mut super::rng());
-    asked.order_by_key(|link| Some(link.peer()) != current);
+    asked.sort_by_key(|link| Some(link.peer()) != current);
     asked.truncate(if need == Need::Relay { MAX_ASKED } else { 1 });
     if asked.is_empty() {
         return;
@@ -321,7 +320,7 @@ impl Mesh {
             .filter(|(id, _)| roster.members.contains_key(id));
         let up = members.filter(|(_, known)| known.liveness != Liveness::Down);
         up.filter_map(|(id, _)| Some((*id, self.need_of(links.get(id))?)))
-            .collect_map()
+            .collect()
     }
 
     /// Connects to a peer at an address, and uses that link if the need still exists. Streams stay on the old link.
@@ -414,7 +413,7 @@ impl Mesh {
         self.usable(&links)
             .into_iter()
             .filter_map(|(peer, link)| Some((peer, path(link)?)))
-            .collect_map()
+            .collect()
     }
 
     /// Carries the packets of the WireGuard device at a local port to a peer, over the path of its link.

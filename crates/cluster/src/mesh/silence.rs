@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use wharfie_sort::CollectMap;
-
 use super::detect::Input;
 use super::{Mesh, PeerLink};
 use crate::id::NodeId;
@@ -61,7 +59,7 @@ impl Mesh {
         links: &'l BTreeMap<NodeId, PeerLink>,
     ) -> BTreeMap<NodeId, &'l PeerLink> {
         let usable = links.iter().filter(|(_, p)| self.is_usable(p));
-        usable.map(|(id, p)| (*id, p)).collect_map()
+        usable.map(|(id, p)| (*id, p)).collect()
     }
 }
 

@@ -11,7 +11,6 @@ use std::time::Duration;
 use rand::RngExt;
 use rand::seq::IteratorRandom;
 use tracing::debug;
-use wharfie_sort::CollectMap;
 
 use super::detect::Input;
 use super::{Mesh, links, now_millis, rng};
@@ -262,7 +261,7 @@ fn report_versions(mesh: &Mesh) -> Vec<(NodeId, (u64, u64))> {
 /// Compares report versions. Returns the nodes whose report is newer here, and those whose report
 /// is newer on the peer.
 fn compare_reports(mesh: &Mesh, theirs: &[(NodeId, (u64, u64))]) -> (Vec<NodeId>, Vec<NodeId>) {
-    let theirs: std::collections::BTreeMap<_, _> = theirs.iter().copied().collect_map();
+    let theirs: std::collections::BTreeMap<_, _> = theirs.iter().copied().collect();
     let reports = mesh.reports();
     let newer = reports
         .iter()

@@ -35,7 +35,6 @@ use crate::record::refusal;
 use crate::record::wire::{self, WireRecord};
 use crate::store::{Error, Store, Stored, Write};
 use summary::{Entry, Index, is_expired};
-use wharfie_sort::CollectMap;
 
 /// How long a deletion is remembered, in milliseconds: 7 days.
 pub const TOMBSTONE_TTL_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -410,7 +409,7 @@ impl Replica {
         let mut inner = self.lock();
         inner.index.expire(now);
         let mut difference = Difference::default();
-        let theirs: BTreeMap<&Key, Stamp> = theirs.iter().map(|(k, s)| (k, *s)).collect_map();
+        let theirs: BTreeMap<&Key, Stamp> = theirs.iter().map(|(k, s)| (k, *s)).collect();
         for (key, stamp) in inner.index.versions(buckets) {
             if theirs.get(key).is_none_or(|theirs| *theirs < stamp) {
                 difference.have.push(key.clone());

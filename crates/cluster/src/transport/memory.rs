@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bytes::Bytes;
 use tokio::io::DuplexStream;
 use tokio::sync::{Mutex as AsyncMutex, mpsc, watch};
-use wharfie_sort::CollectMap;
 
 use super::{
     BoxFuture, CloseReason, Ended, Link, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose, Stream,
@@ -71,7 +70,7 @@ impl Network {
         let numbered = partitions.iter().enumerate();
         state.partitions = numbered
             .flat_map(|(i, partition_of)| partition_of.iter().map(move |n| (*n, i + 1)))
-            .collect_map();
+            .collect();
         let partitions = state.partitions.clone();
         let partition_of = |id: NodeId| partitions.get(&id).copied().unwrap_or(0);
         state.cut(|link| partition_of(link.ends[0]) != partition_of(link.ends[1]));

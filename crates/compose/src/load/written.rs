@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use wharfie_sort::CollectMap;
-
 use super::Loaded;
 use crate::model::ProjectSource;
 use crate::node::Node;
@@ -29,7 +27,7 @@ impl Loaded {
         let documents = self.sources.written.iter();
         let mut texts: BTreeMap<String, String> = documents
             .map(|(path, text)| (name(path), text.to_string()))
-            .collect_map();
+            .collect();
         // A pipe cannot be read a second time.
         for path in self.variable_files().filter(|path| from.is_file(path)) {
             let text = read_text(from, &path).ok()?;

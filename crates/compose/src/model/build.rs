@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeSeq};
-use wharfie_sort::CollectMap;
 
 use super::service::MapOrList;
 use super::{
@@ -116,7 +115,7 @@ impl<'de> Deserialize<'de> for SshKeys {
                     Some((id, path)) => (id.to_owned(), Some(path.to_owned())),
                     None => (line, None),
                 })
-                .collect_map(),
+                .collect(),
         }))
     }
 }

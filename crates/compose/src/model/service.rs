@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _, ser::SerializeSeq};
-use wharfie_sort::Sort;
 
 use super::{
     Build, Bytes, Deploy, Develop, DeviceRequest, Duration, Extensions, FileMode, Mapping, Number,
@@ -492,7 +491,7 @@ impl Serialize for ExtraHosts {
             .iter()
             .flat_map(|(host, addresses)| addresses.iter().map(move |a| format!("{host}={a}")))
             .collect();
-        lines.order();
+        lines.sort();
         let mut seq = s.serialize_seq(Some(lines.len()))?;
         for line in &lines {
             seq.serialize_element(line)?;

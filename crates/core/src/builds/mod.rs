@@ -7,7 +7,6 @@ mod spare;
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::{ImageBuild, Project, Service};
-use wharfie_sort::{CollectMap, Sort};
 
 pub use choose::{Candidates, Choice, choose};
 pub use keep::Needed;
@@ -65,26 +64,26 @@ pub fn resolve(
         };
         Some((name.clone(), build))
     });
-    each.collect_map()
+    each.collect()
 }
 
 /// The builds of a project by image name. If services of one name have different builds, it is the latest.
 #[must_use]
 pub fn by_name(project: &Project) -> BTreeMap<String, ImageBuild> {
     let mut builds: Vec<_> = project.builds.iter().collect();
-    builds.order_by_key(|(_, build)| build.since);
+    builds.sort_by_key(|(_, build)| build.since);
     let named = builds.into_iter().filter_map(|(service, build)| {
         let name = names::image(project, project.any_service(service)?);
         Some((name, build.clone()))
     });
-    named.collect_map()
+    named.collect()
 }
 
 /// The ids of [`by_name`].
 #[must_use]
 pub fn ids_by_name(project: &Project) -> BTreeMap<String, String> {
     let builds = by_name(project).into_iter();
-    builds.map(|(name, build)| (name, build.id)).collect_map()
+    builds.map(|(name, build)| (name, build.id)).collect()
 }
 
 /// The references by which an Engine may know a build, apart from its image name.

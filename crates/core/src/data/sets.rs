@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use wharfie_compose::model::{MountKind, Project, Service};
-use wharfie_sort::{CollectMap, Sort};
 
 use crate::desired::Stack;
 use crate::protection::{Protection, is_path};
@@ -83,7 +82,7 @@ pub fn sets(stack: &Stack) -> Vec<DataSet> {
     let services = stack
         .services()
         .filter_map(|name| Some((name.as_str(), project.any_service(name)?)));
-    let services: BTreeMap<&str, &Service> = services.collect_map();
+    let services: BTreeMap<&str, &Service> = services.collect();
     let paths: BTreeSet<&Path> = services
         .values()
         .flat_map(|s| covered_paths(project, s))
@@ -124,8 +123,7 @@ pub fn sets(stack: &Stack) -> Vec<DataSet> {
         }
         members.insert(name, own);
     }
-    let volumes: BTreeMap<&String, _> =
-        project.volumes.values().map(|v| (&v.name, v)).collect_map();
+    let volumes: BTreeMap<&String, _> = project.volumes.values().map(|v| (&v.name, v)).collect();
     let mut sets = Vec::new();
     while let Some((first, _)) = links.first_key_value() {
         let (mut set, mut open) = (DataSet::default(), vec![*first]);
@@ -147,7 +145,7 @@ pub fn sets(stack: &Stack) -> Vec<DataSet> {
             set.members.extend(own);
         }
         set.members
-            .order_by(|a, b| (is_path(a), a).cmp(&(is_path(b), b)));
+            .sort_by(|a, b| (is_path(a), a).cmp(&(is_path(b), b)));
         set.members.dedup();
         set.stack.clone_from(&project.name);
         sets.extend(Some(set).filter(|set| !set.members.is_empty()));

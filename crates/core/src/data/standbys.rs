@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use wharfie_sort::Sort;
 use wharfie_time::Millis;
 
 use super::lease::{LEASE_MS, MIN_VOTERS};
@@ -51,7 +50,7 @@ pub fn copies<'a>(snapshot: &'a ClusterSnapshot, term: &Term, now: Millis) -> Ve
         })
         .collect();
     // All nodes have to get the same order, so it does not depend on their estimates of each other's clocks.
-    copies.order_by_key(|copy| {
+    copies.sort_by_key(|copy| {
         (
             std::cmp::Reverse(reported(copy.node, term).map(|data| data.serial)),
             &copy.node.id,

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 use wharfie_compose::job::is_job;
 use wharfie_compose::limits::{MAX_SERVICE_TASKS, MAX_STACK_TASKS, TooManyTasks};
 use wharfie_compose::model::{ImageBuild, Mapping, Project, ProjectSource, Service};
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 pub use changes::{changes, setting_changes};
@@ -65,7 +64,7 @@ impl From<&Project> for Definition {
             .filter(|o| o.stored.is_none())
             .filter_map(|o| project.environment.get_key_value(&o.environment))
             .map(|(k, v)| (k.clone(), v.clone()))
-            .collect_map();
+            .collect();
         Self {
             disabled_services: project.disabled_services.clone(),
             working_dir: project.working_dir.clone(),
@@ -81,7 +80,7 @@ impl From<&Project> for Definition {
                 .iter()
                 .map(|(k, n)| (k.clone(), n.ipam.options.clone()))
                 .filter(|(_, options)| !options.is_empty())
-                .collect_map(),
+                .collect(),
             project: project.clone(),
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::{Address, Addresses, Owner};
@@ -63,7 +62,7 @@ fn redirects(
         .stacks
         .iter()
         .map(|s| (s.project.name.as_str(), s))
-        .collect_map();
+        .collect();
     let Some(me) = snapshot.nodes.iter().find(|n| n.id == snapshot.me) else {
         return Vec::new();
     };
@@ -157,7 +156,7 @@ fn rightful_owners(addresses: &Addresses) -> BTreeMap<IpAddr, &Owner> {
     first
         .into_iter()
         .map(|(ip, (_, _, owner))| (ip, owner))
-        .collect_map()
+        .collect()
 }
 
 /// Returns the addresses of the ready tasks of a service on a cluster network, from all nodes.

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_sort::CollectMap;
-
 /// The answer of `git ls-remote --symref`.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Heads {
@@ -77,10 +75,10 @@ pub fn submodule_urls(output: &str) -> BTreeMap<&str, &str> {
     let settings: BTreeMap<&str, &str> = output
         .split('\0')
         .filter_map(|entry| entry.split_once('\n'))
-        .collect_map();
+        .collect();
     let each = settings.iter().filter_map(|(key, path)| {
         let url = settings.get(format!("{}.url", key.strip_suffix(".path")?).as_str())?;
         Some((*path, *url))
     });
-    each.collect_map()
+    each.collect()
 }

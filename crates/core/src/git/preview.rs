@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_compose::Invalid;
 use wharfie_compose::model::{Extensions, Project, Service};
-use wharfie_sort::CollectMap;
 
 use super::{Heads, check_branch};
 use crate::ingress::label_kinds;
@@ -165,7 +164,7 @@ impl Preview {
                     format!("{stack}-{}", s.name.to_lowercase()),
                 )
             })
-            .collect_map();
+            .collect();
         self.isolate_settings(&mut project.extensions);
         for service in project.services.values_mut() {
             if let Some(own) = images.get(&service.image) {

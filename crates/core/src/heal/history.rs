@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use wharfie_sort::CollectMap;
 use wharfie_time::{Backoff, Millis, millis};
 
 use super::Policy;
@@ -201,7 +200,7 @@ impl TaskHistory {
         };
         let tasks = self.tasks.iter().map(|(k, r)| (k.clone(), keep(r)));
         Self {
-            tasks: tasks.collect_map(),
+            tasks: tasks.collect(),
         }
     }
 

@@ -11,7 +11,6 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use history::{End, EngineEvents, Record, RepairTiming, TaskHistory};
 pub use policy::Policy;
 use wharfie_compose::model::Condition;
-use wharfie_sort::CollectMap;
 
 pub use wharfie_time::Millis;
 
@@ -67,7 +66,7 @@ pub fn heal(
         .collect();
     // Reversed, so that the first of several containers with one name is kept.
     let by_name = seen.containers.iter().rev().map(|c| (c.name.as_str(), c));
-    let by_name: BTreeMap<&str, &Container> = by_name.collect_map();
+    let by_name: BTreeMap<&str, &Container> = by_name.collect();
     let is_paused = |name: &str| by_name.get(name).is_some_and(|c| c.state == State::Paused);
     let plan = lifecycle::filter_map(&whole, |operation| {
         let key = operation.container().and_then(|(_, name)| tasks.get(name));

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::Invalid;
 use wharfie_compose::model::Project;
-use wharfie_sort::CollectMap;
 
 use super::forwarded::{ForwardedPort, MAX_WEIGHT, read_target};
 use super::{Settings, is_on, publisher};
@@ -133,7 +132,7 @@ pub fn defined(project: &Project) -> BTreeMap<String, Ambassador> {
         };
         Some((format!("{stack}/{name}"), ambassador))
     });
-    each.collect_map()
+    each.collect()
 }
 
 /// All ambassadors of the cluster: those of stacks, and those that users added.
@@ -143,7 +142,7 @@ pub fn all<'a>(
     added: &BTreeMap<String, Ambassador>,
 ) -> BTreeMap<String, Ambassador> {
     let active = stacks.into_iter().filter(|s| !s.active.is_empty());
-    let mut all: BTreeMap<_, _> = active.flat_map(|s| defined(&s.project)).collect_map();
+    let mut all: BTreeMap<_, _> = active.flat_map(|s| defined(&s.project)).collect();
     all.extend(added.clone());
     all
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use wharfie_sort::CollectMap;
 
 use super::{Filter, Route, Rule, Tls, Transport};
 
@@ -203,7 +202,7 @@ impl Hosts {
             };
             Some((host.to_owned(), claim))
         });
-        each.collect_map()
+        each.collect()
     }
 }
 

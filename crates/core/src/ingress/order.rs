@@ -1,7 +1,5 @@
 //! The order of routes. Each syntax has its own priorities, and these do not say which of two syntaxes is more specific.
 
-use wharfie_sort::Sort;
-
 use super::definition::WILDCARD_PRIORITY;
 use super::{Route, Rule, Tls};
 
@@ -9,10 +7,10 @@ use super::{Route, Rule, Tls};
 pub(super) fn sort(routes: &mut Vec<Route>) {
     // A route for HTTP or HTTPS alone comes before one for both.
     let order = |r: &Route| (-r.priority, !r.is_closed(), r.tls == Tls::Any);
-    routes.order_by(|a, b| order(a).cmp(&order(b)).then_with(|| a.name.cmp(&b.name)));
+    routes.sort_by(|a, b| order(a).cmp(&order(b)).then_with(|| a.name.cmp(&b.name)));
     let positions = positions(routes);
     let mut placed: Vec<_> = positions.into_iter().zip(routes.drain(..)).collect();
-    placed.order_by_key(|(position, _)| *position);
+    placed.sort_by_key(|(position, _)| *position);
     routes.extend(placed.into_iter().map(|(_, route)| route));
 }
 

@@ -19,7 +19,6 @@ use serde_json::Value;
 use wharfie_compose::job;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use crate::desired::{Stack, service_of};
@@ -160,7 +159,7 @@ pub fn sleepers(stack: &Stack) -> BTreeMap<String, Duration> {
         let stopped = stack.halted.iter().filter(|t| service_of(t) == name);
         (stopped.count() < stack.count(name) as usize).then(|| (name.clone(), after))
     });
-    each.collect_map()
+    each.collect()
 }
 
 /// The reason why a service stays awake: some client could not wake it.

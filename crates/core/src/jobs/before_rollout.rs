@@ -3,7 +3,6 @@
 use serde::Deserialize;
 use serde_json::json;
 use wharfie_compose::model::{Hook, PreStart, Project, Service};
-use wharfie_sort::Sort;
 
 pub use crate::names::job_name;
 use crate::refusal::Refusal;
@@ -158,7 +157,7 @@ fn hold_revisions(project: &mut Project, before: &Stack, options: &UpOptions) {
         .filter_map(|name| before.project.any_service(name))
         .collect();
     // The revision of a pod's owner covers those of its sidecars.
-    others.order_by_key(|service| extension::pod(service).is_none());
+    others.sort_by_key(|service| extension::pod(service).is_none());
     for service in others {
         let [old, new] = [&before.project, &after].map(|p| {
             shared::split_revision(&shared::revision(p, service))

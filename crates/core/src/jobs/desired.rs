@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::job::{has_job_mode, jobs_of};
 use wharfie_compose::model::{Project, Service};
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::Ledger;
@@ -104,16 +103,14 @@ pub fn project_with(stack: &Stack, others: impl IntoIterator<Item = Service>) ->
         .iter()
         .filter_map(|name| whole.any_service(name))
         .cloned();
-    let services: BTreeMap<String, Service> = active
-        .chain(others)
-        .map(|s| (s.name.clone(), s))
-        .collect_map();
+    let services: BTreeMap<String, Service> =
+        active.chain(others).map(|s| (s.name.clone(), s)).collect();
     let builds = services
         .keys()
         .filter_map(|name| Some((name.clone(), whole.builds.get(name)?.clone())));
     Project {
         name: whole.name.clone(),
-        builds: builds.collect_map(),
+        builds: builds.collect(),
         services,
         networks: whole.networks.clone(),
         volumes: whole.volumes.clone(),

@@ -4,7 +4,6 @@ use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
-use wharfie_sort::CollectMap;
 
 use super::{Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
 use crate::assignment::Tasks;
@@ -106,7 +105,7 @@ impl<'a> SnapshotSurroundings<'a> {
             }
             return Ok((1..=stack.count(name))
                 .map(|n| (n, self.snapshot.me().to_owned()))
-                .collect_map());
+                .collect());
         }
         let volumes = service
             .volumes
@@ -130,7 +129,7 @@ impl<'a> SnapshotSurroundings<'a> {
         let is_untied = |volume: &&String| !self.snapshot.stored.volumes.contains_key(*volume);
         let mut preferred = Tasks::new();
         if volumes.iter().any(is_untied) && belongs_at_home() {
-            preferred.insert(name.clone(), [(1, whole.home.clone())].collect_map());
+            preferred.insert(name.clone(), [(1, whole.home.clone())].into());
         }
         let mut placed = schedule::explain(&stack, &current, &preferred, cluster);
         let mut nodes = BTreeMap::new();
@@ -160,7 +159,7 @@ impl<'a> SnapshotSurroundings<'a> {
                 .filter(|(_, c)| c.state == State::Running && !c.dying);
             let first = running.min_by_key(|(_, c)| c.number);
             let (node, _) = first.ok_or_else(|| format!("no container of {} runs", job.service))?;
-            return Ok([(1, node.id.clone())].collect_map());
+            return Ok([(1, node.id.clone())].into());
         }
         let service = stack
             .project

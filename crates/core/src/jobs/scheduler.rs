@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use wharfie_compose::job::{Overlap, Schedule, format_instant};
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::vote::Verdict;
@@ -79,7 +78,7 @@ impl Scheduler {
             jobs: jobs
                 .into_iter()
                 .map(|(key, job)| (key, Arc::new(job)))
-                .collect_map(),
+                .collect(),
             ..Self::default()
         }
     }

@@ -6,7 +6,6 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use wharfie_compose::model;
-use wharfie_sort::CollectMap;
 
 use super::{Network, Networks, Pool};
 use crate::cidr::{IpNetExt, parse_cidr};
@@ -436,7 +435,7 @@ fn find_free_subnet(
             furthest = Some(end);
             (first, end)
         })
-        .collect_map();
+        .collect();
     let search = |from: u128, to: u128| {
         let mut index = from;
         while index < to {

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use ipnet::IpNet;
-use wharfie_sort::Sort;
 
 use super::allocate::{Route, Settings};
 use super::{Network, NetworkRequest, Networks, allocate_network};
@@ -63,7 +62,7 @@ fn rank<'a>(name: &'a str, network: &Network) -> (bool, i64, &'a str) {
 #[must_use]
 pub fn conflicts(networks: &Networks) -> Vec<Conflict> {
     let mut order: Vec<(&str, &Network)> = networks.iter().map(|(n, o)| (n.as_str(), o)).collect();
-    order.order_by_key(|(name, network)| rank(name, network));
+    order.sort_by_key(|(name, network)| rank(name, network));
     let mut vnis: BTreeMap<u32, &str> = BTreeMap::new();
     // Subnets without a conflict. None of them overlap, unless users configured them so.
     let mut subnets: BTreeMap<IpNet, &str> = BTreeMap::new();

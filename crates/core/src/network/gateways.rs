@@ -7,8 +7,6 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use wharfie_sort::Sort;
-
 use super::{Networks, NodeContainer};
 use crate::attachment::Attachment;
 use crate::desired::Stack;
@@ -51,7 +49,7 @@ pub fn default_gateways(
             false => open.push((-rank(name).unwrap_or_default(), name, at)),
         }
     }
-    open.order_by_key(|(rank, name, _)| (*rank, *name));
+    open.sort_by_key(|(rank, name, _)| (*rank, *name));
     let open: Vec<IpAddr> = open.iter().flat_map(|(_, _, at)| at.addresses()).collect();
     let is_mixed = !closed.is_empty() && !open.is_empty();
     is_mixed.then_some(DefaultGateways { closed, open })

@@ -7,7 +7,6 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::{IpamPool, Network as Definition, Project};
-use wharfie_sort::CollectMap;
 
 use super::layout::Layout;
 use super::mtu::MTU_OPTION;
@@ -137,7 +136,7 @@ fn pool(
         subnet: pool.subnet.to_string(),
         gateway: gateway.map(|g| g.to_string()).unwrap_or_default(),
         ip_range: range.map(|r| r.to_string()).unwrap_or_default(),
-        aux_addresses: kept.map(|(k, a)| (k.clone(), a.to_string())).collect_map(),
+        aux_addresses: kept.map(|(k, a)| (k.clone(), a.to_string())).collect(),
         ..IpamPool::default()
     })
 }

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use wharfie_sort::{CollectMap, Sort};
-
 use super::{NetworkSnapshot, Node};
 use crate::attachment::{Attachment, Mac};
 
@@ -37,7 +35,7 @@ impl Overlay {
     /// Returns the forwarding entries: hardware address to underlay address.
     #[must_use]
     pub fn forwarding(&self) -> BTreeMap<Mac, IpAddr> {
-        self.remote.values().map(|r| (r.mac, r.host)).collect_map()
+        self.remote.values().map(|r| (r.mac, r.host)).collect()
     }
 }
 
@@ -78,7 +76,7 @@ pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
         .iter()
         .filter(|n| n.id != snapshot.me)
         .collect();
-    nodes.order_by_key(|n| (n.live, &n.id));
+    nodes.sort_by_key(|n| (n.live, &n.id));
     // Grouped by network, so that the cost of a network depends only on its own endpoints.
     let nodes: Vec<(&Node, BTreeMap<&str, Vec<Endpoint>>)> = nodes
         .into_iter()
@@ -124,7 +122,7 @@ fn endpoints_by_network(node: &Node) -> BTreeMap<&str, Vec<Endpoint<'_>>> {
         }
     }
     for all in on.values_mut() {
-        all.order_by_key(|(runs, id, _)| (*runs, *id));
+        all.sort_by_key(|(runs, id, _)| (*runs, *id));
     }
     on
 }

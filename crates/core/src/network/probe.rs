@@ -3,8 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
-use wharfie_sort::CollectMap;
-
 use super::overlay::used_by;
 use super::publish::ingress_networks;
 use super::{NetworkSnapshot, Node};
@@ -57,7 +55,7 @@ pub fn targets<'a>(snapshot: &NetworkSnapshot<'a>) -> BTreeMap<&'a str, Vec<Prob
             .collect();
         (!targets.is_empty()).then_some((node.id.as_str(), targets))
     });
-    each.collect_map()
+    each.collect()
 }
 
 /// The networks of a node's running containers.
@@ -94,7 +92,7 @@ impl Silences {
             let (since, rounds) = self.0.get(&node).copied().unwrap_or((now, 0));
             (node, (since, rounds.saturating_add(1)))
         });
-        self.0 = continued.collect_map();
+        self.0 = continued.collect();
     }
 
     /// Whether all nodes answered in the last round.

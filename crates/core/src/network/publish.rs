@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 
 use wharfie_compose::model::Service;
-use wharfie_sort::Sort;
 
 use super::backend::{Backend, backend};
 use super::snapshot::Index;
@@ -163,7 +162,7 @@ pub fn publish(snapshot: &NetworkSnapshot) -> Table {
     let (index, site) = (Index::of(snapshot), snapshot.site());
     let mut table = Table::default();
     let mut stacks: Vec<&&Stack> = snapshot.stacks.iter().collect();
-    stacks.order_by_key(|s| &s.project.name);
+    stacks.sort_by_key(|s| &s.project.name);
     for stack in stacks {
         let project = &stack.project;
         for name in &stack.active {

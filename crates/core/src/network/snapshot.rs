@@ -6,7 +6,6 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use wharfie_compose::model::Service;
-use wharfie_sort::Sort;
 
 use super::Networks;
 use crate::attachment::Attachment;
@@ -317,7 +316,7 @@ impl<'a> Index<'a> {
         for members in networks.values_mut() {
             for service in members.services.values_mut() {
                 let order = |m: &Member<'a>| (m.container.number, m.container.id.as_str());
-                service.tasks.order_by(|a, b| order(a).cmp(&order(b)));
+                service.tasks.sort_by(|a, b| order(a).cmp(&order(b)));
             }
         }
         Self { networks }

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use wharfie_sort::Sort;
-
 use super::{Network, Networks};
 use crate::desired::Stack;
 use crate::service_address::{self, Vips};
@@ -164,7 +162,7 @@ pub fn static_addresses<'a>(
         }
     }
     for ((name, address), mut holders) in requested {
-        holders.order();
+        holders.sort();
         let node = own.get(&(name.clone(), address));
         let node = node.map(|n| format!("the address of node {n}"));
         let of_network = || {

@@ -4,8 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use wharfie_sort::Sort;
-
 use super::Networks;
 use super::layout::Layout;
 use crate::desired::Stack;
@@ -85,7 +83,7 @@ pub fn changes(
         let mut taken: BTreeMap<u32, &VipKey> = BTreeMap::new();
         let mut present: Vec<(&VipKey, &Vip)> =
             all.iter().filter(|(k, _)| k.network == network).collect();
-        present.order_by_key(|(k, v)| (v.since, *k));
+        present.sort_by_key(|(k, v)| (v.since, *k));
         let used = used.get(network);
         let other_numbers: BTreeSet<u32> = used
             .into_iter()

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::Project;
-use wharfie_sort::Sort;
 
 use crate::labels;
 use crate::names;
@@ -173,7 +172,7 @@ fn remove_resources(
             .flat_map(Container::anonymous_volumes)
             .cloned()
             .collect();
-        anonymous.order();
+        anonymous.sort();
         anonymous.dedup();
         for name in anonymous {
             plan.push(Operation::RemoveVolume { name }, after.to_vec());
@@ -189,7 +188,7 @@ fn remove_resources(
         .map(|s| names::image(project, s))
         .filter(|i| observed.images.contains_key(i))
         .collect();
-    images.order();
+    images.sort();
     images.dedup();
     for image in images {
         plan.push(Operation::RemoveImage { image }, after.to_vec());

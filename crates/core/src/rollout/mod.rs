@@ -26,7 +26,6 @@ pub use observe::{Memory, ObservedTask};
 pub use status::{Refused, Status, USER_PAUSE, USER_REQUEST, pause, resume, status, undo};
 pub use step::{Step, step};
 
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use crate::assignment::Assignments;
@@ -42,7 +41,7 @@ pub fn target_revisions(assignments: &Assignments) -> BTreeMap<String, String> {
         let going = assignment.rollout.as_ref().filter(|r| !r.is_over())?;
         Some((service.clone(), going.revision.clone()))
     });
-    each.collect_map()
+    each.collect()
 }
 
 impl Rollout {

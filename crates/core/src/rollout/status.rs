@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Deserializer, Serialize};
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use super::observe::NO_CONTAINER;
@@ -227,7 +226,7 @@ pub fn status(
         well: numbers()
             .filter(|n| observed(n).is_healthy_at(&rollout.revision))
             .count(),
-        failed: failed.map(|n| (*n, why(n))).collect_map(),
+        failed: failed.map(|n| (*n, why(n))).collect(),
         away: numbers()
             .filter(|n| !observed(n).reachable)
             .copied()

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_sort::Sort;
 use wharfie_time::Millis;
 
 use super::observe::{NO_CONTAINER, TaskProgress};
@@ -261,7 +260,7 @@ impl StepBuilder<'_> {
             return;
         }
         // Tasks that are not healthy come first: updating them interrupts nothing.
-        here.order_by_key(|n| (self.is_healthy_before_update(*n), *n));
+        here.sort_by_key(|n| (self.is_healthy_before_update(*n), *n));
         here.truncate(self.policy.parallelism);
         self.next.group = here.into_iter().collect();
         self.next.updated.extend(stopped);

@@ -4,8 +4,6 @@ use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 
-use wharfie_sort::Sort;
-
 use super::Readiness;
 use super::capacity::Capacity;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE};
@@ -271,7 +269,7 @@ impl Placer<'_> {
 
     fn choose_global(&mut self, index: usize) {
         let mut missing: Vec<u32> = self.missing(index).collect();
-        missing.order_by_key(|n| &self.cluster.node(*n).name);
+        missing.sort_by_key(|n| &self.cluster.node(*n).name);
         let mut slot = 0;
         for node in missing {
             let spec = &self.specs[index];

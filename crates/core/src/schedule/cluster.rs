@@ -3,8 +3,6 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use wharfie_sort::{CollectMap, Sort};
-
 use super::needs::{Needs, Usage};
 use super::{Load, Node, Port, Readiness};
 use crate::assignment::Tasks;
@@ -63,7 +61,7 @@ impl<'a> Cluster<'a> {
         volumes: &'a BTreeMap<String, String>,
     ) -> Self {
         let mut nodes: Vec<&Node> = nodes.into_iter().collect();
-        nodes.order_by(|a, b| a.id.cmp(&b.id));
+        nodes.sort_by(|a, b| a.id.cmp(&b.id));
         nodes.dedup_by(|a, b| a.id == b.id);
         let mut kinds: Vec<&str> = nodes
             .iter()
@@ -123,7 +121,7 @@ impl<'a> Cluster<'a> {
         let anchored = assignments.iter().filter(|(_, a)| !a.anchored.is_empty());
         let anchored: BTreeMap<_, _> = anchored
             .map(|(s, a)| (s.clone(), a.anchored.clone()))
-            .collect_map();
+            .collect();
         match anchored.is_empty() {
             true => self.anchored.remove(stack),
             false => self.anchored.insert(stack.to_owned(), anchored),

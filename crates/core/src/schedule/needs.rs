@@ -1,7 +1,6 @@
 //! Resources that tasks need, and resources in use on nodes.
 
 use wharfie_compose::model::{DeviceCount, DeviceRequest, Project, Service};
-use wharfie_sort::CollectMap;
 
 use super::{Load, Port};
 use crate::published_port::{self, PublishedPort};
@@ -199,7 +198,7 @@ impl Usage {
             tasks: self.tasks[n],
             cpus: self.cpus[n],
             memory: self.memory[n],
-            generic: generic.filter(|(_, amount)| *amount != 0).collect_map(),
+            generic: generic.filter(|(_, amount)| *amount != 0).collect(),
             ports: std::collections::BTreeSet::new(),
         }
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use wharfie_compose::units::format_duration;
-use wharfie_sort::CollectMap;
 
 use super::capacity::Capacity;
 use super::pinned::RequiredNode;
@@ -347,7 +346,7 @@ impl<'p> Placer<'p> {
                 };
                 Some((slot, id.clone()))
             });
-            let tasks: BTreeMap<u32, String> = tasks.collect_map();
+            let tasks: BTreeMap<u32, String> = tasks.collect();
             if !tasks.is_empty() {
                 for service in spec.services() {
                     placement.tasks.insert(service.to_owned(), tasks.clone());

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_sort::Sort;
-
 use super::capacity::Refusal;
 use super::choose::Rank;
 use super::needs::{ALL, Needs};
@@ -205,7 +203,7 @@ impl Placer<'_> {
             return "there is no node".to_owned();
         }
         // Nodes that are ready but lack something come first, then the others.
-        refusals.order_by_key(|(name, r)| (matches!(r, Refusal::Readiness(_)), *name));
+        refusals.sort_by_key(|(name, r)| (matches!(r, Refusal::Readiness(_)), *name));
         match headline(&refusals, spec) {
             Some(headline) => {
                 let said = refusals

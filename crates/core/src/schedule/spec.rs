@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::Service;
-use wharfie_sort::Sort;
 use wharfie_time::Millis;
 
 use super::Cluster;
@@ -223,14 +222,14 @@ impl Group {
             // The root uses no other service. Members are sorted by name.
             group
                 .members
-                .order_by_key(|i| (!specs[*i].uses.is_empty(), *i));
+                .sort_by_key(|i| (!specs[*i].uses.is_empty(), *i));
         }
         let most = |f: fn(&super::Node) -> u64| cluster.nodes.iter().map(|n| f(n)).max();
         let (cpus, memory) = (most(|n| n.cpus), most(|n| n.memory));
         let share = |of: u64, most: Option<u64>| {
             u128::from(of) * 1_000_000 / u128::from(most.unwrap_or(0).max(1))
         };
-        groups.order_by_cached_key(|group| {
+        groups.sort_by_cached_key(|group| {
             let needs = group.needs(specs);
             let weight = share(needs.cpus, cpus).max(share(needs.memory, memory));
             let known = |v: &String| cluster.tie(v).is_some();

@@ -7,7 +7,6 @@ use wharfie_compose::VersionRange;
 use wharfie_compose::job::Schedule;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
-use wharfie_sort::CollectMap;
 use wharfie_time::Millis;
 
 use crate::{builds, extension, names, pre_start};
@@ -38,7 +37,7 @@ fn mode_of_labels(project: &Project, service: &Service) -> Option<&'static str> 
         .labels
         .iter()
         .filter_map(|(key, value)| Some((key.strip_prefix(WATCHTOWER)?, value.as_str())));
-    let labels: BTreeMap<&str, &str> = labels.collect_map();
+    let labels: BTreeMap<&str, &str> = labels.collect();
     // Watchtower reads them with Go's `ParseBool`.
     let flag = |key: &str| {
         labels
@@ -107,5 +106,5 @@ pub fn policies(project: &Project) -> BTreeMap<&str, Policy> {
     };
     let each = services.filter(comes_from_registry);
     each.filter_map(|service| Some((service.name.as_str(), Policy::of(project, service)?)))
-        .collect_map()
+        .collect()
 }

@@ -11,7 +11,6 @@ use tokio::sync::watch;
 use wharfie_api::{Message, Request, StepEvent};
 use wharfie_client::failure::Failure;
 use wharfie_core::Plan;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 
 use crate::html::{self as ui, Tone, badge, dialog_footer, notice, text};
@@ -114,9 +113,9 @@ impl Progress {
 
 fn render(rows: &Rows) -> Markup {
     let mut rows = Vec::from_iter(rows);
-    rows.order_by_key(|(_, (place, tone, _))| (*tone, *place));
+    rows.sort_by_key(|(_, (place, tone, _))| (*tone, *place));
     rows.truncate(MAX_ROWS);
-    rows.order_by_key(|(_, (place, ..))| *place);
+    rows.sort_by_key(|(_, (place, ..))| *place);
     html! { ol.steps tabindex="0" aria-label="Progress" { @for (subject, (_, tone, state)) in rows { li { span { (text(subject)) } (badge(*tone, state)) } } } }
 }
 

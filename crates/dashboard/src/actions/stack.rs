@@ -9,7 +9,6 @@ use wharfie_core::desired::Definition;
 use wharfie_core::jobs::before_rollout;
 use wharfie_core::reconcile::{DownOptions, UpOptions};
 use wharfie_core::{Intent, Stack};
-use wharfie_sort::CollectMap;
 
 use super::plan::Description;
 use super::progress::{self, Outcome};
@@ -76,7 +75,7 @@ async fn read(action: &str, view: &View) -> Result<(What, &'static str, String),
             // The agent adds these jobs again.
             before_rollout::collapse(&mut project);
             let options = UpOptions {
-                scale: [(scope.service.to_owned(), replicas)].collect_map(),
+                scale: [(scope.service.to_owned(), replicas)].into(),
                 services,
                 no_deps: true,
                 keep_images: true,

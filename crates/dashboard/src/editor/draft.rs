@@ -13,7 +13,6 @@ use wharfie_core::desired::Definition;
 use wharfie_core::reconcile::{self, UpOptions};
 use wharfie_core::{Image, Intent, Observed, Operation, Plan, Stack, names};
 use wharfie_host::{Engine, support};
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_spawn::{spawn_blocking, try_join_all};
 
 use super::source;
@@ -47,7 +46,7 @@ fn invalid(faults: impl IntoIterator<Item = Fault>) -> Result<(), Failure> {
 /// The images that nodes have, and all external resources: the agent checks those.
 fn assume_cluster(project: &Project, nodes: &[Node]) -> Observed {
     let mut nodes: Vec<&Node> = nodes.iter().filter(|node| node.may_answer()).collect();
-    nodes.order_by_key(|node| !node.me);
+    nodes.sort_by_key(|node| !node.me);
     let mut seen = Observed::default();
     for name in project
         .services
@@ -199,7 +198,7 @@ impl Draft {
         let scale = scaled.into_iter().filter(|(name, in_file, _)| {
             loaded.project.any_service(name).map(Service::replicas) == *in_file
         });
-        let scale = scale.map(|(name, _, count)| (name, count)).collect_map();
+        let scale = scale.map(|(name, _, count)| (name, count)).collect();
         let me = status
             .nodes
             .iter()
@@ -231,7 +230,7 @@ impl Draft {
                     let id = pinned.get(&name).cloned().unwrap_or(image.id);
                     (name, id)
                 })
-                .collect_map(),
+                .collect(),
             pulls: plan.images_only(),
             loaded,
             engine,

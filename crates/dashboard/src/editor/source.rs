@@ -9,7 +9,6 @@ use wharfie_compose::{Faults, FileSystem, LoadOptions, Loaded, output};
 use wharfie_core::jobs::before_rollout;
 use wharfie_core::secrets::Kind;
 use wharfie_core::{Stack, bundles, extension, pre_start, updates};
-use wharfie_sort::CollectMap;
 
 use crate::actions::MAX_REPLICAS;
 
@@ -146,7 +145,7 @@ pub(super) fn load(
         .texts
         .into_iter()
         .map(|(path, text)| (path.into(), text))
-        .collect_map();
+        .collect();
     texts.extend([
         (PathBuf::from(&source.files[0]), text.to_owned()),
         (typed.clone(), variables.to_owned()),

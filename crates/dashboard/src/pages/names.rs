@@ -7,7 +7,6 @@ use wharfie_api::ingress::{CertifiedName, IngressLine, IngressStatus};
 use wharfie_api::routes;
 use wharfie_client::status::Status;
 
-use wharfie_sort::Sort;
 use wharfie_time::now;
 
 use super::Rendered;
@@ -90,7 +89,7 @@ pub(super) async fn routes(view: &View, _: &Status) -> Rendered {
         .routes
         .retain(|route| matches(&[&route.name, &route.requests]));
     certificates.retain(|certificate| matches(&[&certificate.name]));
-    certificates.order_by_key(|certificate| certificate.expires);
+    certificates.sort_by_key(|certificate| certificate.expires);
     let (shown, pages) = paged(&ingress.routes, &view.params);
     let routes = shown.iter().map(|route| {
         let protocols = route

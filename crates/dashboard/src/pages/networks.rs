@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use maud::{Markup, html};
 use wharfie_api::Node;
 use wharfie_client::status::Status;
-use wharfie_sort::{CollectMap, Sort};
 
 use super::Rendered;
 use crate::html::layout::Page;
@@ -22,7 +21,7 @@ type Members = BTreeMap<String, BTreeSet<String>>;
 
 fn members(nodes: &[Node]) -> Members {
     let tasks = Scope::default().select(nodes);
-    let by_id: BTreeMap<&str, _> = tasks.iter().map(|(_, c)| (c.id.as_str(), *c)).collect_map();
+    let by_id: BTreeMap<&str, _> = tasks.iter().map(|(_, c)| (c.id.as_str(), *c)).collect();
     let mut members = Members::new();
     for (node, c) in tasks
         .iter()
@@ -79,7 +78,7 @@ fn grouped(members: &Members) -> Vec<(usize, &String)> {
         .into_iter()
         .map(|(member, group)| (group, member))
         .collect();
-    all.order();
+    all.sort();
     all
 }
 
@@ -129,7 +128,7 @@ fn map(
             .for_each(|network| spans.entry(network).or_insert((row, row)).1 = row);
     }
     let mut columns = Vec::from_iter(spans);
-    columns.order_by_key(|&(network, (first, last))| (std::cmp::Reverse(last - first), network));
+    columns.sort_by_key(|&(network, (first, last))| (std::cmp::Reverse(last - first), network));
     columns.truncate(MAX_COLUMNS);
     html! {
         div.card {

@@ -5,7 +5,6 @@ use wharfie_api::counted;
 use wharfie_api::nodes::NodePath;
 use wharfie_api::{Node, NodeState, bytes};
 use wharfie_client::status::{Status, Subject};
-use wharfie_sort::Sort;
 use wharfie_time::now;
 
 use super::{Rendered, overview, tasks};
@@ -22,7 +21,7 @@ pub(super) fn members(status: &Status) -> Vec<&Node> {
         .iter()
         .filter(|node| node.me || node.state != NodeState::Removed)
         .collect();
-    nodes.order_by_key(|&node| (node.may_answer(), &node.name));
+    nodes.sort_by_key(|&node| (node.may_answer(), &node.name));
     nodes
 }
 

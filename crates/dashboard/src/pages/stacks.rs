@@ -11,7 +11,6 @@ use wharfie_client::status::{Problem, Status, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::rollout::Phase;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_time::now;
 
 use super::{Rendered, jobs, names, overview, tasks};
@@ -131,7 +130,7 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
     let by_stack: BTreeMap<&str, &[Task<'_>]> = all
         .chunk_by(|a, b| a.1.project == b.1.project)
         .map(|tasks| (tasks[0].1.project.as_str(), tasks))
-        .collect_map();
+        .collect();
     let matches = matcher(&view.params);
     let found = status
         .stacks
@@ -146,7 +145,7 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
             Tally::of_stack(stack, tasks.unwrap_or_default(), &troubled),
         )
     }));
-    stacks.order_by_key(|&(stack, tally)| (!tally.has_trouble, &stack.name));
+    stacks.sort_by_key(|&(stack, tally)| (!tally.has_trouble, &stack.name));
     let (shown, pages) = paged(&stacks, &view.params);
     let rows = shown.iter().map(|(stack, tally)| {
         [

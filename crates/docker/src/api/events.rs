@@ -13,7 +13,6 @@ use serde_json::{Value, json};
 use tokio::sync::broadcast::{self, error::RecvError};
 use tokio::task::JoinHandle;
 use wharfie_access::{Action, Owners, Principal};
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 use wharfie_time::now_nanos;
 
@@ -403,7 +402,7 @@ async fn replay(
             .replayed
             .extend(ends.get(&node.id).map(|end| (node.id.clone(), *end)));
     }
-    all.order_by_key(|event| event.time);
+    all.sort_by_key(|event| event.time);
     Ok(all)
 }
 

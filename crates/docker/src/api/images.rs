@@ -6,7 +6,6 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use wharfie_access::{Action, Object};
 use wharfie_core::builds;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn;
 
 use crate::call::Call;
@@ -46,7 +45,7 @@ impl<'n> Copies<'n> {
         let mut found = call
             .look_up(&call.all_nodes(), Kind::Image, name, query)
             .await?;
-        found.order_by_cached_key(|found| std::cmp::Reverse(named_at(&found.object)));
+        found.sort_by_cached_key(|found| std::cmp::Reverse(named_at(&found.object)));
         match found.is_empty() {
             true => Err(Kind::Image.missing(name)),
             false => Ok(Self(found)),

@@ -7,7 +7,6 @@ use axum::response::Response;
 use serde_json::{Value, json};
 use wharfie_access::Action;
 use wharfie_core::report::fingerprints_by_id;
-use wharfie_sort::Sort;
 
 use crate::call::Call;
 use crate::check::redact;
@@ -137,7 +136,7 @@ pub(crate) async fn containers(call: &Call<'_>) -> Result<Response> {
     if !call.is_admin() {
         all.retain(|container| call.sees(&container.labels()));
     }
-    all.order_by_key(|container| std::cmp::Reverse(container.created));
+    all.sort_by_key(|container| std::cmp::Reverse(container.created));
     all.truncate(limit.unwrap_or(usize::MAX));
     Ok(raw_json_response(
         StatusCode::OK,
@@ -194,7 +193,7 @@ pub(crate) async fn images(call: &Call<'_>) -> Result<Response> {
         fingerprints.get(id).copied().unwrap_or(id).to_owned()
     };
     let mut images = merge(gather(call, None).await?, identity, add_names);
-    images.order_by_key(|image| std::cmp::Reverse(image["Created"].as_i64()));
+    images.sort_by_key(|image| std::cmp::Reverse(image["Created"].as_i64()));
     Ok(json_response(StatusCode::OK, &images.into()))
 }
 

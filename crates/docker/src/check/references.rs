@@ -2,7 +2,6 @@
 
 use serde_json::Value;
 use wharfie_core::schedule::Port;
-use wharfie_sort::Sort;
 
 use crate::{items, text};
 
@@ -115,7 +114,7 @@ impl References {
             &mut found.networks,
             &mut found.volumes,
         ] {
-            names.order();
+            names.sort();
             names.dedup();
         }
         found

@@ -7,7 +7,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use nix::net::if_::if_nametoindex;
-use wharfie_sort::Sort;
 
 /// The file is checked for changes at most this often.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
@@ -85,7 +84,7 @@ impl Resolvers {
         };
         let usable = all.iter().filter(|s| !is_own(s)).take(MAX_RESOLVERS);
         let mut order: Vec<SocketAddr> = usable.copied().collect();
-        order.order_by_key(failed_recently);
+        order.sort_by_key(failed_recently);
         (order, changed)
     }
 

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use ring::digest;
-use wharfie_sort::Sort;
 
 use super::name::Name;
 use super::record::{Data, Record, kind_name};
@@ -152,7 +151,7 @@ impl Content {
         let servers: BTreeSet<&Name> = servers.iter().collect();
         let ns = |n: &Name| Record::new(origin.clone(), params.ttl, &Data::Server(n.clone()));
         records.extend(servers.into_iter().map(ns));
-        records.order_by(|a, b| {
+        records.sort_by(|a, b| {
             let same_name = a.name.cmp(&b.name).then(a.kind.cmp(&b.kind));
             same_name.then_with(|| (&a.data, a.ttl).cmp(&(&b.data, b.ttl)))
         });
@@ -179,7 +178,7 @@ impl Content {
             let ttl = set.iter().map(|r| r.ttl).min().unwrap_or_default();
             set.iter_mut().for_each(|r| r.ttl = ttl);
         }
-        kept.order();
+        kept.sort();
         let content = Self {
             params,
             records: kept.into(),

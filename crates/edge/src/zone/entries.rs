@@ -5,8 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use wharfie_sort::{CollectMap, Sort};
-
 use super::content::{Content, ZoneParams};
 use super::name::{Name, is_host_label};
 use super::record::{Data, Record, kind_name};
@@ -191,7 +189,7 @@ impl Entries {
         let servers: Vec<Name> = servers.into_iter().collect();
         let (content, faults) = Content::new(params, &servers, records);
         warnings.extend(faults);
-        warnings.order();
+        warnings.sort();
         warnings.dedup();
         (content, warnings)
     }
@@ -205,7 +203,7 @@ impl Entries {
             let mut derived = holders.into_keys().filter(|h| *h != Holder::Fixed);
             Some((name, derived.next()?.to_string()))
         });
-        first.collect_map()
+        first.collect()
     }
 
     /// For each service, the shortest name of its own that resolves to one of its addresses.

@@ -4,7 +4,6 @@ use std::fmt;
 use std::fmt::Write as _;
 
 use wharfie_core::Invalid;
-use wharfie_sort::Sort;
 
 use super::name::Name;
 use super::record::{Record, is_zone_type, kind_name, kind_of};
@@ -147,7 +146,7 @@ pub fn export(origin: &Name, soa: Option<&str>, records: &[Record]) -> String {
     let mut sorted: Vec<&Record> = records.iter().collect();
     // Sort by labels from the right, so that names of the same subdomain are adjacent (RFC 4034
     // section 6.1).
-    sorted.order_by_cached_key(|r| {
+    sorted.sort_by_cached_key(|r| {
         let mut labels: Vec<Vec<u8>> = r.name.labels().map(<[u8]>::to_vec).collect();
         labels.reverse();
         (labels, r.kind)

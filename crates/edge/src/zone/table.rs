@@ -3,8 +3,6 @@
 
 use std::collections::HashMap;
 
-use wharfie_sort::Sort;
-
 use super::content::Content;
 use super::name::{self, Name};
 use super::record::Record;
@@ -143,7 +141,7 @@ impl NameTable {
             let mut sets: Vec<RrSet> = group.chunk_by(|a, b| a.kind == b.kind).map(set).collect();
             if owner == origin {
                 sets.push(encode_set(std::slice::from_ref(&soa), false, &[]));
-                sets.order_by_key(|s| s.kind);
+                sets.sort_by_key(|s| s.kind);
             }
             let node = NameEntry {
                 delegated: cuts.contains(owner.wire()),
@@ -261,7 +259,7 @@ fn encode_set(set: &[Record], cut: bool, all: &[Record]) -> RrSet {
     let (mut additional, mut additional_count) = (Vec::new(), 0_u16);
     if matches!(set[0].kind, kind::NS | kind::MX | kind::SRV) {
         let mut targets: Vec<Name> = set.iter().filter_map(Record::target).collect();
-        targets.order();
+        targets.sort();
         targets.dedup();
         for target in targets {
             let from = all.partition_point(|r| r.name < target);

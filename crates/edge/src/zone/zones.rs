@@ -6,7 +6,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use wharfie_sort::Sort;
 
 use super::content::{Changes, Content};
 use super::name::{self, Name};
@@ -162,7 +161,7 @@ impl Zones {
     pub fn new(zones: Vec<Arc<Zone>>) -> Self {
         let mut zones = zones;
         // Check the most specific zone first.
-        zones.order_by_key(|z| std::cmp::Reverse(z.origin().labels().count()));
+        zones.sort_by_key(|z| std::cmp::Reverse(z.origin().labels().count()));
         Self {
             zones,
             ..Self::default()

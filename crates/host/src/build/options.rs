@@ -8,7 +8,6 @@ use bollard::Docker;
 use bollard::query_parameters::{BuildImageOptions, BuildImageOptionsBuilder};
 use serde_json::json;
 use wharfie_compose::model::{Build, Ulimit};
-use wharfie_sort::CollectMap;
 
 use super::{BuildError, BuildRequest};
 use crate::translate;
@@ -230,7 +229,7 @@ pub(super) fn args(request: &BuildRequest<'_>, build: &Build) -> BTreeMap<String
         let value = value.or_else(|| environment.get(&name).cloned())?;
         Some((name, value))
     });
-    valued.collect_map()
+    valued.collect()
 }
 
 /// Labels of the file, and those by which docker compose recognises a project's images.

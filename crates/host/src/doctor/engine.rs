@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use bollard::query_parameters::ListContainersOptionsBuilder;
-use wharfie_sort::CollectMap;
 
 use super::Finding;
 use crate::{Engine, Error};
@@ -52,7 +51,7 @@ pub(super) async fn probe(address: Option<&str>) -> Result<Facts, Error> {
                 Some((format!("{}/{protocol}", p.public_port?), name.clone()))
             })
         })
-        .collect_map();
+        .collect();
     let swarm = info.swarm.and_then(|s| s.local_node_state);
     Ok(Facts {
         address: engine.address().to_owned(),

@@ -2,7 +2,6 @@
 
 use bollard::query_parameters::ListContainersOptionsBuilder;
 use futures_util::{StreamExt, stream};
-use wharfie_sort::Sort;
 
 use super::Finding;
 use crate::Engine;
@@ -51,7 +50,7 @@ pub(super) fn judge(mut unlimited: Vec<String>) -> Finding {
     if unlimited.is_empty() {
         return Finding::ok(CHECK, "no running container has logs without a limit");
     }
-    unlimited.order();
+    unlimited.sort();
     let others = unlimited
         .split_off(unlimited.len().min(NAMED_CONTAINERS))
         .len();

@@ -8,7 +8,6 @@ use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainer
 use wharfie_compose::model::{Condition, ImageBuild, Project, Service};
 use wharfie_core::identity::Grant;
 use wharfie_core::{Image, builds, labels};
-use wharfie_sort::CollectMap;
 
 use super::Executor;
 use crate::followed_files::{FileOwner, token_file};
@@ -245,9 +244,7 @@ impl Executor<'_> {
         let given = names.map(|n| Ok((n.name.clone(), addresses(&service.name, &n.name)?)));
         let given: Result<Vec<_>, String> = given.collect();
         let given = given.map_err(Error::Local)?.into_iter();
-        Ok(given
-            .filter_map(|(name, of)| Some((name, of?)))
-            .collect_map())
+        Ok(given.filter_map(|(name, of)| Some((name, of?))).collect())
     }
 
     /// Creates a container from a complete request.
@@ -406,7 +403,7 @@ fn anonymous_volumes(
             let name = m.name.clone().filter(|n| is_anonymous(n))?;
             Some((m.destination.clone()?, name))
         })
-        .collect_map()
+        .collect()
 }
 
 /// A new container, and the Engine's warnings about it.

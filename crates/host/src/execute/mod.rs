@@ -25,7 +25,6 @@ use crate::{Engine, Error};
 pub use containers::CreatedContainer;
 use containers::{Note, RecreateOptions};
 use step_slots::StepSlots;
-use wharfie_sort::CollectMap;
 
 pub use wharfie_core::plan::StepEvent as Event;
 
@@ -506,7 +505,7 @@ impl Executor<'_> {
             let meant = by_number.iter().filter(|(n, _)| !same_pod || **n == number);
             (other.clone(), meant.map(|(_, o)| o.clone()).collect())
         };
-        containers.iter().map(of).collect_map()
+        containers.iter().map(of).collect()
     }
 
     fn record_container(&self, service: &str, number: u32, id: String, name: &str) {

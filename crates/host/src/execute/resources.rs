@@ -7,7 +7,6 @@ use bollard::query_parameters::{InspectNetworkOptions, ListNetworksOptionsBuilde
 use wharfie_compose::model::Network;
 use wharfie_core::labels;
 use wharfie_core::network::BRIDGE_NAME_OPTION;
-use wharfie_sort::{CollectMap, Sort};
 use wharfie_time::Backoff;
 
 use super::Executor;
@@ -163,7 +162,7 @@ impl Engine {
             let bridge = network.options?.remove(BRIDGE_NAME_OPTION)?;
             Some((bridge, network.name?))
         });
-        Ok(bridged.collect_map())
+        Ok(bridged.collect())
     }
 
     /// All bridge networks: bridge device to network name (`GET /networks`).
@@ -187,7 +186,7 @@ impl Engine {
             let usual = || Some(format!("br-{}", network.id.as_deref()?.get(..12)?));
             Some((said.or_else(usual)?, network.name?))
         });
-        Ok(bridges.collect_map())
+        Ok(bridges.collect())
     }
 
     /// Removes an unused network. Does nothing if it does not exist (`DELETE /networks/{name}`).
@@ -227,7 +226,7 @@ impl Engine {
             .filter(|n| n.name.as_deref() == Some(name))
             .filter_map(|n| Some((n.created, n.id?)))
             .collect();
-        same.order();
+        same.sort();
         for (_, id) in same.into_iter().skip(1) {
             let removed = self.docker.remove_network(&id).await;
             removed.map_err(|e| {

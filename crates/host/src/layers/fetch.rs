@@ -10,7 +10,6 @@ use futures_util::future::{BoxFuture, Shared};
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 use wharfie_core::builds::runs_on;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::{join_all, spawn, spawn_blocking};
 
 use super::gather::{ImageFile, Peer, fetch_missing, staged_file};
@@ -264,7 +263,7 @@ impl ImageFetch {
             id: here.to_string(),
             from: from
                 .map(|p| (p.source.name().to_owned(), p.bytes))
-                .collect_map(),
+                .collect(),
             kept,
         })
     }

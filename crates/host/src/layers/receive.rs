@@ -7,7 +7,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 use super::staging::Staging;
@@ -165,7 +164,7 @@ async fn fetch_all(
     let mut open: BTreeMap<&Digest, (&FileRequest, u64)> = wants
         .iter()
         .map(|w| (&w.blob, (w, staging.partial_size(&w.blob))))
-        .collect_map();
+        .collect();
     let part = |(digest, (_, from)): (&&Digest, &(&FileRequest, u64))| Part {
         digest: (*digest).clone(),
         from: *from,

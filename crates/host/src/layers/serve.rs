@@ -14,7 +14,6 @@ use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::time::timeout;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 
 use super::archive_index::{self, ArchiveIndex};
@@ -251,7 +250,7 @@ impl Server {
         let work = async {
             let mut index = ArchiveIndex::new(&contents);
             let mut requested: BTreeMap<Digest, u64> =
-                parts.into_iter().map(|p| (p.digest, p.from)).collect_map();
+                parts.into_iter().map(|p| (p.digest, p.from)).collect();
             // A second pass is only needed if the names of the files could not be predicted.
             for _ in 0..2 {
                 let sender = sender.clone();

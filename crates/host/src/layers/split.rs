@@ -1,13 +1,11 @@
 //! Divides missing files among the nodes that have them.
 
-use wharfie_sort::Sort;
-
 /// Divides items of these sizes into `parts` of about the same total size: the largest items first,
 /// each to the smallest part. Returns the indexes of each part's items in ascending order.
 pub(super) fn split(sizes: &[u64], parts: usize) -> Vec<Vec<usize>> {
     let mut shares = vec![(0_u64, Vec::new()); parts];
     let mut order: Vec<usize> = (0..sizes.len()).collect();
-    order.order_by_key(|&i| (std::cmp::Reverse(sizes[i]), i));
+    order.sort_by_key(|&i| (std::cmp::Reverse(sizes[i]), i));
     for i in order {
         // The first part wins among equals. Without parts there is nothing to do.
         let least = shares.iter_mut().min_by_key(|(sum, _)| *sum);

@@ -6,8 +6,6 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use wharfie_sort::Sort;
-
 use super::Digest;
 use super::digest::Hasher;
 
@@ -151,7 +149,7 @@ fn remove_leftovers_above(root: &Path, in_use: &[Digest], now: SystemTime, most:
             kept.push((changed, size, image));
         }
     }
-    kept.order();
+    kept.sort();
     let mut all: u64 = kept.iter().map(|(_, size, _)| size).sum();
     for (_, size, image) in kept {
         if all <= most {

@@ -18,7 +18,6 @@ use bollard::models::{
 use wharfie_compose::model::{Healthcheck, OptionalMapping, Port, Project, Service};
 use wharfie_core::network::firewall::is_started_by_agent;
 use wharfie_core::network::publish::{self, PublishedPort};
-use wharfie_sort::{CollectMap, Sort};
 
 pub(crate) use mounts::{Content, Injected};
 pub(crate) use network::{OWN_MAC, first_network};
@@ -134,7 +133,7 @@ pub fn request(spec: &ContainerSpec, name: &str, api: ApiVersion) -> Request {
         .flat_map(|e| network::exposed(e))
         .collect();
     exposed.extend(network::ports(&service.ports).into_keys());
-    exposed.order();
+    exposed.sort();
     exposed.dedup();
     let mut variables = links::variables(service, &spec.linked_ports);
     variables.extend(service.environment.clone());
@@ -307,7 +306,7 @@ fn security_opt(option: &str, project: &Project) -> String {
 pub(crate) fn with_proxies(project: &Project, own: &OptionalMapping) -> OptionalMapping {
     let proxies = project.proxies.iter();
     let proxies = proxies.map(|(name, value)| (name.clone(), Some(value.clone())));
-    proxies.chain(own.clone()).collect_map()
+    proxies.chain(own.clone()).collect()
 }
 
 fn environment(variables: &BTreeMap<String, Option<String>>) -> Vec<String> {

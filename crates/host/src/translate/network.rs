@@ -7,7 +7,6 @@ use bollard::models::{
     PortBinding, PortMap, VolumeCreateRequest,
 };
 use wharfie_compose::model::{self, Port, Service, ServiceNetwork};
-use wharfie_sort::Sort;
 
 use super::{ContainerSpec, NetworkAssignment, list, map, shared_mode, text};
 use crate::ApiVersion;
@@ -19,7 +18,7 @@ fn by_priority(service: &Service) -> Vec<(&str, ServiceNetwork)> {
         .iter()
         .map(|(key, attachment)| (key.as_str(), attachment.clone().unwrap_or_default()))
         .collect();
-    networks.order_by_key(|(key, attachment)| (-attachment.priority, *key));
+    networks.sort_by_key(|(key, attachment)| (-attachment.priority, *key));
     networks
 }
 

@@ -13,7 +13,6 @@ use bollard::query_parameters::{ListContainersOptionsBuilder, RemoveVolumeOption
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use wharfie_core::labels;
-use wharfie_sort::CollectMap;
 
 pub use transfer::{receive, send};
 pub use written::is_written;
@@ -137,8 +136,8 @@ impl Engine {
                 driver: v.driver,
                 mountpoint: v.mountpoint,
                 created: v.created_at.map(|t| t.to_string()).unwrap_or_default(),
-                options: v.options.into_iter().collect_map(),
-                labels: v.labels.into_iter().collect_map(),
+                options: v.options.into_iter().collect(),
+                labels: v.labels.into_iter().collect(),
             })),
             Err(e) if e.is_not_found() => Ok(None),
             Err(e) => Err(e),
@@ -238,7 +237,7 @@ impl Engine {
             let size = v["UsageData"]["Size"].as_u64()?;
             Some((v["Name"].as_str()?.to_owned(), size))
         });
-        Ok(each.collect_map())
+        Ok(each.collect())
     }
 }
 

@@ -9,7 +9,6 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
-use wharfie_sort::Sort;
 
 use crate::archive::{about, append, header_of, walk};
 
@@ -128,6 +127,6 @@ pub(super) fn attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
         }
         all.push((text.to_owned(), value));
     }
-    all.order();
+    all.sort();
     Ok(all)
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use ipnet::IpNet;
-use wharfie_sort::CollectMap;
 use wharfie_tunnel::PublicKey;
 use wharfie_tunnel::uapi::{PeerSet, PeerState, Set, State};
 
@@ -26,11 +25,8 @@ pub(super) fn difference(observed: &State, desired: &Encryption) -> Option<Set> 
     }
     // Devices ignore a peer with their own key.
     by_key.remove(&desired.key.public());
-    let known: BTreeMap<PublicKey, &PeerState> = observed
-        .peers
-        .iter()
-        .map(|peer| (peer.key, peer))
-        .collect_map();
+    let known: BTreeMap<PublicKey, &PeerState> =
+        observed.peers.iter().map(|peer| (peer.key, peer)).collect();
     let changed = by_key
         .iter()
         .filter_map(|(key, hosts)| peer_difference(known.get(key).copied(), hosts));

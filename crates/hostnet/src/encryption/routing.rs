@@ -17,7 +17,6 @@ use netlink_packet_route::route::{
 };
 use netlink_packet_route::rule::{RuleAction, RuleAttribute, RuleMessage, RulePortRange};
 use netlink_packet_route::{AddressFamily, IpProtocol, RouteNetlinkMessage};
-use wharfie_sort::CollectMap;
 
 use super::super::Error;
 use super::super::rtnetlink::{Change, Rtnetlink, family, ip};
@@ -88,7 +87,7 @@ pub(super) fn routing_entries(desired: &Encryption, device: Option<u32>) -> Vec<
             .peers
             .iter()
             .map(|peer| (peer.address, peer))
-            .collect_map();
+            .collect();
         entries.extend(peers.into_iter().map(|(host, peer)| Kind::Encrypted {
             host,
             device,

@@ -11,7 +11,6 @@ use netlink_packet_route::link::{
 use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteType};
 use rustix::io::Errno;
 use wharfie_core::network::BRIDGE_PREFIX;
-use wharfie_sort::Sort;
 
 use super::super::rtnetlink::{Rtnetlink, family, ip};
 use super::super::{Error, Mac, Namespace};
@@ -48,7 +47,7 @@ pub fn device(namespace: &Namespace, name: &str) -> Result<Option<LanDevice>, Er
     let connected = connected(&mut rtnetlink)?.into_iter();
     let on_device = connected.filter(|(_, index, _)| *index == link.index);
     let mut subnets: Vec<IpNet> = on_device.map(|(subnet, ..)| subnet).collect();
-    subnets.order();
+    subnets.sort();
     subnets.dedup();
     let all = rtnetlink.links()?;
     let all: Vec<Link> = all.iter().map(Link::from_message).collect();
@@ -93,8 +92,7 @@ fn find_on_link(
             leads_out.then_some((subnet, metric, link))
         })
         .collect();
-    found
-        .order_by_key(|(subnet, metric, link)| (Reverse(subnet.prefix_len()), *metric, link.index));
+    found.sort_by_key(|(subnet, metric, link)| (Reverse(subnet.prefix_len()), *metric, link.index));
     let named = |(subnet, _, link): (IpNet, u32, &Link)| (subnet, link.name.clone());
     Ok(found.into_iter().map(named).collect())
 }

@@ -4,7 +4,6 @@ use std::net::IpAddr;
 
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::{AddressAttribute, AddressFlags, AddressMessage};
-use wharfie_sort::Sort;
 
 use super::super::rtnetlink::Rtnetlink;
 use super::super::{ENCRYPTION_DEVICE, Error, Namespace};
@@ -51,7 +50,7 @@ pub fn own_addresses(namespace: &Namespace) -> Result<Vec<OwnAddress>, Error> {
             })
         })
         .collect();
-    own.order();
+    own.sort();
     Ok(own)
 }
 

@@ -20,7 +20,6 @@ use nix::sys::socket::{
 use rustix::event::{PollFd, PollFlags, Timespec, epoll, poll};
 use rustix::net::sockopt::{set_socket_recv_buffer_size, set_socket_recv_buffer_size_force};
 use socket2::{Domain, Protocol, Socket, Type};
-use wharfie_sort::Sort;
 
 use super::super::rtnetlink::Rtnetlink;
 use super::super::{Error, Mac, Namespace};
@@ -143,7 +142,7 @@ impl Conflicts {
     /// claimants. Does not block.
     pub fn conflicts(&mut self) -> Result<Vec<(IpAddr, Mac)>, Error> {
         let mut heard = self.sockets.read_claims(&self.watched)?;
-        heard.order();
+        heard.sort();
         heard.dedup();
         Ok(heard)
     }

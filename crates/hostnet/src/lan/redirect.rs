@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use wharfie_sort::CollectMap;
 
 use super::super::load_balancer::{LoadBalancer, address_type, masquerade_rules, set_name};
 use super::super::nft::{
@@ -255,10 +254,10 @@ fn parts(one: &Redirected, known: Option<&Set>, salt: u64) -> Parts {
         rule,
         elements: [
             ("tasks", balancer.tasks),
-            ("refused", refused.into_iter().collect_map()),
+            ("refused", refused.into_iter().collect()),
             (
                 "addresses",
-                [(key_prefix.into(), Value::Bytes(number))].collect_map(),
+                [(key_prefix.into(), Value::Bytes(number))].into(),
             ),
         ],
         chain_element: (

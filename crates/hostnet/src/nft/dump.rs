@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rustix::io::Errno;
-use wharfie_sort::CollectMap;
 
 use super::super::Error;
 use super::super::netlink::attributes::{Attributes, attribute, attributes, be_u32, be_u64, text};
@@ -238,7 +237,7 @@ fn rules_match(socket: &mut Socket, id: TableId<'_>, table: &Table) -> Result<bo
                 chain.rules.iter().map(super::Rule::comment).collect(),
             )
         })
-        .collect_map();
+        .collect();
     Ok(observed == desired)
 }
 

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_sort::CollectMap;
-
 use super::super::Error;
 use super::super::netlink::Socket;
 use super::super::netlink::attributes::{attribute, attributes, be_u32, be_u64, text};
@@ -137,7 +135,7 @@ fn list_chains(
         };
         Some((text(attribute(body, 3)?), chain))
     });
-    Ok(chains.collect_map())
+    Ok(chains.collect())
 }
 
 fn add_rules(

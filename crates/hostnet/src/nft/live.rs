@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use netlink_sys::protocols::NETLINK_NETFILTER;
 use rustix::io::Errno;
-use wharfie_sort::CollectMap;
 
 use super::super::netlink::Socket;
 use super::super::{Error, Namespace};
@@ -209,7 +208,7 @@ impl Edit<'_> {
     ) {
         let known = self.table.sets.get(set);
         let known: BTreeMap<&Key, &Value> = known
-            .map(|set| set.elements_with_prefix(prefix).collect_map())
+            .map(|set| set.elements_with_prefix(prefix).collect())
             .unwrap_or_default();
         let removed = known
             .iter()

@@ -5,7 +5,6 @@ use std::fmt;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use wharfie_sort::Sort;
 
 use super::expr::Verdict;
 use super::field::{Field, Type};
@@ -273,7 +272,7 @@ impl Set {
 /// overlap or touch are merged, since the kernel rejects overlaps.
 pub(crate) fn ranges(all: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Vec<Key> {
     let mut sorted: Vec<_> = all.into_iter().collect();
-    sorted.order();
+    sorted.sort();
     let mut keys = Vec::new();
     let mut pending: Option<(Vec<u8>, Option<Vec<u8>>)> = None;
     for (low, high) in sorted {

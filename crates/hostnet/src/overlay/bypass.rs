@@ -17,8 +17,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_sort::CollectMap;
-
 use super::super::nft::{
     Chain, Data, Family, Field, Hook, LiveTable, Load, Rule, Set, Table, TableId, Type, Value,
     concat,
@@ -163,7 +161,7 @@ fn table(
     let macs: BTreeMap<(u32, u32), Mac> = veth_pairs
         .iter()
         .map(|pair| ((pair.container_index, pair.host_index), pair.mac))
-        .collect_map();
+        .collect();
     let mut ports: BTreeMap<u32, Vec<(&Link, Mac)>> = BTreeMap::new();
     for link in links.all() {
         let mac = link

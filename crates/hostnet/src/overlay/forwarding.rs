@@ -9,7 +9,6 @@ use netlink_packet_route::neighbour::{
 };
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
-use wharfie_sort::Sort;
 
 use super::super::rtnetlink::{Change, PROTOCOL, Rtnetlink};
 use super::super::{Error, Mac};
@@ -273,7 +272,7 @@ impl Entries {
             .iter()
             .filter(|endpoint| endpoint.host != overlay.local);
         let mut remote: Vec<&Endpoint> = remote.collect();
-        remote.order();
+        remote.sort();
         for endpoint in remote {
             entries(device, endpoint)
                 .into_iter()

@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
-use wharfie_sort::CollectMap;
 
 use super::super::netlink::{Payload, Socket};
 use super::super::rtnetlink::{self, Rtnetlink};
@@ -42,11 +41,7 @@ impl LinkMonitor {
 
     /// The MAC addresses of all bridges, by name.
     pub fn bridges(&mut self) -> Result<BTreeMap<String, Mac>, Error> {
-        Ok(self
-            .refresh()?
-            .values()
-            .filter_map(Link::bridge)
-            .collect_map())
+        Ok(self.refresh()?.values().filter_map(Link::bridge).collect())
     }
 
     /// Discards the known devices, so that the next call lists all of them again.
@@ -67,7 +62,7 @@ impl LinkMonitor {
                 // Notifications up to now are already reflected in the list. Applying one again
                 // does no harm.
                 pending = self.notifications.take_notifications()?;
-                all.into_iter().map(|link| (link.index, link)).collect_map()
+                all.into_iter().map(|link| (link.index, link)).collect()
             }
         };
         let is_complete = pending.is_some();

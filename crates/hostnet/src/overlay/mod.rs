@@ -22,7 +22,6 @@ use super::rtnetlink::{Change, Rtnetlink};
 use super::{Error, Mac, Namespace};
 use device::{Device, Links};
 use forwarding::Entries;
-use wharfie_sort::CollectMap;
 
 pub use bypass::{BypassRules, BypassedOverlay, VethPair, veth_pairs};
 pub use device::name as overlay_device_name;
@@ -167,7 +166,7 @@ impl Overlays {
         let entries = Entries::read(&mut self.rtnetlink)?;
         let overlays = links.ours().filter_map(device::Link::overlay);
         let endpoints = overlays.map(|(vni, device)| (vni, entries.endpoints(device)));
-        Ok(endpoints.collect_map())
+        Ok(endpoints.collect())
     }
 
     /// Adds or changes one container of a network. The cost does not depend on the number of other

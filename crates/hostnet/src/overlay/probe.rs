@@ -14,7 +14,6 @@ use nix::ifaddrs::getifaddrs;
 use nix::sys::socket::{LinkAddr, MsgFlags, recv, sendto};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use socket2::{Domain, Protocol, Socket, Type};
-use wharfie_sort::CollectMap;
 
 use super::super::lan::packet::{ETHERTYPE_ARP, arp_claim, arp_probe};
 use super::super::{Error, Mac, Namespace};
@@ -85,7 +84,7 @@ fn open() -> io::Result<(Socket, BTreeMap<String, LinkAddr>)> {
     let devices = devices.filter_map(|d| Some((d.interface_name, *d.address?.as_link_addr()?)));
     let socket = Socket::new(Domain::PACKET, Type::RAW, Some(protocol))?;
     socket.set_nonblocking(true)?;
-    Ok((socket, devices.collect_map()))
+    Ok((socket, devices.collect()))
 }
 
 /// Removes the senders of all received frames from `silent`. The probes of other hosts have no

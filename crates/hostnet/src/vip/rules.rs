@@ -13,8 +13,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use wharfie_sort::CollectMap;
-
 use super::super::nft::{
     Chain, Data, Edit, End, Field, Hook, HookPoint, Key, Load, NewPort, Reject, Rule, Set,
     SlotSelector, TCP, Table, Type, Value, Verdict, concat,
@@ -111,7 +109,7 @@ fn parts(vip: &Vip, known: Option<&Set>, salt: u64) -> Parts {
     };
     let mut parts = Parts {
         chains: BTreeMap::new(),
-        backends: (0..modulus).zip(&slots).map(element).collect_map(),
+        backends: (0..modulus).zip(&slots).map(element).collect(),
         any: BTreeMap::new(),
         ports: BTreeMap::new(),
     };
@@ -167,7 +165,7 @@ fn backends_by_slot(set: &Set, address: IpAddr) -> Vec<IpAddr> {
             };
             Some((slot, address))
         });
-    entries.collect_map().into_values().collect()
+    entries.collect::<BTreeMap<_, _>>().into_values().collect()
 }
 
 fn goto(chain: &str) -> Value {
@@ -239,7 +237,7 @@ pub(super) fn table(all: &[Vip], known: Option<&Table>, salt: u64) -> Table {
         for (name, rules) in parts.chains {
             table.chains.insert(name, Chain { hook: None, rules });
         }
-        let key_prefix = [(prefix(address).into(), Value::None)].collect_map();
+        let key_prefix = BTreeMap::from([(prefix(address).into(), Value::None)]);
         let all = [
             (vips_set(ipv6), key_prefix),
             (backends_map(ipv6), parts.backends),

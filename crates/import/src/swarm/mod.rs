@@ -10,7 +10,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use wharfie_compose::limits::{self, TooManyTasks};
-use wharfie_sort::Sort;
 
 use crate::json::{self, text};
 use crate::{Draft, quote};
@@ -105,7 +104,7 @@ impl Swarm {
         let sorted = stacks.into_values().map(|mut stack| {
             stack
                 .services
-                .order_by_key(|service| text(service, "/Spec/Name"));
+                .sort_by_key(|service| text(service, "/Spec/Name"));
             stack
         });
         sorted.collect()
@@ -164,7 +163,7 @@ impl Swarm {
         let mut tasks: Vec<_> = tasks
             .filter_map(|task| Some((self.hostname(text(task, "/NodeID"))?, task)))
             .collect();
-        tasks.order_by_key(|(host, _)| *host);
+        tasks.sort_by_key(|(host, _)| *host);
         tasks
     }
 

@@ -11,7 +11,6 @@ use wharfie_core::ingress::certificates::{
     ACCOUNT_KEY, CLOUDFLARE_API, Dns, DnsProvider, LETS_ENCRYPT,
 };
 use wharfie_core::ingress::servers::Url;
-use wharfie_sort::Sort;
 
 use super::Translation;
 use super::options::Options;
@@ -68,7 +67,7 @@ impl Translation<'_> {
         resolvers.retain(|(name, _, options)| {
             !options.is_empty() && (uses.is_empty() || uses.contains_key(name))
         });
-        resolvers.order_by_key(|(name, directory, _)| {
+        resolvers.sort_by_key(|(name, directory, _)| {
             (
                 directory.contains("staging"),
                 std::cmp::Reverse(uses.get(name)),

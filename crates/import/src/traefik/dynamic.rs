@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use wharfie_core::ingress::traefik::list;
-use wharfie_sort::{CollectMap, Sort};
 
 use super::{Flat, Translation, as_text, flatten, template};
 
@@ -128,7 +127,7 @@ impl Translation<'_> {
         let taken = flat.extract_if(.., |name, _| is_meant(name));
         let taken: Flat = taken
             .map(|(name, value)| (name.to_ascii_lowercase(), value))
-            .collect_map();
+            .collect();
         for (name, value) in &taken {
             if let Some(key) = name
                 .strip_suffix(".certfile")
@@ -138,7 +137,7 @@ impl Translation<'_> {
             } else if name.contains(".defaultgeneratedcert.domain.") {
                 let certified = &mut self.result.setup.certified;
                 certified.extend(list(value).map(str::to_ascii_lowercase));
-                certified.order();
+                certified.sort();
                 certified.dedup();
             }
         }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_core::ingress::traefik::{flag, list};
-use wharfie_sort::CollectMap;
 
 use super::{Files, Flat, Traefik, flatten};
 
@@ -72,7 +71,7 @@ fn of_variables(variables: &BTreeMap<String, String>) -> Flat {
             value.clone(),
         ))
     });
-    each.collect_map()
+    each.collect()
 }
 
 impl Options {
@@ -101,7 +100,7 @@ impl Options {
             if let Some(text) = files.text(&path).map_err(failed)? {
                 let options = flatten(&path, text).map_err(failed)?.into_iter();
                 let options = options.map(|(name, value)| (name.to_ascii_lowercase(), value));
-                return Ok((Self(options.collect_map()), path.display().to_string()));
+                return Ok((Self(options.collect()), path.display().to_string()));
             }
         }
         Ok(match flags.is_empty() {
@@ -153,7 +152,7 @@ impl Options {
         Self(
             taken
                 .map(|(name, value)| (name[prefix.len()..].to_owned(), value))
-                .collect_map(),
+                .collect(),
         )
     }
 
@@ -168,7 +167,7 @@ impl Options {
         names
             .into_iter()
             .map(|name| (name.clone(), all.take_below(&format!("{name}."))))
-            .collect_map()
+            .collect()
     }
 
     pub(super) fn into_values(self) -> Flat {

@@ -9,7 +9,6 @@ use std::time::Duration;
 use rustix::process::{Pid, setpriority_process};
 use serde::Deserialize;
 use wharfie_api::data::{RESTIC_VARIABLES, SnapshotInfo};
-use wharfie_sort::Sort;
 use zeroize::Zeroizing;
 
 use crate::data::WorkDirectory;
@@ -192,7 +191,7 @@ impl Restic<'_> {
         };
         let mut all: Vec<SnapshotInfo> =
             listed.into_iter().flatten().filter_map(describe).collect();
-        all.order_by_key(|backup| std::cmp::Reverse(backup.taken));
+        all.sort_by_key(|backup| std::cmp::Reverse(backup.taken));
         Ok(all)
     }
 

@@ -38,7 +38,6 @@ use account::Renewals;
 pub(crate) use authority::Authority;
 use delays::Delays;
 use stored::{AUTHORITY, Stored, StoredCertificate};
-use wharfie_sort::Sort;
 
 /// Begins the paths that authorities ask for (RFC 8555 section 8.3).
 pub(super) const CHALLENGE_PATH: &str = "/.well-known/acme-challenge/";
@@ -199,7 +198,7 @@ impl CertificateManager {
         };
         // The proxy uses the first one that fits a name.
         let (mut all, now) = (stored.certificates.iter().collect::<Vec<_>>(), now());
-        all.order_by_key(|c| (c.rank(now), &c.secret));
+        all.sort_by_key(|c| (c.rank(now), &c.secret));
         let mut certificates: Vec<Certificate> =
             all.iter().map(|c| certificate(&c.pem, false)).collect();
         let mut routes = Vec::new();

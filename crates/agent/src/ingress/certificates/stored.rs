@@ -12,7 +12,6 @@ use wharfie_core::ingress::certificates::{
     CREDENTIALS, Credentials, FROM_FILES, Order, issuer, order_name,
 };
 use wharfie_core::ingress::{Acme, CERTIFICATE};
-use wharfie_sort::CollectMap;
 use x509_cert::der::Decode;
 use x509_cert::ext::pkix::AuthorityKeyIdentifier;
 use x509_cert::time::Time;
@@ -101,7 +100,7 @@ impl Stored {
             let used = self.find(name).or_else(|| all.max_by_key(|c| c.until))?;
             Some((name.clone(), used.until))
         });
-        each.collect_map()
+        each.collect()
     }
 
     /// The certificate that clients get for a name.

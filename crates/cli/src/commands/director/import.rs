@@ -11,7 +11,6 @@ use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 use wharfie_core::director::{Director, RecordSet, record_name};
 use wharfie_edge::zone::{self, Name};
-use wharfie_sort::Sort;
 
 use super::init::save;
 use super::ocdd;
@@ -177,7 +176,7 @@ fn parse_record_sets(
         set.values.push(zone::show(record));
     }
     for set in sets.values_mut() {
-        set.values.order();
+        set.values.sort();
         set.values.dedup();
     }
     Ok(sets)

@@ -14,7 +14,6 @@ use wharfie_core::director::{
     AddressPolicy, DNS_PORT, Director, NodeRange, Range, Secondary, Transfer, TsigKey,
 };
 use wharfie_core::network::parse_cidr;
-use wharfie_sort::CollectMap;
 
 use crate::context::Context;
 use crate::control::{Client, Control};
@@ -309,7 +308,7 @@ impl Init {
             director.default = who.into();
         }
         if let Some(reserved) = option_values("reserve", &self.reserved)? {
-            director.reserved = reserved.into_iter().collect_map();
+            director.reserved = reserved.into_iter().collect();
         }
         if let Some(devices) = option_values("device", &self.devices)? {
             set_devices(devices, director);

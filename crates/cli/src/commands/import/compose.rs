@@ -17,7 +17,6 @@ use wharfie_host::Engine;
 use wharfie_import::Inspected;
 use wharfie_import::compose::{self, Adoption, Origin};
 use wharfie_import::portainer::{self, ENV_FILE, ORIGINAL};
-use wharfie_sort::CollectMap;
 use wharfie_spawn::try_join_all;
 
 use super::files::{self, Files};
@@ -177,7 +176,7 @@ impl Importer<'_> {
             let originals = originals
                 .into_iter()
                 .map(|(path, file)| (Path::new(ORIGINAL).join(path), file));
-            let mut all: Files = originals.collect_map();
+            let mut all: Files = originals.collect();
             let file = portainer::compose_file(&loaded.project, &copies, &on_host, root);
             all.insert("compose.yaml".into(), (file, files::MODE));
             return Ok((all, skipped));
@@ -345,7 +344,7 @@ impl Importer<'_> {
                 },
             )
         });
-        Ok(pairs.collect_map())
+        Ok(pairs.collect())
     }
 }
 

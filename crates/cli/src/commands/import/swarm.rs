@@ -13,7 +13,6 @@ use wharfie_compose::LoadOptions;
 use wharfie_host::Engine;
 use wharfie_import::quote;
 use wharfie_import::swarm::{Swarm, SwarmStack};
-use wharfie_sort::CollectMap;
 
 use super::files;
 use super::report::Report;
@@ -48,7 +47,7 @@ pub(super) async fn read(engine: &Engine) -> Result<Swarm, Failure> {
         tasks,
         nodes,
         networks,
-        configs: configs.iter().filter_map(content).collect_map(),
+        configs: configs.iter().filter_map(content).collect(),
     })
 }
 
@@ -74,7 +73,7 @@ pub(super) async fn import(
         let contents = contents.map(|(path, content)| (path, (content, files::MODE)));
         draft
             .notes
-            .extend(files::write_directory(&directory, &contents.collect_map())?);
+            .extend(files::write_directory(&directory, &contents.collect())?);
         // An invalid file must show now, while Swarm still runs the stack.
         wharfie_compose::load(&LoadOptions {
             files: vec![file.to_string()],

@@ -9,7 +9,6 @@ use wharfie_core::ingress::certificates::{
     ACCOUNT_KEY, CLOUDFLARE_API, Credentials, DnsProvider, LETS_ENCRYPT,
 };
 use wharfie_core::ingress::{Acme, Settings};
-use wharfie_sort::CollectMap;
 
 use crate::input;
 
@@ -87,7 +86,7 @@ fn read_credentials(text: &str, sole: Option<&str>) -> Result<Credentials, Strin
     if let Some(name) =
         sole.filter(|_| !word.is_empty() && !word.trim_end_matches('=').contains(['=', ' ', '\n']))
     {
-        return Ok([(name.to_owned(), word.to_owned())].collect_map());
+        return Ok([(name.to_owned(), word.to_owned())].into());
     }
     let lines = (1..)
         .zip(text.lines().map(str::trim))

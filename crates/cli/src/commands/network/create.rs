@@ -7,7 +7,6 @@ use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 use wharfie_compose::model;
 use wharfie_core::network::parse_cidr;
-use wharfie_sort::CollectMap;
 
 use crate::context::Context;
 use crate::output;
@@ -73,8 +72,7 @@ impl Create {
     fn definition(&self) -> model::Network {
         let pairs = |texts: &[String]| {
             let each = texts.iter().map(|t| t.split_once('=').unwrap_or((t, "")));
-            each.map(|(k, v)| (k.to_owned(), v.to_owned()))
-                .collect_map()
+            each.map(|(k, v)| (k.to_owned(), v.to_owned())).collect()
         };
         let pools = self.subnet.iter().map(|subnet| {
             // Assign ranges and gateways to the subnet of the same address family.

@@ -6,7 +6,6 @@ use wharfie_api::network::{DroppedPacket, FirewallLogRequest};
 use wharfie_api::routes;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
-use wharfie_sort::Sort;
 use wharfie_spawn::join_all;
 
 use crate::commands::node::nodes;
@@ -59,7 +58,7 @@ impl Drops {
                 Err(failure) => return Err(failure),
             }
         }
-        rows.order_by(|a, b| (&a.container, &a.node).cmp(&(&b.container, &b.node)));
+        rows.sort_by(|a, b| (&a.container, &a.node).cmp(&(&b.container, &b.node)));
         if rows.is_empty() && !self.of.is_empty() {
             return Err(Failure::failed(format!(
                 "no container of {} runs with a firewall",

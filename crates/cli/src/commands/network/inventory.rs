@@ -8,7 +8,6 @@ use wharfie_core::labels;
 use wharfie_core::report::ReportedContainer;
 use wharfie_host::LocalNetwork;
 use wharfie_host::sweep::is_ours;
-use wharfie_sort::Sort;
 
 use crate::context::Context;
 use crate::control::{Client, Control};
@@ -84,7 +83,7 @@ impl NetworkInventory {
                 });
             }
         }
-        local.order_by(|a, b| (&a.network.name, &a.node).cmp(&(&b.network.name, &b.node)));
+        local.sort_by(|a, b| (&a.network.name, &a.node).cmp(&(&b.network.name, &b.node)));
         Ok(Self {
             control,
             agent,

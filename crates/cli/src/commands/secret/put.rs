@@ -10,7 +10,6 @@ use wharfie_api::secrets::{PutReply, PutSecret};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
-use wharfie_sort::CollectMap;
 
 use crate::context::Context;
 use crate::control::Control;
@@ -123,7 +122,7 @@ impl Create {
             name: self.name.clone(),
             content: STANDARD.encode(self.source.content(kind)?),
             change: false,
-            labels: self.labels.iter().map(|l| label(l)).collect_map(),
+            labels: self.labels.iter().map(|l| label(l)).collect(),
         };
         if context.dry_run() {
             return Ok(output::lines([format!(

@@ -1,7 +1,5 @@
 //! Labels as a tree of directives. `caddy.1_handle.reverse_proxy` is a directive in the block of another one.
 
-use wharfie_sort::Sort;
-
 use crate::ingress::traefik::Labelled;
 
 /// Levels of directives. Real labels have about five.
@@ -104,7 +102,7 @@ pub(super) fn blocks<'a>(service: &Labelled<'a>) -> Vec<Directive<'a>> {
 }
 
 fn sort(directives: &mut [Directive<'_>]) {
-    directives.order_by_key(|directive| read_key(directive.key).0);
+    directives.sort_by_key(|directive| read_key(directive.key).0);
     directives
         .iter_mut()
         .for_each(|directive| sort(&mut directive.children));

@@ -2,8 +2,6 @@
 //!
 //! The entry points of an imported Traefik are known. Otherwise they are guessed from their names.
 
-use wharfie_sort::CollectMap;
-
 use super::setup::{Entry, EntryPort};
 use super::{Labels, Setting, Settings, flag, list};
 use crate::ingress::definition::LABEL_PRIORITY;
@@ -53,7 +51,7 @@ pub(super) fn own_tls<'a>(router: &Settings<'a>) -> Settings<'a> {
     let own = router
         .iter()
         .filter(|(name, set)| name.starts_with("tls") && flag(set.value) != Some(false));
-    own.map(|(name, set)| (name.clone(), *set)).collect_map()
+    own.map(|(name, set)| (name.clone(), *set)).collect()
 }
 
 impl<'a> Labels<'a> {
@@ -68,7 +66,7 @@ impl<'a> Labels<'a> {
             let of_entry = entry.tls.iter().filter(|_| !is_tcp);
             let of_entry = of_entry.map(|(label, value)| (label.clone(), Setting { value, label }));
             let tls_options = if own.is_empty() {
-                of_entry.collect_map()
+                of_entry.collect()
             } else {
                 own.clone()
             };

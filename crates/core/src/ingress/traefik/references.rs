@@ -1,7 +1,5 @@
 //! Finds the middlewares and services that routers name.
 
-use wharfie_sort::Sort;
-
 use super::options::Options;
 use super::{
     Definitions, FILE, Family, Labels, Obstacle, PREFIX, Place, Setting, UNSUPPORTED, defined_by,
@@ -45,7 +43,7 @@ fn labelled(all: &Definitions<'_>, owner: &str, name: &str) -> (Vec<Place>, Vec<
         .cloned();
     let (mut near, others): (Vec<_>, _) =
         named.partition(|(of, _)| stack_of(of) == stack_of(owner));
-    near.order_by_key(|(of, _)| of != owner);
+    near.sort_by_key(|(of, _)| of != owner);
     (near, others)
 }
 
@@ -141,7 +139,7 @@ impl<'a> Labels<'a> {
             };
             places.retain(|(of, _)| of == owner || has_router(of, router));
         }
-        places.order();
+        places.sort();
         self.load_balancer(family, &places, 0)
     }
 

@@ -2,8 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_sort::CollectMap;
-
 use super::super::definition::milliseconds;
 use super::super::rule::is_token;
 use super::super::servers::Url;
@@ -61,7 +59,7 @@ impl Default for Cookie {
     fn default() -> Self {
         Self {
             name: "_wharfie".to_owned(),
-            attributes: [("Path", "=/".to_owned())].collect_map(),
+            attributes: [("Path", "=/".to_owned())].into(),
         }
     }
 }

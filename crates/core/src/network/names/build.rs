@@ -5,7 +5,6 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use wharfie_compose::model;
-use wharfie_sort::Sort;
 
 use super::{
     Catalog, ClientView, Container, ForwardedDomains, NetworkNames, OneOrMany, Service, Target,
@@ -39,7 +38,7 @@ impl Catalog {
         };
         let mut networks: Vec<(&str, &snapshot::NetworkMembers)> =
             index.networks.iter().map(|(n, m)| (*n, m)).collect();
-        networks.order_by_key(|(name, _)| *name);
+        networks.sort_by_key(|(name, _)| *name);
         let mut numbers: BTreeMap<&str, u32> = BTreeMap::new();
         for (number, (name, members)) in (0..).zip(networks) {
             numbers.insert(name, number);

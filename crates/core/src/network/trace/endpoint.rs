@@ -2,8 +2,6 @@
 
 use std::net::IpAddr;
 
-use wharfie_sort::Sort;
-
 use crate::network::names::{Answer, Catalog, Data, ForwardedDomains, Kind};
 use crate::network::{NetworkSnapshot, Node, NodeContainer};
 use crate::observed::{Health, State};
@@ -159,7 +157,7 @@ fn find_container<'a>(
     };
     let by = |is: Test| -> Vec<Location<'a>> {
         let mut found: Vec<Location> = all().filter(|(_, c)| is(c)).collect();
-        found.order_by_key(|(n, c)| {
+        found.sort_by_key(|(n, c)| {
             let other = c.stack != stack;
             let runs = c.state == State::Running && n.live;
             let well = matches!(c.health, Health::None | Health::Healthy);

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::job::is_job;
 use wharfie_compose::model::{MountKind, Project, Service};
-use wharfie_sort::Sort;
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, State};
@@ -98,7 +97,7 @@ impl<'a> Planner<'a> {
             .map(|&c| (c, outdated(c)))
             .collect();
         // If two containers have the same number, the outdated one is removed.
-        present.order_by_key(|(c, outdated)| (outdated.is_some(), c.number));
+        present.sort_by_key(|(c, outdated)| (outdated.is_some(), c.number));
         let desired = self.local_numbers(service)?;
         let mut numbers: BTreeSet<u32> = BTreeSet::new();
         let mut tasks = Vec::new();
@@ -160,7 +159,7 @@ impl<'a> Planner<'a> {
                 container: container.as_ref(),
             }
         }));
-        tasks.order_by_key(|t| t.number);
+        tasks.sort_by_key(|t| t.number);
         Ok(tasks)
     }
 

@@ -13,7 +13,6 @@ use std::ops::Range;
 
 use wharfie_compose::model::{Condition, Port, Project, Service};
 use wharfie_compose::{network_hash, volume_hash};
-use wharfie_sort::Sort;
 
 use super::images;
 use crate::labels;
@@ -73,7 +72,7 @@ fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
             .push(container);
     }
     for containers in groups.values_mut() {
-        containers.order_by_key(|c| c.number);
+        containers.sort_by_key(|c| c.number);
     }
     groups
 }

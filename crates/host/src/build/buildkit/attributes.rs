@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use wharfie_compose::model::{Build, Ulimit};
-use wharfie_sort::CollectMap;
 
 use super::super::options::{self, is_attestation};
 use super::super::{BuildError, BuildRequest};
@@ -20,14 +19,14 @@ const STORE_HINT: &str = "the Engine's image store does not support it, but cont
 /// Parses a cache, given as `type=…,key=value` or as an image.
 fn parse_cache(text: &str) -> (String, BTreeMap<String, String>) {
     if !text.contains('=') {
-        let attrs = [("ref".to_owned(), text.to_owned())].collect_map();
+        let attrs = BTreeMap::from([("ref".to_owned(), text.to_owned())]);
         return ("registry".to_owned(), attrs);
     }
     let mut attrs: BTreeMap<String, String> = text
         .split(',')
         .filter_map(|part| part.split_once('='))
         .map(|(k, v)| (k.trim().to_lowercase(), v.trim().to_owned()))
-        .collect_map();
+        .collect();
     let kind = attrs
         .remove("type")
         .unwrap_or_else(|| "registry".to_owned());
@@ -282,7 +281,7 @@ pub(super) fn solve_request(
 ) -> Vec<u8> {
     let names = std::iter::once(&request.image).chain(&build.tags);
     let names: Vec<&str> = names.map(String::as_str).collect();
-    let export = [("name".to_owned(), names.join(","))].collect_map();
+    let export = BTreeMap::from([("name".to_owned(), names.join(","))]);
     let mut message = Message::default()
         .text(1, id)
         .text(3, "moby")

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::HeaderMap;
 use tokio::sync::mpsc;
-use wharfie_sort::Sort;
 use wharfie_spawn::spawn_blocking;
 
 use super::super::ignore::Ignore;
@@ -254,7 +253,7 @@ fn list_entries(source: &Source, filter: &Filter) -> Result<Vec<Entry>, String> 
         Source::Directory(root) => walk.directory(root, Path::new(""), "", (&[], &[]))?,
         Source::Files(files) => {
             let mut files: Vec<_> = files.iter().collect();
-            files.order();
+            files.sort();
             for (name, content) in files {
                 let wanted = filter.include.as_ref().is_none_or(|i| i.ignores(name));
                 if wanted {

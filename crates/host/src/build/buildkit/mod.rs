@@ -36,7 +36,6 @@ use filesync::Source;
 use grpc::{Client, RpcError};
 use output::Output;
 use session::Session;
-use wharfie_sort::CollectMap;
 use wharfie_spawn::spawn_blocking;
 use wire::{Message, fields};
 
@@ -302,7 +301,7 @@ fn image_id(answer: &[u8]) -> Option<String> {
     let entries: BTreeMap<String, String> = fields(answer)
         .filter(|(field, _)| *field == 1)
         .map(|(_, entry)| parse_map_entry(entry.bytes()))
-        .collect_map();
+        .collect();
     let keys = ["containerimage.config.digest", "containerimage.digest"];
     keys.iter().find_map(|key| entries.get(*key).cloned())
 }

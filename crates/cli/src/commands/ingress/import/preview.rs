@@ -8,7 +8,6 @@ use wharfie_compose::model::{Service, ServiceNetwork};
 use wharfie_core::Stack;
 use wharfie_core::ingress::{self, LabelKind, Route, Surroundings};
 use wharfie_host::Engine;
-use wharfie_sort::CollectMap;
 
 use crate::control::Container;
 
@@ -58,7 +57,7 @@ async fn stacks<'c>(engine: &Engine, containers: Vec<&'c Container>) -> BTreeMap
             name: name.clone(),
             container_name: container.name.clone(),
             labels: container.labels.clone(),
-            networks: [(String::new(), Some(network))].collect_map(),
+            networks: [(String::new(), Some(network))].into(),
             ..Service::default()
         };
         let stack = stacks.entry(project).or_default();

@@ -12,7 +12,6 @@ use wharfie_core::ingress::traefik::Setup;
 use wharfie_core::ingress::{LabelKind, Settings};
 use wharfie_host::Engine;
 use wharfie_import::traefik::{self, Files, Takeover, Traefik, Tree};
-use wharfie_sort::CollectMap;
 
 use crate::control::{Container, Control};
 use crate::input;
@@ -158,9 +157,9 @@ impl<'c> Source<'c> {
                 arguments: vec![format!("--configfile={}", path.display())],
                 variables: std::env::vars_os()
                     .filter_map(|(k, v)| k.into_string().ok().zip(v.into_string().ok()))
-                    .collect_map(),
+                    .collect(),
                 directory: std::env::current_dir()?,
-                mounts: [("/".into(), "/".into())].collect_map(),
+                mounts: [("/".into(), "/".into())].into(),
                 ..Traefik::default()
             },
         };

@@ -152,7 +152,8 @@ document.addEventListener("submit", async (event) => {
   if (form.ariaBusy) return;
   const isTerminal = form.id === "terminal-form";
   const fields = new FormData(form, event.submitter);
-  const file = fields.get("file");
+  // The editor has a field of that name too, which is text.
+  const file = fields.get("file") instanceof File ? fields.get("file") : null;
   if (file) fields.set("file", file.name);
   const query = new URLSearchParams([...fields, ...(isTerminal ? terminalSize() : [])]);
   const url = form.getAttribute("action");

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use serde::Deserialize;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use wharfie_sort::CollectMap;
 
 use crate::Error;
 use crate::remote::{Address, Tls};
@@ -14,9 +13,10 @@ use crate::remote::{Address, Tls};
 /// Name of the context for this host's Engine.
 const DEFAULT: &str = "default";
 
-/// Directory of the user's Docker CLI settings: `$DOCKER_CONFIG`, or `~/.docker`.
+/// Directory of the user's Docker CLI settings: `$DOCKER_CONFIG`, or `~/.docker`. systemd sets no `HOME` for the agent, so
+/// the home directory may come from the user database, as it does for the Docker CLI.
 pub(crate) fn directory() -> Option<PathBuf> {
-    let home = || std::env::var_os("HOME").map(|home| Path::new(&home).join(".docker"));
+    let home = || Some(std::env::home_dir()?.join(".docker"));
     std::env::var_os("DOCKER_CONFIG")
         .map(PathBuf::from)
         .or_else(home)
@@ -54,7 +54,7 @@ fn proxies_in(config: &Value, host: &str) -> BTreeMap<String, String> {
         let value = own[key].as_str().filter(|v| !v.is_empty())?;
         Some([name.to_owned(), name.to_lowercase()].map(|name| (name, value.to_owned())))
     });
-    set.flatten().collect_map()
+    set.flatten().collect()
 }
 
 /// The context that `docker context use` selected; `None` if it is this host's Engine.
@@ -74,7 +74,7 @@ pub fn context(name: &str) -> Result<Option<Address>, Error> {
         _ if name == DEFAULT => Ok(None),
         Some(directory) => context_in(&directory, name).map(Some),
         None => Err(Error::Local(format!(
-            "there is no context {name}: neither DOCKER_CONFIG nor HOME is set"
+            "there is no context {name}: the user has no home directory, and DOCKER_CONFIG is not set"
         ))),
     }
 }

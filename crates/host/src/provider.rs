@@ -172,9 +172,7 @@ fn find_program(kind: &str, path: &str, dir: &Path) -> Option<PathBuf> {
     if kind.contains('/') {
         return Some(dir.join(kind)).filter(|p| p.is_file());
     }
-    let own = std::env::var_os("DOCKER_CONFIG")
-        .map(PathBuf::from)
-        .or_else(|| std::env::var_os("HOME").map(|home| Path::new(&home).join(".docker")));
+    let own = crate::client_config::directory();
     let shared = [
         "/usr/local/lib/docker/cli-plugins",
         "/usr/local/libexec/docker/cli-plugins",

@@ -305,6 +305,8 @@ async fn run_credential_helper(
     let mut command = tokio::process::Command::new(&program);
     command
         .arg("get")
+        // Helpers keep their own files there, and systemd sets no `HOME` for the agent.
+        .envs(std::env::home_dir().map(|home| ("HOME", home)))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

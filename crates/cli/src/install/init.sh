@@ -40,6 +40,8 @@ stop() {
 # Starts the agent again whenever it ends.
 supervise() {
     cd /
+    # The agent looks there for the logins of `docker login`. At boot it is `/`.
+    export HOME=/root
     ulimit -n 1048576 2>/dev/null || ulimit -n "$(ulimit -Hn)"
     trap 'kill $! 2>/dev/null; wait; exit' TERM
     while :; do

@@ -14,6 +14,8 @@ retry=TERM/20/KILL/5
 extra_started_commands=reload
 # The proxy and the tunnel keep running while the agent restarts.
 rc_cgroup_cleanup=no
+# The agent looks there for the logins of `docker login`.
+export HOME=/root
 
 depend() {
     need localmount

@@ -7,7 +7,6 @@ use wharfie_client::failure::Failure;
 use wharfie_cluster::{
     DRAFT_FILE, ENCRYPTED_PREVIOUS_FILE, MEMBERS_FILE, PREVIOUS_FILE, STORE_FILE,
 };
-use wharfie_sort::Sort;
 
 /// The files and directories that Wharfie creates in the state directory. `boot` is the user's.
 const OWN: [&str; 22] = [
@@ -63,7 +62,7 @@ fn remove_entries(
     };
     let entries = fs::read_dir(dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
     let mut entries = entries.map_err(|e| failed(dir, e))?;
-    entries.order_by_key(fs::DirEntry::file_name);
+    entries.sort_by_key(fs::DirEntry::file_name);
     for entry in entries.iter().filter(|e| e.file_name() != STAGING_DIR) {
         let path = entry.path();
         if !is_own(&entry.file_name().to_string_lossy()) {

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::ops::Deref;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use rustix::mount::{MountFlags, mount};
 
 use crate::engine::Engine;
+use crate::files;
 use crate::image::{BASE_IMAGES, base_archive};
 use crate::layout::{Layout, Subnet};
 use crate::machine::{Machine, docker_host};
@@ -42,8 +45,9 @@ impl Host {
     /// Creates the host and starts its Engine with the base image.
     pub(crate) fn create(layout: &Layout, subnet: Subnet, state: HostState) -> Result<Self> {
         let machine = Machine::create(layout, subnet, state.machine.clone(), true)?;
+        files::create_namespace(layout, machine.name())?;
         let host = Self::with_engine(machine, state);
-        let started = host.engine.start().and_then(|()| host.import_base());
+        let started = host.boot_engine().and_then(|()| host.import_base());
         if started.is_err() {
             // The caller never gets this host, so wait for the killed Engine here.
             host.reap();
@@ -76,6 +80,18 @@ impl Host {
         &self.machine
     }
 
+    /// A directory that this host and the real machine see at the same path, and other hosts do not. Its `srv` and
+    /// `root/.docker` are the host's `/srv` and `/root/.docker`. All other files are the real machine's.
+    pub fn files(&self) -> PathBuf {
+        self.layout().files(self.name())
+    }
+
+    /// Where the real machine finds what this host has at an absolute path, while the host has power.
+    pub fn file(&self, path: &Path) -> PathBuf {
+        let root = files::process_link(self.layout(), self.name()).join("root");
+        root.join(path.strip_prefix("/").unwrap_or(path))
+    }
+
     /// The Engine.
     pub fn engine(&self) -> &Engine {
         &self.engine
@@ -96,6 +112,7 @@ impl Host {
         self.unplug()?;
         ProcessScope::machine(layout, self.name()).kill_all()?;
         self.reap();
+        remove_tree(&files::process_link(layout, self.name()))?;
         remove_shim_sockets(&self.dir())?;
         unmount_below(&self.dir())?;
         crate::lan::delete_cable(layout, self.name())?;
@@ -113,7 +130,18 @@ impl Host {
             fs::create_dir_all(self.dir()).context("cannot create the host's directory")?;
             crate::lan::set_host_name(self.layout(), self.name())?;
             self.machine.create_network()?;
+            files::create_namespace(self.layout(), self.name())?;
+            return self.boot_engine();
         }
+        self.engine.start()
+    }
+
+    /// Starts the Engine with its run-time state in memory, as below `/run` of a real host.
+    fn boot_engine(&self) -> Result<()> {
+        let state = self.engine.exec_root();
+        fs::create_dir_all(&state).context("cannot create the Engine's run-time directory")?;
+        mount("tmpfs", &state, "tmpfs", MountFlags::empty(), c"mode=700")
+            .with_context(|| format!("cannot mount {}", state.display()))?;
         self.engine.start()
     }
 

@@ -10,6 +10,7 @@ use crate::cancel;
 use crate::capture::Capture;
 use crate::engine::EngineKind;
 use crate::faults::Faults;
+use crate::files;
 use crate::host::{Client, Host};
 use crate::image;
 use crate::lan;
@@ -60,6 +61,7 @@ impl Lab {
 
         // From here on, dropping the value removes whatever was created.
         let mut lab = Self::from_parts(layout, state.subnet, true);
+        files::share_lab_dir(&lab.layout)?;
         lan::create(&lab.layout, lab.subnet)?;
         lab.hosts = create_hosts(&lab.layout, lab.subnet, state.hosts)?;
         for name in clients {

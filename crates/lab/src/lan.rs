@@ -7,6 +7,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use crate::faults::Faults;
+use crate::files;
 use crate::layout::{BRIDGE, INTERFACE, Layout, Subnet, namespace_file};
 use crate::state::MachineState;
 use crate::tools;
@@ -125,7 +126,18 @@ pub(crate) fn apply(layout: &Layout, faults: &Faults) -> Result<()> {
 pub(crate) fn nsenter(layout: &Layout, name: &str) -> Command {
     let program = tools::which("nsenter").unwrap_or_else(|| "nsenter".into());
     let uts = layout.machine_dir(name).join("uts");
-    let mut command = Command::new(program);
+    let process = files::process_link(layout, name);
+    let mut command = if process.is_symlink() {
+        // Entering a mount namespace changes the directory, and the caller has yet to choose one.
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", r#"exec "$0" --wdns="$PWD" "$@""#]);
+        shell
+            .arg(program)
+            .arg(format!("--mount={}/ns/mnt", process.display()));
+        shell
+    } else {
+        Command::new(program)
+    };
     command
         .arg(net_argument(&layout.namespace(name)))
         .arg(format!("--uts={}", uts.display()))

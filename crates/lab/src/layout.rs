@@ -96,6 +96,11 @@ impl Layout {
         self.dir.join(name)
     }
 
+    /// The files that other hosts do not see.
+    pub(crate) fn files(&self, name: &str) -> PathBuf {
+        self.dir.join("files").join(name)
+    }
+
     /// The cgroup that contains the cgroups of a host's containers.
     pub(crate) fn cgroup(&self, name: &str) -> String {
         format!("/{}/{name}", self.prefix)
@@ -116,9 +121,9 @@ pub(crate) fn check_name(name: &str) -> Result<()> {
             .bytes()
             .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-');
     ensure!(
-        ok && name != "lan" && name != BRIDGE,
+        ok && !["lan", "files", BRIDGE].contains(&name),
         "{name:?} is not a valid name: use at most 15 of a-z, 0-9 and -, begin with a letter, and \
-         use neither \"lan\" nor {BRIDGE:?}"
+         use none of \"lan\", \"files\" and {BRIDGE:?}"
     );
     Ok(())
 }

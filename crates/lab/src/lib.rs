@@ -1,5 +1,6 @@
 //! Docker hosts on one machine, for development and tests. Each host is a network namespace on the
-//! lab's own LAN, with a Docker Engine and an offline base image. A lab can also have clients and
+//! lab's own LAN, with a Docker Engine, an offline base image and [files](Host::files) of its own.
+//! A lab can also have clients and
 //! faults.
 //!
 //! ```no_run
@@ -26,6 +27,7 @@ mod cancel;
 mod capture;
 mod engine;
 mod faults;
+mod files;
 mod host;
 mod http;
 mod image;

@@ -109,8 +109,8 @@ impl Machine {
     }
 
     /// Creates a command that runs on this machine: in its network namespace, with its host name,
-    /// and with `DOCKER_HOST` set if it has an Engine. The file system is the real machine's.
-    /// Programs can keep their own files in [`Machine::dir`].
+    /// and with `DOCKER_HOST` set if it has an Engine. A client has the real machine's files, and a
+    /// host [some of its own](crate::Host::files).
     pub fn command(&self, program: impl AsRef<OsStr>) -> Command {
         let mut command = lan::nsenter(self.layout(), self.name());
         command.arg(program).env(LAB_VARIABLE, self.dir());

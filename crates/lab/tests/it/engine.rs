@@ -1,8 +1,10 @@
 //! A host and its Engine.
 
+use std::path::Path;
+
 use anyhow::{Context, Result, ensure};
 use serde_json::json;
-use wharfie_lab::{Engine, EngineKind, Lab, eventually};
+use wharfie_lab::{Engine, EngineKind, Host, Lab, eventually};
 
 use crate::{SOON, skipped};
 
@@ -150,5 +152,38 @@ fn a_failed_start_reports_the_reason_and_leaves_nothing() -> Result<()> {
                 .is_ok_and(|state| state.contains("no-such-level"));
         assert!(!started_by_this_test, "{name}");
     }
+    Ok(())
+}
+
+#[test]
+fn each_host_has_files_of_its_own_also_after_a_power_cut() -> Result<()> {
+    if skipped() {
+        return Ok(());
+    }
+    let lab = Lab::builder().hosts(2).start()?;
+    let (h1, h2) = (lab.host(1), lab.host(2));
+    let project = h1.files().join("project");
+    std::fs::create_dir(&project)?;
+    std::fs::write(project.join("page"), "")?;
+    h1.run("touch", ["/srv/page"])?;
+    let mut pwd = h1.command("pwd");
+    let printed = pwd.current_dir(&project).output()?.stdout;
+    assert_eq!(
+        String::from_utf8(printed)?.trim(),
+        project.to_string_lossy()
+    );
+
+    let mounted = |host: &Host, source: &Path| {
+        let volume = format!("--volume={}:/x", source.display());
+        host.run("docker", ["run", "--rm", &volume, "busybox", "ls", "/x"])
+    };
+    h1.power_off()?;
+    h1.power_on()?;
+    for source in [&project, Path::new("/srv")] {
+        assert_eq!(mounted(h1, source)?, "page\n");
+        assert_eq!(mounted(h2, source)?, "");
+        assert!(h1.file(&source.join("page")).exists());
+    }
+    assert!(!Path::new("/srv/page").exists());
     Ok(())
 }

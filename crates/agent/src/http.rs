@@ -28,6 +28,8 @@ use crate::{
 
 /// Longest pause within a request body.
 const BODY_PAUSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longer than the agent waits for the first answer of an Engine.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The routes.
 pub(crate) fn router(agent: Arc<Agent>) -> Router {
@@ -68,7 +70,22 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
             Arc::clone(&agent.context.tracer),
             crate::metrics::trace_request,
         ))
+        .layer(axum::middleware::map_request_with_state(
+            Arc::clone(&agent),
+            await_first_contact,
+        ))
         .layer(axum::middleware::map_request(limit_body_pauses))
+}
+
+/// Holds a command's change back until a new agent knows whether its Engine answers. `up` sends one right after it has
+/// started the agent.
+async fn await_first_contact(State(agent): State<Arc<Agent>>, request: Request) -> Request {
+    if !request.method().is_safe() && request.extensions().get() == Some(&Origin::Socket) {
+        let mut engine = agent.context.engine.subscribe();
+        // After the timeout, the handler says that the Engine was not reached.
+        let _ = tokio::time::timeout(FIRST_CONTACT_TIMEOUT, engine.wait_for(Option::is_some)).await;
+    }
+    request
 }
 
 /// Ends a request if its body pauses for too long.

@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from lab import Host, Lab, run
-from repository import Repository, client_address, serve
+from tests.lab import Lab, LabHost, run
+from tests.lab.repository import Repository, client_address, serve
 
 PASSWORD = "password-of-the-test"
 SETTINGS = """
@@ -70,7 +70,7 @@ class Forge:
     def url(self, name: str) -> str:
         return f"http://{self.address}:3000/ann/{name}.git"
 
-    def add_webhook(self, name: str, host: Host, secret: str) -> None:
+    def add_webhook(self, name: str, host: LabHost, secret: str) -> None:
         config = {"url": f"http://{host.address}:7701/v1/git/{name}/webhook", "content_type": "json", "secret": secret}
         self.post(f"repos/ann/{name}/hooks", type="gitea", active=True, events=["push", "delete"], config=config)
 

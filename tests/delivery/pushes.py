@@ -6,11 +6,11 @@ import json
 import os
 from typing import Any
 
-from forge import forge_of, printed
-from lab import Host, eventually, expect, run
-from repository import Repository
-from shop import NO_DATABASE, Shop
-from steps import NIGHTLY, NOT_DURING_THE_TEST, Step
+from tests.delivery.forge import forge_of, printed
+from tests.lab import LabHost, eventually, expect, run
+from tests.lab.repository import Repository
+from tests.shop.shop import NO_DATABASE, Shop
+from tests.shop.steps import NIGHTLY, NOT_DURING_THE_TEST, Step
 
 PUSH_STEPS: list[Step] = []
 SLOW_BUILD = "COPY web/ /app/\nRUN sleep 20\n"
@@ -35,13 +35,13 @@ def step(function: Step) -> Step:
     return function
 
 
-def followed(host: Host, name: str = "shop") -> dict[str, Any]:
+def followed(host: LabHost, name: str = "shop") -> dict[str, Any]:
     found = [stack for stack in host.listing("git", "ls") if stack["name"] == name]
     expect(found, f"{host.name} does not list {name}")
     return found[0]
 
 
-def wait_for(host: Host, commit: str, state: str, name: str = "shop") -> dict[str, Any]:
+def wait_for(host: LabHost, commit: str, state: str, name: str = "shop") -> dict[str, Any]:
     def check() -> dict[str, Any]:
         stack = followed(host, name)
         expect(
@@ -63,14 +63,14 @@ def push(shop: Shop, version: str) -> str:
     return commit
 
 
-def deployed_commits(host: Host) -> list[str]:
+def deployed_commits(host: LabHost) -> list[str]:
     """The commits that have changed the containers of `web`, the oldest first."""
     versions = sorted(json.loads(host.wharfie("history", "--format", "json")), key=lambda version: version["time"])
     changed = (version for version in versions if any(change.startswith("web") for change in version["changes"]))
     return [version["commit"]["id"] for version in changed if version.get("commit")]
 
 
-def building_host(shop: Shop, commit: str) -> Host:
+def building_host(shop: Shop, commit: str) -> LabHost:
     """Waits until a node is in the slow step of a commit's build."""
     host = shop.lab.hosts[wait_for(shop.hosts()[0], commit, "deploying")["node"]]
 
@@ -239,7 +239,7 @@ def bad_webhooks(shop: Shop) -> None:
             expect(answer.endswith(status) and words in answer, f"not {status} with {words!r}: {answer}")
 
 
-def wait_for_page(host: Host, name: str, expected: str) -> None:
+def wait_for_page(host: LabHost, name: str, expected: str) -> None:
     def check() -> None:
         page = host.run("curl", "-s", "--noproxy", "*", "-H", f"Host: {name}", f"http://{host.address}/")
         expect(page == expected, f"{name} answers {page!r}")

@@ -5,11 +5,11 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from forge import PASSWORD, forge_of
-from lab import Host, Lab, eventually, expect, run
-from repository import serve
-from shop import Shop
-from steps import Step
+from tests.delivery.forge import PASSWORD, forge_of
+from tests.lab import Lab, LabHost, eventually, expect, run
+from tests.lab.repository import serve
+from tests.shop.shop import Shop
+from tests.shop.steps import Step
 
 NAME = "127.0.0.1:5000/app"
 
@@ -37,11 +37,11 @@ def start_registry(lab: Lab) -> None:
         docker(host, "login", "--username", "ann", "--password-stdin", "127.0.0.1:5000", stdin=PASSWORD)
 
 
-def docker(host: Host, *arguments: str, stdin: str = "") -> str:
-    return host.run("docker", "--config", str(host.disk / "docker"), *arguments, stdin=stdin)
+def docker(host: LabHost, *arguments: str, stdin: str = "") -> str:
+    return host.run("env", "HOME=/root", "docker", *arguments, stdin=stdin)
 
 
-def publish(host: Host, tag: str, version: str) -> None:
+def publish(host: LabHost, tag: str, version: str) -> None:
     context = host.lab.directory / "app"
     context.mkdir(exist_ok=True)
     (context / "Dockerfile").write_text(f"FROM busybox\nRUN echo {version} >/version\n")
@@ -50,7 +50,7 @@ def publish(host: Host, tag: str, version: str) -> None:
     docker(host, "rmi", f"{NAME}:{tag}")
 
 
-def deploy(host: Host, **updates: str) -> None:
+def deploy(host: LabHost, **updates: str) -> None:
     service = {
         "image": f"{NAME}:1.0.0",
         "init": True,
@@ -69,7 +69,7 @@ def deploy(host: Host, **updates: str) -> None:
     host.wharfie("-p", "app", "-f", str(file), "up", "-d", "--wait")
 
 
-def wait_for(host: Host, field: str, word: str) -> dict[str, Any]:
+def wait_for(host: LabHost, field: str, word: str) -> dict[str, Any]:
     def check() -> dict[str, Any]:
         (update,) = host.listing("image", "outdated", "--all")
         expect(word in (update[field] or ""), f"{field} lacks {word!r}: {update}")
@@ -78,7 +78,7 @@ def wait_for(host: Host, field: str, word: str) -> dict[str, Any]:
     return eventually(check)
 
 
-def wait_for_version(host: Host, version: str) -> None:
+def wait_for_version(host: LabHost, version: str) -> None:
     def check() -> None:
         running = host.wharfie("-p", "app", "exec", "-T", "app", "cat", "/version", code=None).strip()
         expect(running == version, f"the service runs {running}")

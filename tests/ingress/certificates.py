@@ -1,12 +1,10 @@
 """Certificates by DNS-01 at each kind of provider, and from an authority that is busy and issues them for seconds."""
 
 import base64
-import os
 import sys
-from unittest import mock
 
-from lab import eventually, expect
-from site_lab import HERE, TSIG_SECRET, Site
+from tests.ingress.site_lab import HERE, TSIG_SECRET, Site
+from tests.lab import eventually, expect
 
 KEY_FILE = 'key "acme" {{\n\talgorithm hmac-sha256;\n\tsecret "{}";\n}};\n'
 COMMAND = """#!/bin/sh
@@ -47,10 +45,10 @@ def check(site: Site) -> None:
         "_acme-challenge.own CNAME own.cluster.example.net.\n_acme-challenge.alias CNAME alias.example.org.\n"
     )
     site.start("mocks", sys.executable, "-B", str(HERE / "mocks.py"), str(site.certificate), port=3128)
-    with mock.patch.dict(os.environ, HTTPS_PROXY=f"http://{site.client}:3128", SSL_CERT_FILE=str(site.certificate)):
-        for host in site.hosts:
-            host.kill_agent()
-            host.start_agent()
+    for host in site.hosts:
+        host.agent_variables = (f"HTTPS_PROXY=http://{site.client}:3128", f"SSL_CERT_FILE={site.certificate}")
+        host.kill_agent()
+        host.start_agent()
     init("--acme", "it@example.org", "--acme-server", site.start_pebble(), "--acme-roots", str(site.certificate))
 
     wrong = KEY_FILE.format(base64.b64encode(b"another key, of the same length.").decode())

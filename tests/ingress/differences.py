@@ -3,8 +3,8 @@
 import json
 from typing import Any
 
-from lab import eventually, expect
-from site_lab import Site
+from tests.ingress.site_lab import Site
+from tests.lab import eventually, expect
 
 STATIC = """
 [global]

@@ -2,8 +2,8 @@
 
 import shutil
 
-from lab import Host, eventually, expect
-from site_lab import HERE, TSIG_SECRET, Site
+from tests.ingress.site_lab import HERE, TSIG_SECRET, Site
+from tests.lab import LabHost, eventually, expect
 
 WIKI = "https://wiki.home.example.org"
 
@@ -40,7 +40,7 @@ def start(site: Site) -> str:
     return site.on_client("curl", "-sSk", "https://127.0.0.1:15000/roots/0")
 
 
-def check_sites(site: Site, host: Host, roots: str) -> str:
+def check_sites(site: Site, host: LabHost, roots: str) -> str:
     """Returns the fingerprint of the certificate."""
     for name in ("home", "media"):
         answer = site.wait_for(host, f"https://{name}.home.example.org/", 200, roots=roots)

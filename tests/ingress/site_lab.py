@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from lab import Failure, Host, Lab, eventually, expect, run
+from tests.lab import Failure, Lab, LabHost, eventually, expect, run
 
 HERE = Path(__file__).resolve().parent
 PEERS = Path(os.environ["WHARFIE_PEERS"])
@@ -115,14 +115,14 @@ class Site:
     def compose(self, project: str, *arguments: str) -> str:
         return self.h1.run("env", "-C", str(self.place / project), "docker-compose", *arguments)
 
-    def ask_all(self, host: Host, requests: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def ask_all(self, host: LabHost, requests: list[dict[str, Any]]) -> list[dict[str, Any]]:
         command = (sys.executable, "-B", str(HERE / "client.py"), host.address)
         return json.loads(self.on_client(*command, stdin=json.dumps(requests)))
 
-    def ask(self, host: Host, url: str, **more: object) -> dict[str, Any]:
+    def ask(self, host: LabHost, url: str, **more: object) -> dict[str, Any]:
         return self.ask_all(host, [{"url": url, **more}])[0]
 
-    def wait_for(self, host: Host, url: str, status: int, **more: object) -> dict[str, Any]:
+    def wait_for(self, host: LabHost, url: str, status: int, **more: object) -> dict[str, Any]:
         def check() -> dict[str, Any]:
             answer = self.ask(host, url, **more)
             expect(answer.get("status") == status, f"{url} at {host.name}: {answer}")
@@ -134,13 +134,13 @@ class Site:
 @contextlib.contextmanager
 def site_lab() -> Iterator[Site]:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
-    lab, site = Lab(Path(os.environ["WHARFIE_BIN"]).resolve()), None
+    lab, site = Lab(), None
     try:
         lab.project.mkdir()
         lab.start([])
         site = Site(lab)
         yield site
-    except Failure as failure:
+    except Failure:
         logs = [
             *lab.directory.glob("h*/agent.log"),
             *lab.directory.glob("h*/state/proxy.log"),
@@ -150,7 +150,7 @@ def site_lab() -> Iterator[Site]:
             print(
                 f"--- {log.relative_to(lab.directory)}", *log.read_text().splitlines()[-8:], sep="\n", file=sys.stderr
             )
-        raise SystemExit(f"failed: {failure}") from None
+        raise
     finally:
         for server in site.servers if site else []:
             server.kill()

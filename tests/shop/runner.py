@@ -3,46 +3,32 @@
 import argparse
 import contextlib
 import logging
-import os
 import shlex
 import signal
 import time
-from pathlib import Path
+import traceback
 
-from lab import Failure, Lab, run
-from shop import Shop
-from steps import Step
+from tests.lab import Failure, Lab, name_of, run
+from tests.shop.shop import Shop
+from tests.shop.steps import NEEDS, Step
 
 ROW = "{:<27} {:>8} {:>6} {:>5} {:>7}  {}"
 LOG_LINES = 25
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
-def name_of(step: Step) -> str:
-    return step.__name__.replace("_", "-")
-
-
 def print_row(*cells: object) -> None:
     print(ROW.format(*cells).rstrip(), flush=True)
 
 
-def run_steps(shop: Shop, steps: list[Step]) -> None:
-    print_row("step", "requests", "failed", "lost", "seconds", "why requests may fail or orders be lost")
-    started = time.monotonic()
-    for step in steps:
-        began = time.monotonic()
-        try:
-            step(shop)
-            tally = shop.finish_step()
-            reasons = "; ".join(dict.fromkeys(exemption.reason for exemption in tally.may_fail + tally.may_lose))
-            counts = len(tally.requests), len(tally.failed), len(tally.lost)
-            print_row(name_of(step), *counts, round(time.monotonic() - began), reasons)
-            tally.check()
-        except Failure as failure:
-            raise Failure(f"{name_of(step)}: {failure}") from None
-    requests = shop.traffic.requests[: shop.tallied]
-    failed = sum(request.failed for request in requests)
-    print_row("all", len(requests), failed, len(shop.lost), round(time.monotonic() - started), "")
+def run_step(shop: Shop, step: Step) -> None:
+    began = time.monotonic()
+    step(shop)
+    tally = shop.finish_step()
+    reasons = "; ".join(dict.fromkeys(exemption.reason for exemption in tally.may_fail + tally.may_lose))
+    counts = len(tally.requests), len(tally.failed), len(tally.lost)
+    print_row(name_of(step), *counts, round(time.monotonic() - began), reasons)
+    tally.check()
 
 
 def print_evidence(shop: Shop) -> None:
@@ -58,47 +44,65 @@ def print_evidence(shop: Shop) -> None:
             print(f"\n== the agent of {host.name}", *host.log.read_text().splitlines()[-LOG_LINES:], sep="\n")
 
 
+def with_needs(steps: list[Step], all_steps: list[Step]) -> list[Step]:
+    """Adds the first step, which deploys the shop, and the others that these need."""
+    wanted = {all_steps[0], *steps}
+    for step in reversed(all_steps):
+        if step in wanted and step in NEEDS:
+            wanted.add(NEEDS[step])
+    return [step for step in all_steps if step in wanted]
+
+
+def run_in_new_lab(steps: list[Step], options: argparse.Namespace) -> Step | None:
+    """Returns the step that has failed. What it has left is no ground for another one."""
+    lab, step = Lab(), steps[0]
+    try:
+        shop = Shop(lab)
+        try:
+            lab.start(options.engine)
+            for step in steps:
+                run_step(shop, step)
+        except Exception as error:
+            print_evidence(shop)
+            print(f"\n{name_of(step)}: failed: {error if isinstance(error, Failure) else traceback.format_exc()}\n")
+            if options.hold:
+                print(f"The lab is in {lab.directory}. Ctrl-C removes it. To run a command on a node:")
+                print(*(shlex.join(host.wharfie_command("status")) for host in shop.hosts()), sep="\n", flush=True)
+                signal.pause()
+            return step
+    finally:
+        handlers = {number: signal.signal(number, signal.SIG_IGN) for number in SIGNALS}
+        lab.remove()
+        for number, handler in handlers.items():
+            signal.signal(number, handler)
+    return None
+
+
 def main(all_steps: list[Step], description: str) -> int:
-    """The first step deploys the shop, and always runs."""
+    """After a failure, the remaining steps run on a new shop."""
     names = [name_of(step) for step in all_steps]
     parser = argparse.ArgumentParser(description=description, epilog=f"The steps: {', '.join(names)}.")
-    parser.add_argument("steps", nargs="*", metavar="STEP", help=f"run only these steps, after `{names[0]}`")
+    parser.add_argument("steps", nargs="*", metavar="STEP", help="run only these steps, and those that they need")
     parser.add_argument("--engine", action="append", default=[], help="as in `wharfie-lab up`; repeat it for each host")
     parser.add_argument("--hold", action="store_true", help="after a failure, keep the lab until Ctrl-C")
     parser.add_argument("--verbose", action="store_true", help="print commands, waits and failed requests")
     options = parser.parse_args()
     if unknown := set(options.steps) - set(names):
         parser.error(f"no such step: {', '.join(unknown)}; --help lists them")
-    programs = Path(os.environ.get("WHARFIE_BIN", "")).resolve()
-    if not all((programs / name).is_file() for name in ("wharfie", "wharfie-lab")):
-        parser.error("set WHARFIE_BIN to the folder with wharfie and wharfie-lab, or run `make test-shop`")
-    if os.geteuid() != 0:
-        parser.error("the lab needs root")
-    steps = [step for step in all_steps if name_of(step) in [names[0], *(options.steps or names)]]
-
     logging.basicConfig(format="%(asctime)s %(message)s", level="INFO" if options.verbose else "WARNING")
     for number in SIGNALS:
         signal.signal(number, signal.default_int_handler)
-    lab = Lab(programs)
+
+    print_row("step", "requests", "failed", "lost", "seconds", "why requests may fail or orders be lost")
+    remaining = [step for step in all_steps if name_of(step) in (options.steps or names)]
+    failed: list[Step] = []
     try:
-        shop = Shop(lab)
-        try:
-            lab.start(options.engine)
-            run_steps(shop, steps)
-        except Exception as error:
-            print_evidence(shop)
-            if options.hold:
-                print(f"\n{error}\n\nThe lab is in {lab.directory}. Ctrl-C removes it. To run a command on a node:")
-                print(*(shlex.join(host.wharfie_command("status")) for host in shop.hosts()), sep="\n", flush=True)
-                signal.pause()
-            raise
-    except Failure as failure:
-        print(f"\nfailed: {failure}")
-        return 1
+        while remaining and (step := run_in_new_lab(with_needs(remaining, all_steps), options)):
+            later = [other for other in remaining if all_steps.index(other) > all_steps.index(step)]
+            remaining = [other for other in later if step not in with_needs([other], all_steps)]
+            failed += [step, *(other for other in later if other not in remaining)]
     except KeyboardInterrupt:
         return 130
-    finally:
-        for number in SIGNALS:
-            signal.signal(number, signal.SIG_IGN)
-        lab.remove()
-    return 0
+    if failed:
+        print(f"failed, or need a step that has failed: {', '.join(map(name_of, failed))}")
+    return 1 if failed else 0

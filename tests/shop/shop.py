@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from lab import Container, Host, Lab, eventually, expect, run
-from traffic import Request, Traffic
+from tests.lab import Container, Lab, LabHost, eventually, expect, run
+from tests.shop.traffic import Request, Traffic
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/shop"
 REPLICAS = {"web": 3, "db": 1, "cache": 1}
@@ -80,7 +80,7 @@ class Shop:
         expect(text.count(old) == 1, f"examples/shop/{file} does not contain `{old}` exactly once")
         path.write_text(text.replace(old, new))
 
-    def hosts(self, but: Host | None = None) -> list[Host]:
+    def hosts(self, but: LabHost | None = None) -> list[LabHost]:
         """The hosts that have power."""
         return [host for host in self.lab.hosts.values() if host.agent and host is not but]
 
@@ -92,7 +92,7 @@ class Shop:
     def ids(self, *services: str) -> set[str]:
         return {container.id for container in self.containers(*services)}
 
-    def host_of(self, service: str) -> Host:
+    def host_of(self, service: str) -> LabHost:
         (container,) = self.containers(service)
         return self.lab.hosts[container.host]
 
@@ -152,7 +152,7 @@ class Shop:
         yield
         exemption.ended = time.monotonic()
 
-    def wait_until_reported(self, *words: str, but: Host | None = None) -> None:
+    def wait_until_reported(self, *words: str, but: LabHost | None = None) -> None:
         """Waits until `status` on every node has a problem with all of these words, and fails for monitoring."""
 
         def check() -> None:

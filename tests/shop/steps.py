@@ -1,7 +1,8 @@
 """An operator's week, in order.
 
 To add a step, write a function with `@step`. It gets the shop as the previous step left it, while customers place
-orders. After every step the test checks that
+orders. It must also pass on a shop that was just deployed, unless `@needs` names a step to run before it.
+After every step the test checks that
 
 - every request was answered, and none failed except within `shop.outage(reason)`;
 - every order that was ever acknowledged is in the database, except within `shop.losing_orders(reason)`;
@@ -20,13 +21,14 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from lab import Host, eventually, expect, run
-from repository import Repository
-from shop import NO_DATABASE, Shop
-from storage import PASSWORD, Storage
+from tests.lab import LabHost, eventually, expect, run
+from tests.lab.repository import Repository
+from tests.shop.shop import NO_DATABASE, Shop
+from tests.shop.storage import PASSWORD, Storage
 
 Step = Callable[[Shop], None]
 STEPS: list[Step] = []
+NEEDS: dict[Step, Step] = {}
 
 NIGHTLY = 'cron: "0 3 * * *"'
 # Half a day from now, so that no dump starts in the middle of another step.
@@ -85,6 +87,14 @@ def step(function: Step) -> Step:
     return function
 
 
+def needs(earlier: Step) -> Callable[[Step], Step]:
+    def record(function: Step) -> Step:
+        NEEDS[function] = earlier
+        return function
+
+    return record
+
+
 def spread_replicas(shop: Shop) -> None:
     def check() -> None:
         hosts = sorted(container.host for container in shop.check_status() if container.service == "web")
@@ -94,7 +104,7 @@ def spread_replicas(shop: Shop) -> None:
     eventually(check)
 
 
-def host_without_database(shop: Shop) -> Host:
+def host_without_database(shop: Shop) -> LabHost:
     return shop.hosts(but=shop.host_of("db"))[0]
 
 
@@ -172,6 +182,7 @@ def good_deploy(shop: Shop) -> None:
 
 
 @step
+@needs(good_deploy)
 def undo(shop: Shop) -> None:
     with shop.untouched("db", "cache"):
         shop.lab.hosts["h3"].wharfie("undo")
@@ -264,6 +275,7 @@ def drain(shop: Shop) -> None:
 
 
 @step
+@needs(drain)
 def volume_move(shop: Shop) -> None:
     """The database leaves the drained host."""
     old = shop.host_of("db")
@@ -275,6 +287,7 @@ def volume_move(shop: Shop) -> None:
 
 
 @step
+@needs(volume_move)
 def undrain(shop: Shop) -> None:
     host = shop.hosts()[0]
     host.wharfie("node", "undrain", *(node["Name"] for node in host.listing("node", "ls") if node["Drained"]))
@@ -398,6 +411,7 @@ def host_loss(shop: Shop) -> None:
 
 
 @step
+@needs(host_loss)
 def host_return(shop: Shop) -> None:
     """Tasks that were started elsewhere stay there, until `rebalance`."""
     (host,) = set(shop.lab.hosts.values()) - set(shop.hosts())

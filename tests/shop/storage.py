@@ -5,7 +5,7 @@ import os
 import subprocess
 from typing import Self
 
-from lab import Lab, eventually, run
+from tests.lab import Lab, eventually, run
 
 PASSWORD = "correct horse battery staple"
 

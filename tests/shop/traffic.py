@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 
-from lab import Host, Lab, eventually, expect
+from tests.lab import Lab, LabHost, eventually, expect
 
 
 @dataclass
@@ -44,7 +44,7 @@ class Traffic:
         self.requests: list[Request] = []
         self.clients: dict[str, tuple[subprocess.Popen[bytes], threading.Thread]] = {}
 
-    def start(self, host: Host) -> None:
+    def start(self, host: LabHost) -> None:
         """Sends customers to this node, as adding it to the shop's DNS record would."""
         program = [sys.executable, str(Path(__file__).with_name("client.py")), host.address, str(self.root_certificate)]
         command = self.lab.command("exec", "c1", "--", *program)
@@ -61,7 +61,7 @@ class Traffic:
         recorder.start()
         self.clients[host.name] = client, recorder
 
-    def stop(self, host: Host) -> None:
+    def stop(self, host: LabHost) -> None:
         """Sends no more customers to this node. The open request is finished and recorded."""
         client, recorder = self.clients.pop(host.name)
         if client.stdin:

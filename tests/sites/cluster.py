@@ -15,8 +15,8 @@ from itertools import pairwise, permutations
 from pathlib import Path
 from typing import Any
 
-from internet import Conditions, Internet, Kind, Site
-from lab import Host, Lab, eventually, expect, run
+from tests.lab import Lab, LabHost, eventually, expect, run
+from tests.sites.internet import Conditions, Internet, Kind, Site
 
 BIG_BYTES = 100_000
 LOG_LINES = 25
@@ -43,7 +43,7 @@ class Cluster:
         self.secret = secrets.token_hex(8)
         internet.secret = self.secret.encode()
 
-    def site_of(self, host: Host) -> Site:
+    def site_of(self, host: LabHost) -> Site:
         return next(site for site in self.internet.sites if host in site.hosts)
 
     def join(self) -> None:
@@ -55,27 +55,27 @@ class Cluster:
             host.wharfie("join", *(["--at", site.public] if is_hidden else []), first.wharfie("token").strip())
 
     def expect_paths(self) -> None:
-        def has_paths(host: Host) -> None:
+        def has_paths(host: LabHost) -> None:
             linked = [row["Name"] for row in host.listing("node", "ls") if row["State"] == "up" and row["Path"]]
             expect(len(linked) == len(self.hosts) - 1, f"{host.name} has paths only to {linked}")
 
         for host in self.hosts:
             eventually(partial(has_paths, host))
 
-    def restart_agent(self, host: Host, *options: str) -> None:
+    def restart_agent(self, host: LabHost, *options: str) -> None:
         host.kill_agent()
         host.agent_options = options
         host.start_agent()
 
-    def path(self, host: Host, peer: Host) -> Any:
+    def path(self, host: LabHost, peer: LabHost) -> Any:
         rows = [row for row in host.listing("node", "ls") if (row["Name"], row["State"]) == (peer.name, "up")]
         expect(rows and rows[0]["Path"], f"{host.name} has no path to {peer.name}")
         return rows[0]["Path"]
 
     def expect_path(
-        self, host: Host, peer: Host, kind: str, *, relay: Host | None = None, carried: bool = False
+        self, host: LabHost, peer: LabHost, kind: str, *, relay: LabHost | None = None, carried: bool = False
     ) -> None:
-        def check(one: Host, other: Host) -> None:
+        def check(one: LabHost, other: LabHost) -> None:
             path = self.path(one, other)
             seen = path["kind"], path["relay"], path["containers_via_agents"]
             expect(seen == (kind, relay and relay.name, carried), f"the path from {one.name} to {other.name} is {path}")
@@ -83,7 +83,7 @@ class Cluster:
         eventually(partial(check, host, peer))
         eventually(partial(check, peer, host))
 
-    def deploy(self, host: Host, more: str = "", *, has_routes: bool = True) -> None:
+    def deploy(self, host: LabHost, more: str = "", *, has_routes: bool = True) -> None:
         """Only this host has the image."""
         root = self.lab.directory / "image"
         if not root.exists():
@@ -97,12 +97,12 @@ class Cluster:
         (self.lab.project / "compose.yaml").write_text(f"name: sites\nservices:{''.join(services)}{more}")
         host.wharfie("up", "-d", "--wait")
 
-    def in_container(self, host: Host, script: str) -> list[str]:
+    def in_container(self, host: LabHost, script: str) -> list[str]:
         return self.lab.command(
             "exec", host.name, "--", "docker", "exec", "-i", f"sites-on-{host.name}-1", "sh", "-c", script
         )
 
-    def fetch(self, host: Host, peer: Host) -> None:
+    def fetch(self, host: LabHost, peer: LabHost) -> None:
         """Asks for a small and a large page, by the name of the service."""
         url = f"http://on-{peer.name}"
         answer = run(self.in_container(host, f"timeout 5 wget -qO- {url} && timeout 60 wget -qO- {url}/big | wc -c"))
@@ -123,11 +123,11 @@ class Cluster:
     def container_ids(self) -> set[str]:
         return {container.id for host in self.hosts for container in host.containers()}
 
-    def ping(self, host: Host, peer: Host) -> Any:
+    def ping(self, host: LabHost, peer: LabHost) -> Any:
         return json.loads(host.wharfie("node", "ping", peer.name, "--format", "json"))
 
     @contextlib.contextmanager
-    def connection(self, host: Host, peer: Host, what: str) -> Iterator[None]:
+    def connection(self, host: LabHost, peer: LabHost, what: str) -> Iterator[None]:
         """One TCP connection between two containers survives the block, and no container is replaced.
 
         Prints how long pings between the two went unanswered.
@@ -168,7 +168,7 @@ def released_program(directory: Path) -> Path:
     """The latest release: `WHARFIE_RELEASED`, or the file beside the checkout, as for the end-to-end tests."""
     if named := os.environ.get("WHARFIE_RELEASED"):
         return Path(named).resolve()
-    packed = Path(__file__).resolve().parents[3] / "shared/released/ecb4499c/wharfie.xz"
+    packed = Path(__file__).resolve().parents[3] / "shared/released/f4063a4c/wharfie.xz"
     expect(packed.exists(), f"there is no {packed}; set WHARFIE_RELEASED")
     program = directory / "released"
     program.write_bytes(lzma.decompress(packed.read_bytes()))
@@ -181,7 +181,7 @@ def cluster_of(
     *layout: tuple[Kind, int], link_mtu: int = 1500, conditions: Conditions | None = None, is_released: bool = False
 ) -> Iterator[Cluster]:
     """Starts sites of these kinds and numbers of hosts, and joins the hosts."""
-    lab, internet = Lab(Path(os.environ["WHARFIE_BIN"]).resolve()), None
+    lab, internet = Lab(), None
     try:
         lab.project.mkdir()
         lab.create([], sum(count for _, count in layout))

@@ -20,7 +20,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import Enum
 
-from lab import Host, run
+from tests.lab import LabHost, run
 
 CLONE_NEWNET = 0x40000000
 TUNSETIFF, IFF_TUN, IFF_NO_PI = 0x400454CA, 0x0001, 0x1000
@@ -59,7 +59,7 @@ def new_namespace() -> tuple[int, int]:
 class Site:
     """A router, and the hosts behind it."""
 
-    def __init__(self, kind: Kind, hosts: list[Host], number: int, link_mtu: int) -> None:
+    def __init__(self, kind: Kind, hosts: list[LabHost], number: int, link_mtu: int) -> None:
         self.kind, self.hosts, self.number = kind, hosts, number
         self.public = f"198.18.{number}.10"
         self.is_cut = False

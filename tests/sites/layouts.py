@@ -3,9 +3,9 @@
 from functools import partial
 from itertools import combinations
 
-from cluster import Cluster, cluster_of
-from internet import Conditions, Kind
-from lab import Host, eventually, expect, run
+from tests.lab import LabHost, eventually, expect, run
+from tests.sites.cluster import Cluster, cluster_of
+from tests.sites.internet import Conditions, Kind
 
 DATABASE = """
   db:
@@ -173,7 +173,7 @@ def two_lans() -> None:
         expect(copies < 1.9, "both hosts at home have copied the image from the cloud")
         cluster.expect_all_reach_each_other()
 
-        def stays_near(host: Host) -> None:
+        def stays_near(host: LabHost) -> None:
             (near,) = (c.id for one in cluster.site_of(host).hosts for c in one.containers() if c.service == "spread")
             answers = run(cluster.in_container(host, "for _ in 1 2 3 4; do timeout 5 wget -qO- spread; done")).split()
             expect(answers == [near] * 4, f"a client on {host.name} got answers from {answers}")

@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
 
-from checks import check, wait_until
-from machines import Bed, Vm, init_pid
+from tests.lab import StockServer, expect
+from tests.lab.stock import init_pid
+from tests.stock.checks import wait_until
+from tests.stock.machines import Bed
 
 PINGS_PER_SECOND = 5
 # Replies may overtake each other, so a ping only counts as lost once this many later ones were answered.
@@ -17,9 +19,9 @@ REORDER_MARGIN = 10
 LOG = "/run/ping.log"
 
 
-def container(vm: Vm) -> str:
+def container(vm: StockServer) -> str:
     found = vm.container("pings", "ping")
-    check(found, f"no container of the stack pings runs on {vm.name}")
+    expect(found, f"no container of the stack pings runs on {vm.name}")
     return found
 
 
@@ -36,7 +38,7 @@ def start(bed: Bed) -> None:
         wait_for_reply(vm, 1)
 
 
-def stop(vm: Vm) -> None:
+def stop(vm: StockServer) -> None:
     vm.sh("! systemctl is-active stock-ping || systemctl stop stock-ping")
 
 
@@ -46,24 +48,24 @@ class Reply:
     round_trip_ms: float
 
 
-def replies(vm: Vm) -> dict[int, Reply]:
+def replies(vm: StockServer) -> dict[int, Reply]:
     """The answered pings by their sequence numbers, which begin at 1."""
     log = vm.sh(f"cat {LOG}")
     found = re.findall(r"\[([\d.]+)\] .* icmp_seq=(\d+) ttl=\d+ time=([\d.]+) ms", log)
-    check(found, f"no ping from {vm.name} was answered:\n{log}")
+    expect(found, f"no ping from {vm.name} was answered:\n{log}")
     return {int(number): Reply(float(arrived), float(round_trip)) for arrived, number, round_trip in found}
 
 
-def wait_for_reply(vm: Vm, number: int) -> dict[int, Reply]:
+def wait_for_reply(vm: StockServer, number: int) -> dict[int, Reply]:
     def answered() -> dict[int, Reply]:
         found = replies(vm)
-        check(max(found) >= number, f"the last ping from {vm.name} that was answered is {max(found)}, not {number}")
+        expect(max(found) >= number, f"the last ping from {vm.name} that was answered is {max(found)}, not {number}")
         return found
 
     return wait_until(answered)
 
 
-def check_none_lost(vm: Vm, first: int = 1) -> str:
+def check_none_lost(vm: StockServer, first: int = 1) -> str:
     """Checks all pings from number `first` until now, and returns a summary."""
     last = max(replies(vm)) + REORDER_MARGIN
     found = wait_for_reply(vm, last + REORDER_MARGIN)
@@ -73,7 +75,7 @@ def check_none_lost(vm: Vm, first: int = 1) -> str:
         for before, after in pairwise([first - 1, *numbers])
         if before < last and after - before > 1
     ]
-    check(not gaps, f"pings from {vm.name} were lost: {', '.join(gaps)}")
+    expect(not gaps, f"pings from {vm.name} were lost: {', '.join(gaps)}")
     slowest = max(found[number].round_trip_ms for number in numbers)
     return f"{vm.name}: all {last - first + 1} pings were answered, the slowest after {slowest:.0f} ms"
 

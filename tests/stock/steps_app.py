@@ -4,9 +4,11 @@ import shutil
 from dataclasses import dataclass
 from functools import partial
 
-from checks import check, check_contains, check_equal, run, wait_until
-from machines import LAPTOP_ADDRESS, SOURCES, Bed, Vm
-from steps_cluster import wait_until_well
+from tests.lab import StockServer, expect
+from tests.lab.stock import run
+from tests.stock.checks import check_contains, check_equal, wait_until
+from tests.stock.machines import LAPTOP_ADDRESS, SOURCES, Bed
+from tests.stock.steps_cluster import wait_until_well
 
 WHOAMI = "/cgi-bin/whoami"
 WEB_PORT, DB_PORT, DB_HOST_PORT = 8080, 8081, 8082
@@ -35,27 +37,27 @@ class Answer:
     @staticmethod
     def parse(text: str) -> "Answer":
         words = text.split()
-        check(len(words) == 3, f"this is no answer of a task: {text!r}")
+        expect(len(words) == 3, f"this is no answer of a task: {text!r}")
         return Answer(*words)
 
 
-def fetch_in(vm: Vm, container: str, host: str) -> Answer:
+def fetch_in(vm: StockServer, container: str, host: str) -> Answer:
     """Asks a task from inside a container."""
     return Answer.parse(vm.in_container(container, f"wget -qO- http://{host}{WHOAMI}"))
 
 
-def fetch(bed: Bed, vm: Vm, port: int) -> Answer:
+def fetch(bed: Bed, vm: StockServer, port: int) -> Answer:
     """Asks a task from the laptop."""
     return Answer.parse(bed.curl(f"http://{vm.address}:{port}{WHOAMI}"))
 
 
-def web_containers(bed: Bed) -> dict[Vm, str]:
+def web_containers(bed: Bed) -> dict[StockServer, str]:
     containers = {vm: vm.container("shop", "web") for vm in bed.vms}
-    check(all(len(found.split()) == 1 for found in containers.values()), f"not one web on each server: {containers}")
+    expect(all(len(found.split()) == 1 for found in containers.values()), f"not one web on each server: {containers}")
     return containers
 
 
-def find_db(bed: Bed) -> tuple[Vm, str]:
+def find_db(bed: Bed) -> tuple[StockServer, str]:
     found = [(vm, container) for vm in bed.vms if (container := vm.container("shop", "db"))]
     check_equal("the number of db's containers", len(found), 1)
     return found[0]

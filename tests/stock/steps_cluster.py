@@ -6,24 +6,26 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from checks import COMMAND_TIMEOUT_S, check, check_contains, check_equal, note, run, wait_until
-from machines import SOURCES, SPARE_HOST, Bed, Vm
+from tests.lab import StockServer, expect
+from tests.lab.stock import COMMAND_TIMEOUT_S, run
+from tests.stock.checks import check_contains, check_equal, note, wait_until
+from tests.stock.machines import SOURCES, SPARE_HOST, Bed
 
 # An emulated server that starts a container may not answer for longer than the default of 3 s.
 SETTINGS = 'cluster-failure-timeout = "30s"\n'
 SETTINGS_FILE = "/etc/wharfie/wharfie.toml"
 
 
-def wait_for_boot(vm: Vm, previous_boot: str = "") -> None:
+def wait_for_boot(vm: StockServer, previous_boot: str = "") -> None:
     def logged_in() -> None:
-        check(boot_id(vm) != previous_boot, f"{vm.name} has not rebooted")
+        expect(boot_id(vm) != previous_boot, f"{vm.name} has not rebooted")
 
     wait_until(logged_in, COMMAND_TIMEOUT_S)
     state = vm.sh("systemctl is-system-running --wait || systemctl --failed --no-legend")
     check_equal(f"the state of {vm.name}", state, "running")
 
 
-def boot_id(vm: Vm) -> str:
+def boot_id(vm: StockServer) -> str:
     return vm.sh("cat /proc/sys/kernel/random/boot_id")
 
 
@@ -56,7 +58,7 @@ def facts(bed: Bed) -> None:
         )
 
         info = json.loads(vm.sh("docker info --format json"))
-        check(info["ServerVersion"].startswith(engine), f"{vm.name} has Engine {info['ServerVersion']}, not {engine}x")
+        expect(info["ServerVersion"].startswith(engine), f"{vm.name} has Engine {info['ServerVersion']}, not {engine}x")
         check_equal("the storage driver", info["Driver"], store)
         check_equal("the cgroups", (info["CgroupVersion"], info["CgroupDriver"]), ("2", "systemd"))
         check_contains(" ".join(info["SecurityOptions"]), "name=apparmor")
@@ -86,7 +88,7 @@ def third_node(bed: Bed) -> Iterator[None]:
     agent = 'wharfie agent --engine "$DOCKER_HOST" >>~/log 2>&1 </dev/null & echo $! >~/pid'
     bed.spare_host("setsid", "sh", "-c", f'echo "$0" >"$WHARFIE_CONFIG"; {agent}', SETTINGS)
     try:
-        wait_until(lambda: check((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
+        wait_until(lambda: expect((home / "agent.sock").exists(), f"the agent of {SPARE_HOST} has no socket"))
         bed.spare_host("wharfie", "--socket", home / "agent.sock", "join", bed.laptop("wharfie", "token"))
         yield
         bed.wharfie(f"node drain {SPARE_HOST}")
@@ -97,7 +99,7 @@ def third_node(bed: Bed) -> Iterator[None]:
     wait_until_well(bed)
 
 
-def objections(vm: Vm) -> dict[str, dict[str, str]]:
+def objections(vm: StockServer) -> dict[str, dict[str, str]]:
     """The findings of `doctor` by their checks, apart from those that are true of these servers."""
     findings = json.loads(vm.sh("wharfie doctor --format json"))
     expected = ("container logs", "live restore", "time server")

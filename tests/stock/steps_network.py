@@ -4,11 +4,12 @@ import re
 import time
 from functools import partial
 
-import pings
-from checks import check, check_contains, check_equal, note, wait_until
-from machines import Bed, Vm
-from steps_app import check_ingress, check_web, names
-from steps_cluster import SETTINGS, SETTINGS_FILE, third_node, wait_until_well
+from tests.lab import StockServer, expect
+from tests.stock import pings
+from tests.stock.checks import check_contains, check_equal, note, wait_until
+from tests.stock.machines import Bed
+from tests.stock.steps_app import check_ingress, check_web, names
+from tests.stock.steps_cluster import SETTINGS, SETTINGS_FILE, third_node, wait_until_well
 
 PING_DURATION_S = 600
 # Longer than three periods of the agent's repairs, and shorter than the two minutes of a WireGuard session.
@@ -55,14 +56,14 @@ table ip stock_nat {{
 """
 
 
-def public_key(vm: Vm) -> str:
+def public_key(vm: StockServer) -> str:
     return vm.sh("wg show wwg0 public-key")
 
 
-def restart_agent(bed: Bed, vm: Vm, command: str = "systemctl restart wharfie") -> None:
+def restart_agent(bed: Bed, vm: StockServer, command: str = "systemctl restart wharfie") -> None:
     main_pid = "systemctl show --property MainPID --value wharfie"
     previous = vm.sh(f"{main_pid}; {command}")
-    wait_until(lambda: check(vm.sh(main_pid) not in (previous, "0"), f"{vm.name} has no new agent"))
+    wait_until(lambda: expect(vm.sh(main_pid) not in (previous, "0"), f"{vm.name} has no new agent"))
     wait_until(partial(vm.sh, "test -S /run/wharfie/wharfie.sock; wharfie node ls"))
     wait_until_well(bed)
 
@@ -88,9 +89,9 @@ def wireguard(bed: Bed) -> None:
             for count, kind in re.findall(r'packets (\d+) bytes \d+ comment "(\w+)"', table):
                 packets[kind] += int(count)
         note(f"packets: {packets}")
-        check(packets["encrypted"] and not packets["plain"], "the pings are not all encrypted")
+        expect(packets["encrypted"] and not packets["plain"], "the pings are not all encrypted")
         # The session may have been due for renewal.
-        check(packets["handshakes"] <= 1, f"{packets['handshakes']} handshakes began although nothing changed")
+        expect(packets["handshakes"] <= 1, f"{packets['handshakes']} handshakes began although nothing changed")
 
 
 def key_rotation(bed: Bed) -> None:
@@ -99,7 +100,7 @@ def key_rotation(bed: Bed) -> None:
 
     def replaced() -> None:
         key = public_key(bed.vm1)
-        check(key != first, "vm1 still has its first key")
+        expect(key != first, "vm1 still has its first key")
         check_equal("vm2's peer", bed.vm2.sh("wg show wwg0 peers"), key)
 
     with pings.none_lost(bed):
@@ -183,7 +184,7 @@ def nat(bed: Bed) -> None:
     bed.vm2.sh("nft -f -", stdin=NAT)
     try:
         wait_until(partial(check_path, f"{PUBLIC_ADDRESS}:", "direct"))
-        check(re.search(r"\s24[0-7]\.", bed.vm1.sh("wg show wwg0 allowed-ips")), "vm2 has no inner address")
+        expect(re.search(r"\s24[0-7]\.", bed.vm1.sh("wg show wwg0 allowed-ips")), "vm2 has no inner address")
         with pings.none_lost(bed):
             check_traffic(bed)
         bed.vm2.sh("nft -f -", stdin=BLOCK_WIREGUARD.replace("udp dport", 'iifname != "lo" udp dport'))

@@ -3,11 +3,12 @@
 import time
 from functools import partial
 
-from checks import check_contains, check_equal, note, run, wait_until
-from machines import REPOSITORY, SOURCES, Bed
-from steps_app import check_orders, check_password, check_web, fetch
-from steps_cluster import boot_id, wait_for_boot, wait_until_well
-from steps_network import check_traffic
+from tests.lab.stock import run
+from tests.stock.checks import check_contains, check_equal, note, wait_until
+from tests.stock.machines import REPOSITORY, SOURCES, Bed
+from tests.stock.steps_app import check_orders, check_password, check_web, fetch
+from tests.stock.steps_cluster import boot_id, wait_for_boot, wait_until_well
+from tests.stock.steps_network import check_traffic
 
 # Longer than the agent's `resync`, and than its pauses between attempts to connect.
 STOPPED_DURATION_S = 40

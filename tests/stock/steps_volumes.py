@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from checks import check, check_contains, check_equal, wait_until
-from machines import SPARE_HOST, Bed, Vm, init_pid
-from steps_cluster import third_node, wait_until_well
+from tests.lab import StockServer, expect
+from tests.lab.stock import init_pid
+from tests.stock.checks import check_contains, check_equal, wait_until
+from tests.stock.machines import SPARE_HOST, Bed
+from tests.stock.steps_cluster import third_node, wait_until_well
 
 # Appends to one file and then to another. At no instant is the second one ahead, or the first one by more than a line.
 COUNTER = f"""
@@ -23,14 +25,14 @@ volumes:
 COPIES = "/var/lib/docker/wharfie-data"
 
 
-def running_on(vm: Vm) -> str:
+def running_on(vm: StockServer) -> str:
     container = vm.container("counter", "db")
-    check(container, f"the counter does not run on {vm.name}")
+    expect(container, f"the counter does not run on {vm.name}")
     return container
 
 
 @contextmanager
-def hanging_agent(vm: Vm) -> Iterator[None]:
+def hanging_agent(vm: StockServer) -> Iterator[None]:
     """systemd's watchdog would replace the agent after 90 s, and an emulated standby may take longer to start."""
     vm.sh("systemctl service-watchdogs no; systemctl kill --kill-whom=main --signal=STOP wharfie")
     try:
@@ -49,7 +51,7 @@ def failover(bed: Bed) -> None:
         snapshot = bed.laptop("wharfie", "volume", "snapshot", "counter_data")
         counts = primary.sh(f"cd {COPIES}/snapshots/{snapshot}/data/counter_data; wc -l <first; wc -l <second")
         first, second = map(int, counts.split())
-        check(second > 0 and first - second in (0, 1), f"the snapshot has {first} and {second} lines")
+        expect(second > 0 and first - second in (0, 1), f"the snapshot has {first} and {second} lines")
 
         in_network = f"nsenter --target {init_pid(container)} --net"
         ping = f"{in_network} ping -c 1 -W 10 {primary.address}"

@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from hosts import cgroups, deploy, pid, store, writer
-from lab import Failure, Host, eventually, expect, run
-from writers import POSTGRES, SLOT_BYTES, SLOTS
+from tests.lab import Failure, LabHost, eventually, expect, run
+from tests.volumes.hosts import cgroups, deploy, pid, store, writer
+from tests.volumes.writers import POSTGRES, SLOT_BYTES, SLOTS
 
 AS_NOBODY = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"]
 # The last write, if none before it is missing and all transfers are whole.
@@ -87,7 +87,7 @@ WORKLOADS: dict[str, Callable[[Path, Path], int]] = {
 
 
 @contextlib.contextmanager
-def freeze_switched_off(host: Host, process: int) -> Iterator[None]:
+def freeze_switched_off(host: LabHost, process: int) -> Iterator[None]:
     """Covers the freezer of a container with plain files, for the agent alone. They say that it is frozen."""
     assert host.agent
     own = cgroups(process)
@@ -105,7 +105,7 @@ def freeze_switched_off(host: Host, process: int) -> Iterator[None]:
         yield
 
 
-def check_workload(host: Host, name: str, count: int) -> None:
+def check_workload(host: LabHost, name: str, count: int) -> None:
     deploy(host, name, writer(name), snapshots={"keep": 1})
     process, snapshots = pid(host, name), store(host) / "snapshots"
     file, scratch = Path(f"/proc/{process}/root/tmp/acknowledged"), host.lab.memory / "recovered"

@@ -9,8 +9,8 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from hosts import copies_in_memory, data_sets, deploy, pid, standby, store, volume, wait_for_problem
-from lab import Host, eventually, expect, run
+from tests.lab import LabHost, eventually, expect, run
+from tests.volumes.hosts import copies_in_memory, data_sets, deploy, pid, standby, store, volume, wait_for_problem
 
 IDLE = ["/usr/bin/sleep", "infinity"]
 ODD_FILES = r"""
@@ -29,14 +29,14 @@ def describe(directory: Path, holes: bool = True) -> str:
     return run(["sh", "-ec", DESCRIBE], cwd=directory)
 
 
-def start(host: Host, name: str) -> tuple[str, int]:
+def start(host: LabHost, name: str) -> tuple[str, int]:
     """A stack with odd files. Returns their description, and its process."""
     deploy(host, name, IDLE)
     run(["sh", "-ec", ODD_FILES], cwd=volume(host, f"{name}_data"))
     return describe(volume(host, f"{name}_data")), pid(host, name)
 
 
-def full_primary(hosts: list[Host]) -> None:
+def full_primary(hosts: list[LabHost]) -> None:
     """The copies are on another file system than the volume, so a restore cannot rename them."""
     h1 = hosts[0]
     files, process = start(h1, "full")
@@ -53,7 +53,7 @@ def full_primary(hosts: list[Host]) -> None:
     h1.wharfie("down", "-v")
 
 
-def full_standby(hosts: list[Host]) -> None:
+def full_standby(hosts: list[LabHost]) -> None:
     h1, *others = hosts
     files, process = start(h1, "tight")
     with copies_in_memory(others, "20M") as remount:
@@ -67,7 +67,7 @@ def full_standby(hosts: list[Host]) -> None:
         h1.wharfie("down", "-v")
 
 
-def damaged_standby(hosts: list[Host]) -> None:
+def damaged_standby(hosts: list[LabHost]) -> None:
     h1 = hosts[0]
     files, _ = start(h1, "rot")
     deploy(h1, "rot", IDLE, standby=1, every="1s")
@@ -86,7 +86,7 @@ def damaged_standby(hosts: list[Host]) -> None:
     h1.wharfie("down", "-v")
 
 
-def backup_of_odd_files(hosts: list[Host]) -> None:
+def backup_of_odd_files(hosts: list[LabHost]) -> None:
     h1 = hosts[0]
     files, _ = start(h1, "odd")
     h1.wharfie("secret", "create", "odd/backup-password", "--random", "32")
@@ -101,7 +101,7 @@ def backup_of_odd_files(hosts: list[Host]) -> None:
     h1.wharfie("down", "-v")
 
 
-def backup_with_a_link(hosts: list[Host]) -> None:
+def backup_with_a_link(hosts: list[LabHost]) -> None:
     """A link in the place of a volume would give its containers another directory of the host."""
     h1 = hosts[0]
     files, process = start(h1, "link")
@@ -126,7 +126,7 @@ def backup_with_a_link(hosts: list[Host]) -> None:
     h1.wharfie("down", "-v")
 
 
-def move_from_full_disk(hosts: list[Host]) -> None:
+def move_from_full_disk(hosts: list[LabHost]) -> None:
     """A move is the way out of a full disk, so it needs no space there."""
     h1, h2, _ = hosts
     files, _ = start(h1, "stuffed")
@@ -137,7 +137,7 @@ def move_from_full_disk(hosts: list[Host]) -> None:
     h1.wharfie("down", "-v")
 
 
-def target_lost_in_last_pass(hosts: list[Host]) -> None:
+def target_lost_in_last_pass(hosts: list[LabHost]) -> None:
     """The target's agent is killed while a move stops the service, with and without standby copies."""
     h1, h2, _ = hosts
     script = (
@@ -162,7 +162,7 @@ def target_lost_in_last_pass(hosts: list[Host]) -> None:
         h1.wharfie("down", "-v", "-t", "0")
 
 
-def killed_agent(hosts: list[Host]) -> None:
+def killed_agent(hosts: list[LabHost]) -> None:
     """The agent is killed while the container is frozen, and then together with the process that would thaw it."""
     h1 = hosts[0]
     deploy(

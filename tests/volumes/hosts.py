@@ -5,19 +5,18 @@ import io
 import json
 import os
 import signal
-import sys
 import tarfile
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
-from lab import Failure, Host, Lab, eventually, expect, run
+from tests.lab import Failure, Lab, LabHost, eventually, expect, run
 
 IMAGE = "programs"
 
 
-def load_image(host: Host) -> None:
+def load_image(host: LabHost) -> None:
     """Little more than links into /usr, which services mount."""
     archive = host.lab.directory / "image.tar"
     with tarfile.open(archive, "w") as tar:
@@ -38,7 +37,7 @@ def load_image(host: Host) -> None:
     host.run("docker", "import", str(archive), IMAGE)
 
 
-def deploy(host: Host, name: str, command: list[str], **settings: object) -> None:
+def deploy(host: LabHost, name: str, command: list[str], **settings: object) -> None:
     """Brings up a stack with the service `db` and the volumes `data` and `log`, on this host if they are new."""
     service = {
         "image": IMAGE,
@@ -59,15 +58,15 @@ def writer(name: str, *arguments: str) -> list[str]:
     return ["/usr/bin/python3", "/writers.py", name, *arguments]
 
 
-def pid(host: Host, stack: str) -> int:
+def pid(host: LabHost, stack: str) -> int:
     return int(host.run("docker", "inspect", "--format", "{{.State.Pid}}", f"{stack}-db-1"))
 
 
-def volume(host: Host, name: str) -> Path:
+def volume(host: LabHost, name: str) -> Path:
     return Path(host.run("docker", "volume", "inspect", "--format", "{{.Mountpoint}}", name).strip())
 
 
-def store(host: Host) -> Path:
+def store(host: LabHost) -> Path:
     return Path(host.run("docker", "info", "--format", "{{.DockerRootDir}}").strip(), "wharfie-data")
 
 
@@ -78,7 +77,7 @@ def cgroups(process: int) -> dict[str, str]:
 
 
 @contextlib.contextmanager
-def copies_in_memory(hosts: list[Host], size: str) -> Iterator[Callable[[str], None]]:
+def copies_in_memory(hosts: list[LabHost], size: str) -> Iterator[Callable[[str], None]]:
     """Gives the copies of some hosts a file system of their own. Yields a function that changes its options."""
     points = [store(host) for host in hosts]
     for point in points:
@@ -96,21 +95,21 @@ def copies_in_memory(hosts: list[Host], size: str) -> Iterator[Callable[[str], N
             run(["umount", "--lazy", str(point)], code=None)
 
 
-def data_sets(host: Host) -> list[dict[str, Any]]:
+def data_sets(host: LabHost) -> list[dict[str, Any]]:
     sets: list[dict[str, Any]] = json.loads(host.ask_agent("/v1/data-sets"))
     return sets
 
 
-def data_set(host: Host) -> dict[str, Any]:
+def data_set(host: LabHost) -> dict[str, Any]:
     sets = data_sets(host)
     expect(len(sets) == 1, f"the data sets are {sets}")
     return sets[0]
 
 
-def standby(host: Host) -> Host:
+def standby(host: LabHost) -> LabHost:
     """Waits until all is well, and returns the host with the copy."""
 
-    def check() -> Host:
+    def check() -> LabHost:
         found = data_set(host)
         expect(not found["problems"] and len(found["copies"]) == 1, f"the copies are not well: {found}")
         return host.lab.hosts[found["copies"][0]["node"]]
@@ -118,7 +117,7 @@ def standby(host: Host) -> Host:
     return eventually(check)
 
 
-def wait_for_problem(host: Host, *words: str) -> None:
+def wait_for_problem(host: LabHost, *words: str) -> None:
     def check() -> None:
         problems = " ".join(host.listing("status")[0]["Troubles"])
         expect(all(word in problems for word in words), f"`status` has no problem with {words}: {problems}")
@@ -147,11 +146,11 @@ def on_file_system(kind: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def cluster(file_system: str) -> Iterator[list[Host]]:
-    """Three hosts. A failure ends the program, with the logs of their agents."""
+def cluster(file_system: str) -> Iterator[list[LabHost]]:
+    """Three hosts. A failure prints the logs of their agents."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with on_file_system(file_system):
-        lab = Lab(Path(os.environ["WHARFIE_BIN"]).resolve())
+        lab = Lab()
         try:
             lab.directory.chmod(0o755)
             lab.project.mkdir()
@@ -159,9 +158,9 @@ def cluster(file_system: str) -> Iterator[list[Host]]:
             load_image(lab.hosts["h1"])
             yield list(lab.hosts.values())
             expect(all("panicked" not in host.log.read_text() for host in lab.hosts.values()), "an agent has panicked")
-        except Failure as failure:
+        except Failure:
             for host in lab.hosts.values():
                 print(f"\n== the agent of {host.name}", *host.log.read_text().splitlines()[-15:], sep="\n")
-            sys.exit(f"failed: {failure}")
+            raise
         finally:
             lab.remove()

@@ -1,15 +1,16 @@
-#!/usr/bin/env python3
 """Tries snapshots, standby copies and backups with real databases and faults. Run it as `make test-volumes`."""
 
 import argparse
+import sys
 
-from consistency import WORKLOADS, check_workload
-from faults import FAULTS
-from hosts import cluster
+from tests.lab import name_of, run_scenarios
+from tests.volumes.consistency import WORKLOADS, check_workload
+from tests.volumes.faults import FAULTS
+from tests.volumes.hosts import cluster
 
 
-def main() -> None:
-    faults = {fault.__name__.replace("_", "-"): fault for fault in FAULTS}
+def main() -> int:
+    faults = {name_of(fault): fault for fault in FAULTS}
     names = [*faults, *WORKLOADS]
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"The steps: {', '.join(names)}.")
     parser.add_argument("steps", nargs="*", metavar="STEP", help="run only these steps")
@@ -18,14 +19,16 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.steps) - set(names):
         parser.error(f"no such step: {', '.join(unknown)}; --help lists them")
-    with cluster(options.file_system) as hosts:
-        for name in options.steps or names:
+
+    def run_step(name: str) -> None:
+        with cluster(options.file_system) as hosts:
             if name in faults:
                 faults[name](hosts)
-                print(f"{name}: passed", flush=True)
             else:
                 check_workload(hosts[0], name, options.snapshots)
 
+    return run_scenarios(options.steps or names, run_step)
+
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures following git on one node: the time to a rollout, 200 idle repositories, and the disk after 200 deploys."""
 
 import argparse
@@ -9,9 +8,9 @@ import tempfile
 import time
 from pathlib import Path
 
-from forge import printed
-from lab import Host, Lab, eventually, expect, run
-from repository import GIT, Repository
+from tests.delivery.forge import printed
+from tests.lab import Lab, LabHost, eventually, expect, run
+from tests.lab.repository import GIT, Repository
 
 SERVICE = {"init": True, "command": "sleep 100000", "stop_grace_period": "0s", "volumes": ["./files:/files:ro"]}
 QUICK = {"deploy": {"update_config": {"monitor": "1ms"}}}
@@ -25,7 +24,7 @@ def repository(lab: Lab, name: str, port: int, service: dict[str, object]) -> tu
     return created, created.serve(port)
 
 
-def own_fetch(host: Host, url: str) -> float:
+def own_fetch(host: LabHost, url: str) -> float:
     """The time that git alone needs to list the branches and to fetch the head."""
     fetch = 'git ls-remote -q "$0" >/dev/null; git clone -q --depth 1 "$0" "$1"'
     script = f"a=$(date +%s%N); {fetch}; echo $(($(date +%s%N) - a))"
@@ -34,7 +33,7 @@ def own_fetch(host: Host, url: str) -> float:
         return int(host.run(*GIT[:-1], "EMAIL=test@example.org", "sh", "-c", script, url, target)) / 1e9
 
 
-def latency(host: Host) -> None:
+def latency(host: LabHost) -> None:
     """From the webhook to the Engine's first event for the service: the old container is told to stop."""
     source, url = repository(host.lab, "quick", 9418, {"image": "busybox", **SERVICE, **QUICK})
     secret = printed(host.wharfie("git", "add", "quick", url, "--webhook", "--every", "24h"), "Webhook secret")
@@ -56,7 +55,7 @@ def latency(host: Host) -> None:
     host.wharfie("-p", "quick", "down")
 
 
-def share_of_a_core(host: Host, seconds: int) -> float:
+def share_of_a_core(host: LabHost, seconds: int) -> float:
     """In percent, with the programs that the agent has started and waited for."""
     stat = Path(f"/proc/{json.loads(host.ask_agent('/v1/info'))['pid']}/stat")
 
@@ -68,7 +67,7 @@ def share_of_a_core(host: Host, seconds: int) -> float:
     return (ticks() - before) / os.sysconf("SC_CLK_TCK") / seconds * 100
 
 
-def idle(host: Host, count: int) -> None:
+def idle(host: LabHost, count: int) -> None:
     """Stacks without tasks, so that only the following is measured."""
     _, url = repository(host.lab, "idle", 9419, {"image": "busybox", "scale": 0, "network_mode": "none"})
     without = share_of_a_core(host, 30)
@@ -80,7 +79,7 @@ def idle(host: Host, count: int) -> None:
     )
 
 
-def disk(host: Host, count: int) -> None:
+def disk(host: LabHost, count: int) -> None:
     """Each commit has a new image and new files, of 1 MB each. The history keeps its default of 50 versions."""
     source, url = repository(host.lab, "grows", 9420, {"build": ".", **SERVICE, **QUICK})
     host.wharfie("git", "add", "grows", url, "--every", "24h")
@@ -105,7 +104,7 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=200, help="number of deploys, and of repositories")
     options = parser.parse_args()
     parts = options.parts or ["latency", "disk", "idle"]
-    lab = Lab(Path(os.environ["WHARFIE_BIN"]).resolve())
+    lab = Lab()
     try:
         lab.project.mkdir()
         lab.start([], hosts=1)

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures the throughput between containers through NAT and through a relay, against the same path without NAT.
 
 For that, the routers are connected in the kernel, without delay or loss. Then it counts the bytes of IP packets that
@@ -12,9 +11,9 @@ import statistics
 import subprocess
 import time
 
-from cluster import Cluster, cluster_of
-from internet import Conditions, Kind
-from lab import Host, eventually, expect, run
+from tests.lab import LabHost, eventually, expect, run
+from tests.sites.cluster import Cluster, cluster_of
+from tests.sites.internet import Conditions, Kind
 
 ROUNDS = 9
 SECONDS = 2
@@ -22,12 +21,12 @@ PEERS = 30
 IDLE_SECONDS = 30
 
 
-def in_network_of(host: Host, *command: str) -> list[str]:
+def in_network_of(host: LabHost, *command: str) -> list[str]:
     pid = host.run("docker", "inspect", "--format", "{{.State.Pid}}", f"sites-on-{host.name}-1").strip()
     return ["nsenter", "--target", pid, "--net", *command]
 
 
-def megabits(cluster: Cluster, client: Host, server: Host) -> float:
+def megabits(cluster: Cluster, client: LabHost, server: LabHost) -> float:
     address = run(cluster.in_container(server, "hostname -i")).split()[0]
     command = in_network_of(client, "iperf3", "--json", "--client", address, "--time", str(SECONDS))
 

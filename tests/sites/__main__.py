@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Runs clusters across sites, with 80 ms of round trip, jitter and 1 % loss between them.
 
 Run it as `make test-sites`. With HOLD=1, a lab that has failed stays until Ctrl-C.
@@ -8,14 +7,13 @@ import argparse
 import logging
 import signal
 import sys
-import time
 
-from lab import Failure
-from layouts import LAYOUTS
+from tests.lab import name_of, run_scenarios
+from tests.sites.layouts import LAYOUTS
 
 
 def main() -> int:
-    layouts = {layout.__name__.replace("_", "-"): layout for layout in LAYOUTS}
+    layouts = {name_of(layout): layout for layout in LAYOUTS}
     described = "".join(f"\n  {name:13} {layout.__doc__}" for name, layout in layouts.items())
     parser = argparse.ArgumentParser(
         description=__doc__, epilog=f"layouts:{described}", formatter_class=argparse.RawDescriptionHelpFormatter
@@ -27,18 +25,7 @@ def main() -> int:
         parser.error(f"no such layout: {', '.join(unknown)}; --help lists them")
     logging.basicConfig(format="%(asctime)s %(message)s", level="INFO" if options.verbose else "WARNING")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    for name in options.layouts or layouts:
-        print(name, flush=True)
-        began = time.monotonic()
-        try:
-            layouts[name]()
-        except Failure as failure:
-            print(f"\nfailed: {name}: {failure}")
-            return 1
-        except KeyboardInterrupt:
-            return 130
-        print(f"  passed in {time.monotonic() - began:.0f} s", flush=True)
-    return 0
+    return run_scenarios(options.layouts or layouts, lambda name: layouts[name]())
 
 
 if __name__ == "__main__":

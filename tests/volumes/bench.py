@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Measures snapshots, standby copies and moves of a PostgreSQL under pgbench, beside rsync. `make bench` runs it."""
 
 import argparse
@@ -11,9 +10,20 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
-from hosts import cgroups, cluster, copies_in_memory, data_set, deploy, pid, standby, store, volume, writer
-from lab import Host, eventually, expect, run
-from writers import POSTGRES
+from tests.lab import LabHost, eventually, expect, run
+from tests.volumes.hosts import (
+    cgroups,
+    cluster,
+    copies_in_memory,
+    data_set,
+    deploy,
+    pid,
+    standby,
+    store,
+    volume,
+    writer,
+)
+from tests.volumes.writers import POSTGRES
 
 PSQL = ["-h", "/tmp", "-U", "test", "postgres"]
 
@@ -28,21 +38,21 @@ def show(what: str, ours: float, peer: str, theirs: float, unit: str = "s") -> N
     print(f"{what:<22} {ours:9.2f} {unit:<4} {peer:<38} {theirs:9.2f} {unit:<4} ratio {ours / theirs:.2f}", flush=True)
 
 
-def in_database(host: Host, program: str, *arguments: str) -> list[str]:
+def in_database(host: LabHost, program: str, *arguments: str) -> list[str]:
     return host.lab.command(
         "exec", host.name, "--", "docker", "exec", "pg-db-1", f"{POSTGRES}/{program}", *arguments, *PSQL
     )
 
 
-def pgbench(host: Host, duration: int) -> list[str]:
+def pgbench(host: LabHost, duration: int) -> list[str]:
     return in_database(host, "pgbench", "--no-vacuum", "--client", "2", "--time", str(duration))
 
 
-def transactions(host: Host, duration: int) -> float:
+def transactions(host: LabHost, duration: int) -> float:
     return float(re.findall(r"tps = ([\d.]+)", run(pgbench(host, duration)))[0])
 
 
-def wait_until_ready(host: Host) -> None:
+def wait_until_ready(host: LabHost) -> None:
     eventually(
         lambda: run(
             in_database(
@@ -55,13 +65,13 @@ def wait_until_ready(host: Host) -> None:
 
 
 @contextlib.contextmanager
-def under_load(host: Host, duration: int) -> Iterator[None]:
+def under_load(host: LabHost, duration: int) -> Iterator[None]:
     with subprocess.Popen(pgbench(host, duration), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
         time.sleep(5)
         yield
 
 
-def freezes(host: Host) -> None:
+def freezes(host: LabHost) -> None:
     """The peer reads the files that have changed within the last seconds, as a snapshot without reflinks has to."""
     frozen, reading = [], []
     directories = [str(volume(host, name)) for name in ("pg_data", "pg_log")]
@@ -79,7 +89,7 @@ def freezes(host: Host) -> None:
 
 
 @contextlib.contextmanager
-def rsync_to(source: Host, target: Host) -> Iterator[Callable[..., float]]:
+def rsync_to(source: LabHost, target: LabHost) -> Iterator[Callable[..., float]]:
     """Yields a function that copies the volumes to an rsync daemon, without encryption, and writes them to its disk."""
     directory = source.lab.directory / "rsync"
     directory.mkdir()
@@ -105,13 +115,13 @@ def rsync_to(source: Host, target: Host) -> Iterator[Callable[..., float]]:
             process.terminate()
 
 
-def settle(host: Host) -> None:
+def settle(host: LabHost) -> None:
     """Each copy begins with the volumes in the page cache, and with nothing left to write."""
     paths = [str(volume(host, name)) for name in host.run("docker", "volume", "ls", "--quiet").split()]
     run(["sh", "-c", 'find "$@" -type f -size +0 -exec cat {} + >/dev/null; sync', "sh", *paths])
 
 
-def next_copy(host: Host, deploy_again: Callable[[], None]) -> float:
+def next_copy(host: LabHost, deploy_again: Callable[[], None]) -> float:
     """Changed settings make a copy due. Returns the time from their deployment until a standby reports it."""
     settle(host)
     # The copy may begin before `up` returns.
@@ -123,10 +133,10 @@ def next_copy(host: Host, deploy_again: Callable[[], None]) -> float:
     return time.monotonic() - began
 
 
-def downtime(source: Host, target: Host) -> None:
+def downtime(source: LabHost, target: LabHost) -> None:
     """From the signal that stops the database until its new container runs. The peer is a restart in place."""
 
-    def gap(stopping: Host, starting: Host, work: Callable[[], object]) -> float:
+    def gap(stopping: LabHost, starting: LabHost, work: Callable[[], object]) -> float:
         since = str(time.time())
         work()
         wait_until_ready(starting)
@@ -152,7 +162,7 @@ def downtime(source: Host, target: Host) -> None:
     show("downtime of a move", move, "a restart", restart)
 
 
-def cost_of_copies(what: str, primary: Host, configure: Callable[..., None], minutes: int) -> None:
+def cost_of_copies(what: str, primary: LabHost, configure: Callable[..., None], minutes: int) -> None:
     """Each minute in the middle begins with a copy of the minute before."""
     before = transactions(primary, 60)
     configure(standby=1, every="1m")
@@ -162,7 +172,7 @@ def cost_of_copies(what: str, primary: Host, configure: Callable[..., None], min
 
 
 @contextlib.contextmanager
-def apart(hosts: list[Host]) -> Iterator[None]:
+def apart(hosts: list[LabHost]) -> Iterator[None]:
     """Like other machines, these hosts keep their copies off the primary's disk, and get only idle processor time."""
     is_unified = Path("/sys/fs/cgroup/cgroup.procs").exists()
     root = Path("/sys/fs/cgroup" if is_unified else "/sys/fs/cgroup/cpu")
@@ -179,7 +189,7 @@ def apart(hosts: list[Host]) -> Iterator[None]:
         yield
 
 
-def database(hosts: list[Host], scale: str, minutes: int) -> None:
+def database(hosts: list[LabHost], scale: str, minutes: int) -> None:
     h1 = hosts[0]
 
     def configure(**settings: object) -> None:
@@ -210,7 +220,7 @@ def database(hosts: list[Host], scale: str, minutes: int) -> None:
     h1.wharfie("down", "-v")
 
 
-def many_files(hosts: list[Host], count: int) -> None:
+def many_files(hosts: list[LabHost], count: int) -> None:
     h1 = hosts[0]
     deploy(h1, "many", ["/usr/bin/sleep", "infinity"])
     root = volume(h1, "many_data")

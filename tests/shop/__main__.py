@@ -1,13 +1,12 @@
-#!/usr/bin/env python3
 """Takes examples/shop through an operator's week on three hosts of the lab, while customers place orders.
 
-Needs root, and the folder with `wharfie` and `wharfie-lab` in WHARFIE_BIN.
+Run it as `make test-shop`.
 """
 
 import sys
 
-from runner import main
-from steps import STEPS
+from tests.shop.runner import main
+from tests.shop.steps import STEPS
 
 if __name__ == "__main__":
     sys.exit(main(STEPS, __doc__))

@@ -1,107 +1,72 @@
-"""Three hosts of the lab with an agent each, joined to a cluster, and a client beside them."""
+"""Hosts of `wharfie-lab` with an agent each, and a client beside them."""
 
 import contextlib
+import http.client
 import json
 import logging
 import os
 import shutil
 import signal
+import socket
 import subprocess
+import sys
 import tempfile
-import time
 import uuid
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
+from tests.lab.checks import COMMAND_TIMEOUT_SECONDS, Failure, eventually, expect, run
+from tests.lab.host import Host
 
-# These only end a test that hangs. No assertion depends on them.
-COMMAND_TIMEOUT_SECONDS = 400
-WAIT_TIMEOUT_SECONDS = 180
-
+# All that systemd gives the unit of the agent, as far as programs look at it. There is no HOME.
+UNIT_ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8")
 # Makes the host's Engine the default one, so that no command can reach the Engine of this machine.
 WITH_OWN_ENGINE = '[ ! -e /run/docker.sock ] || mount --bind "$0" /run/docker.sock && exec env -u DOCKER_HOST "$@"'
 # Gives each boot of a host an id of its own.
 WITH_OWN_BOOT = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 
 
-class Failure(Exception):
-    """The test has found something wrong."""
+def programs() -> Path:
+    """The folder with `wharfie` and `wharfie-lab`. Ends the program if no lab can be started."""
+    folder = Path(os.environ.get("WHARFIE_BIN", "target/debug")).resolve()
+    if not all((folder / name).is_file() for name in ("wharfie", "wharfie-lab")):
+        sys.exit(f"{folder} lacks wharfie or wharfie-lab: use the suite's target of `make`, or set WHARFIE_BIN")
+    if os.geteuid() != 0:
+        sys.exit("the lab needs root")
+    return folder
 
 
-def expect(condition: object, problem: str) -> None:
-    if not condition:
-        raise Failure(problem)
+class LabHost(Host):
+    """A host that is made of namespaces."""
 
-
-def eventually(check: Callable[[], T]) -> T:
-    """Repeats a check until it raises no Failure."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_SECONDS
-    reason = ""
-    while True:
-        try:
-            return check()
-        except Failure as failure:
-            if time.monotonic() > deadline:
-                raise Failure(f"still after {WAIT_TIMEOUT_SECONDS} s: {failure}") from None
-            if reason != str(failure):
-                reason = str(failure)
-                logging.info("waiting: %s", reason)
-        time.sleep(0.5)
-
-
-def run(command: list[str], *, code: int | None = 0, stdin: str = "", cwd: Path | None = None, name: str = "") -> str:
-    """Runs a command that must end with this code. Returns its output; with its errors, unless the code is 0."""
-    name = name or f"`{' '.join(command)}`"
-    try:
-        done = subprocess.run(
-            command, input=stdin, capture_output=True, text=True, cwd=cwd, timeout=COMMAND_TIMEOUT_SECONDS
-        )
-    except subprocess.TimeoutExpired as hung:
-        raise Failure(f"{name} hangs:\n{(hung.stderr or b'').decode(errors='replace')}") from None
-    both = done.stdout + done.stderr
-    expect(code in (None, done.returncode), f"{name} ended with {done.returncode}, not {code}:\n{both}")
-    return done.stdout if code == 0 else both
-
-
-@dataclass(frozen=True)
-class Container:
-    """A running container, as its Engine lists it."""
-
-    host: str
-    id: str
-    service: str
-    healthy: bool
-
-    def __repr__(self) -> str:
-        return f"{self.service} {self.id} on {self.host}{'' if self.healthy else ' (not healthy)'}"
-
-
-class Host:
     def __init__(self, lab: "Lab", name: str, address: str, engine: str) -> None:
-        self.lab, self.name, self.address, self.engine = lab, name, address, engine
+        super().__init__(name, address)
+        self.lab, self.engine = lab, engine
+        # What the host sees as /srv. No other host has these files.
+        self.srv = Path(engine.removeprefix("unix://")).parents[1] / "files" / name / "srv"
         self.disk = lab.directory / name
         self.memory = lab.memory / name
         self.log = self.disk / "agent.log"
         self.agent: subprocess.Popen[bytes] | None = None
         self.program = lab.programs / "wharfie"
         self.agent_options: tuple[str, ...] = ()
+        # As in a drop-in file of the unit.
+        self.agent_variables: tuple[str, ...] = ()
 
     def run(self, *command: str, stdin: str = "") -> str:
         return run(self.lab.command("exec", self.name, "--", *command), stdin=stdin)
 
     def wharfie_command(self, *arguments: str, environment: tuple[str, ...] = ()) -> list[str]:
+        """`environment` has arguments of `env`."""
         return self.lab.command(
             *("exec", self.name, "--", "unshare", "--mount", "--propagation", "slave"),
             *("sh", "-c", WITH_OWN_BOOT, str(self.disk / "boot_id")),
             *("sh", "-c", WITH_OWN_ENGINE, self.engine.removeprefix("unix://")),
+            *environment,
             f"WHARFIE_SOCKET={self.memory}/wharfie.sock",
             f"WHARFIE_STATE_DIR={self.disk}/state",
             "WHARFIE_CONFIG=/dev/null",
-            f"DOCKER_CONFIG={self.disk}/docker",
-            *environment,
             str(self.program),
             *arguments,
         )
@@ -113,13 +78,21 @@ class Host:
             logging.info("%s", name)
         return run(self.wharfie_command(*arguments), code=code, cwd=self.lab.project, name=name)
 
-    def listing(self, *arguments: str) -> list[Any]:
-        return [json.loads(line) for line in self.wharfie(*arguments, "--format", "json").splitlines()]
-
-    def containers(self) -> list[Container]:
-        columns = '{{.ID}}\t{{.Label "com.docker.compose.service"}}\t{{.Status}}'
-        rows = (line.split("\t") for line in self.run("docker", "ps", "--format", columns).splitlines())
-        return [Container(self.name, id, service, "(healthy)" in state) for id, service, state in rows]
+    def ask_engine(self, path: str) -> Any:
+        connection = http.client.HTTPConnection("engine")
+        connection.sock = socket.socket(socket.AF_UNIX)
+        connection.sock.settimeout(COMMAND_TIMEOUT_SECONDS)
+        try:
+            connection.sock.connect(self.engine.removeprefix("unix://"))
+            connection.request("GET", path)
+            response = connection.getresponse()
+            answer = json.load(response)
+        except (OSError, http.client.HTTPException) as error:
+            raise Failure(f"the Engine of {self.name} does not answer: {error!r}") from None
+        finally:
+            connection.close()
+        expect(response.status == 200, f"the Engine of {self.name} answers {answer} to {path}")
+        return answer
 
     def has_fence(self, service: str) -> bool:
         (container,) = (container for container in self.containers() if container.service == service)
@@ -133,10 +106,11 @@ class Host:
             (self.disk / "boot_id").write_text(f"{uuid.uuid4()}\n")
         slow_flush = (f"LD_PRELOAD={self.lab.slow_flush}", f"SLOW_FLUSH={self.disk}/slow")
         arguments = ("agent", "--node-name", self.name, "--engine", self.engine, *self.agent_options)
-        command = self.wharfie_command(*arguments, environment=slow_flush)
+        environment = ("--ignore-environment", *UNIT_ENVIRONMENT, *slow_flush, *self.agent_variables)
+        command = self.wharfie_command(*arguments, environment=environment)
         with self.log.open("a") as log:
             self.agent = subprocess.Popen(
-                command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
+                command, cwd="/", stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
             )
         eventually(lambda: expect((self.memory / "wharfie.sock").exists(), f"the agent of {self.name} has no socket"))
 
@@ -164,7 +138,7 @@ class Host:
         """Replaces the host by one with empty disks."""
         data = self.run("docker", "info", "--format", "{{.DockerRootDir}}").strip()
         self.power_off()
-        for directory in (data, self.disk / "state"):
+        for directory in (data, self.disk / "state", self.srv):
             shutil.rmtree(directory)
         self.power_on()
 
@@ -226,17 +200,17 @@ def send(number: signal.Signals, pids: set[int]) -> None:
 class Lab:
     """Creates nothing before `start`. `remove` works at any stage."""
 
-    def __init__(self, programs: Path) -> None:
-        self.programs = programs
+    def __init__(self) -> None:
+        self.programs = programs()
         # The lab is alone in this directory, so it can be removed even if `up` has not yet printed its name.
         parent = Path(os.environ.get("WHARFIE_LAB_DIR", "/var/tmp"))
         parent.mkdir(parents=True, exist_ok=True)
-        self.directory = Path(tempfile.mkdtemp(prefix="shop-", dir=parent))
+        self.directory = Path(tempfile.mkdtemp(prefix="lab-", dir=parent))
         # Like /run. An Engine would not see a tmpfs that its agent mounts for secrets in a mount namespace of its own.
         self.memory = Path("/dev/shm", self.directory.name)
         self.project = self.directory / "project"
         self.slow_flush = self.directory / "slow_flush.so"
-        self.hosts: dict[str, Host] = {}
+        self.hosts: dict[str, LabHost] = {}
 
     def command(self, *arguments: str) -> list[str]:
         labs = f"WHARFIE_LAB_DIR={self.directory}/lab"
@@ -252,7 +226,7 @@ class Lab:
         run(["cc", "-shared", "-fPIC", "-o", str(self.slow_flush), str(Path(__file__).with_name("slow_flush.c"))])
         created = run(self.command("up", str(hosts), "--client", "c1", *(f"--engine={engine}" for engine in engines)))
         rows = [line.split() for line in created.splitlines()[1:]]
-        self.hosts = {row[0]: Host(self, *row) for row in rows if row[0] != "c1"}
+        self.hosts = {row[0]: LabHost(self, *row) for row in rows if row[0] != "c1"}
 
     def start(self, engines: list[str], hosts: int = 3) -> None:
         self.create(engines, hosts)

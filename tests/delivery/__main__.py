@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Lets examples/shop follow a repository in Gitea through pushes and faults, while customers place orders.
 
 Run it as `make test-delivery`.
@@ -6,9 +5,9 @@ Run it as `make test-delivery`.
 
 import sys
 
-from pushes import PUSH_STEPS
-from runner import main
-from updates import UPDATE_STEPS
+from tests.delivery.pushes import PUSH_STEPS
+from tests.delivery.updates import UPDATE_STEPS
+from tests.shop.runner import main
 
 if __name__ == "__main__":
     sys.exit(main(PUSH_STEPS + UPDATE_STEPS, __doc__))

@@ -12,13 +12,15 @@ import sys
 import time
 from collections.abc import Callable
 
-import steps_app as app
-import steps_cluster as cluster
-import steps_network as network
-import steps_systemd as systemd
-import steps_volumes as volumes
-from checks import CheckError, note, run
-from machines import SOURCES, SPARE_HOST, Bed
+from tests.lab import Failure
+from tests.lab.stock import run
+from tests.stock import steps_app as app
+from tests.stock import steps_cluster as cluster
+from tests.stock import steps_network as network
+from tests.stock import steps_systemd as systemd
+from tests.stock import steps_volumes as volumes
+from tests.stock.checks import note
+from tests.stock.machines import SOURCES, SPARE_HOST, Bed
 
 SCENARIO: list[Callable[[Bed], None]] = [
     cluster.boot,
@@ -78,7 +80,7 @@ def print_logs(bed: Bed) -> None:
                 f"journalctl --no-pager --no-hostname --lines {LOG_LINES} {units}; systemctl --failed --no-legend"
             )
             print(f"-- journal of {vm.name}\n{log}")
-        except (CheckError, OSError):
+        except (Failure, OSError):
             print(f"-- {vm.name} does not answer; its console:")
             print(run(["tail", "-n", LOG_LINES, vm.console], code=None))
     if (spare_log := bed.home / SPARE_HOST / "log").exists():
@@ -96,7 +98,7 @@ def run_steps(bed: Bed, names: list[str], *, keep_going: bool) -> bool:
             step_began = time.monotonic()
             try:
                 STEPS[name](bed)
-            except CheckError as error:
+            except Failure as error:
                 results.append((time.monotonic() - step_began, f"{name} FAILED"))
                 passed = False
                 print_logs(bed)
@@ -129,7 +131,7 @@ def main() -> int:
     elif kept := Bed.existing():
         bed = kept[0]
     else:
-        raise CheckError("no servers were kept: run the steps from `boot` on, with --keep")
+        raise Failure("no servers were kept: run the steps from `boot` on, with --keep")
 
     try:
         return 0 if run_steps(bed, arguments.steps, keep_going=arguments.keep_going) else 1
@@ -147,7 +149,7 @@ if __name__ == "__main__":
         signal.signal(number, signal.default_int_handler)
     try:
         sys.exit(main())
-    except CheckError as failure:
+    except Failure as failure:
         sys.exit(f"error: {failure}")
     except KeyboardInterrupt:
         sys.exit(130)

@@ -3,7 +3,7 @@
 import subprocess
 from pathlib import Path
 
-from lab import Lab, eventually, expect, run
+from tests.lab import Lab, eventually, expect, run
 
 # No settings of this machine apply.
 GIT = ["env", "GIT_CONFIG_GLOBAL=/dev/null", "GIT_CONFIG_NOSYSTEM=1", "no_proxy=*", "git"]

@@ -1,18 +1,22 @@
-#!/usr/bin/env python3
 """Takes over real Traefiks, and orders certificates through DNS providers. Run it as `make test-ingress`."""
 
 import argparse
 import logging
+import sys
 
-import certificates
-import differences
-import homelab
-from site_lab import site_lab
+from tests.ingress import certificates, differences, homelab
+from tests.ingress.site_lab import site_lab
+from tests.lab import run_scenarios
 
 STEPS = {"differences": differences.check, "homelab": homelab.check, "certificates": certificates.check}
 
 
-def main() -> None:
+def run_step(name: str) -> None:
+    with site_lab() as site:
+        STEPS[name](site)
+
+
+def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, epilog=f"The steps: {', '.join(STEPS)}.")
     parser.add_argument("steps", nargs="*", metavar="STEP", help="run only these steps")
     parser.add_argument("--verbose", action="store_true", help="print commands, and what the test waits for")
@@ -20,11 +24,8 @@ def main() -> None:
     if unknown := set(options.steps) - set(STEPS):
         parser.error(f"no such step: {', '.join(unknown)}; --help lists them")
     logging.basicConfig(level=logging.INFO if options.verbose else logging.WARNING, format="%(asctime)s %(message)s")
-    for name in options.steps or STEPS:
-        with site_lab() as site:
-            STEPS[name](site)
-        print(f"{name}: passed", flush=True)
+    return run_scenarios(options.steps or STEPS, run_step)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())

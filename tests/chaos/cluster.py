@@ -1,0 +1,109 @@
+"""Three hosts with the stacks on them, and the faults that they can have."""
+
+import contextlib
+import errno
+import itertools
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.chaos import stacks
+from tests.chaos.model import Front, World
+from tests.chaos.steps import HOSTS, Fault
+from tests.chaos.traffic import Traffic
+from tests.lab import Lab, LabHost, eventually, run
+from tests.lab.checks import complete
+from tests.lab.repository import Repository
+
+STATE_DISK_SIZE = "96m"
+
+
+class Cluster:
+    """Creates nothing before `start`. `remove` works at any stage."""
+
+    def __init__(self) -> None:
+        self.lab = Lab()
+        self.traffic = Traffic(self.lab)
+        self.numbers = itertools.count(1)
+        self.worlds = {World(Front("r0"), secret="s0", commit="c0")}
+        # The ids of the snapshots that commands have acknowledged.
+        self.snapshots: set[str] = set()
+
+    def state_disk(self, name: str) -> Path:
+        return self.lab.directory / name / "state"
+
+    def start(self) -> None:
+        for name in HOSTS:
+            disk = self.state_disk(name)
+            run(["mount", "--mkdir", "-t", "tmpfs", "-o", f"size={STATE_DISK_SIZE},mode=700", "state", disk])
+        self.lab.project.mkdir()
+        self.lab.start([])
+        self.repository = Repository(self.lab, self.lab.directory / "pushed")
+        self.repository.commit("c0", {"compose.yaml": stacks.pushed("c0")})
+        h1, h2, h3 = self.lab.hosts.values()
+        eventually(lambda: h1.wharfie("status", "--quiet"))
+        complete(h1.wharfie_command("secret", "create", "front/token", "-"), stdin="s0")
+        h1.wharfie("-f", self.write(h1, "front", stacks.front("r0")), "up", "-d", "--wait")
+        (h2.srv / "store/files").mkdir(parents=True)
+        h2.wharfie("-f", self.write(h2, "store", stacks.store()), "up", "-d", "--wait")
+        h3.wharfie("git", "add", "pushed", self.repository.serve(), "--every", "5s")
+        for host in self.members:
+            self.traffic.start(host)
+
+    def remove(self) -> None:
+        for name in HOSTS:
+            run(["umount", "--lazy", self.state_disk(name)], code=None)
+        self.lab.remove()
+
+    def write(self, host: LabHost, stack: str, content: str, name: str = "compose") -> str:
+        """Writes a compose file that only this host has, and returns its path there."""
+        (host.srv / stack).mkdir(exist_ok=True)
+        (host.srv / stack / f"{name}.yaml").write_text(content)
+        return f"/srv/{stack}/{name}.yaml"
+
+    @property
+    def members(self) -> list[LabHost]:
+        removed = {world.removed for world in self.worlds}
+        return [host for host in self.lab.hosts.values() if host.name not in removed]
+
+    @contextlib.contextmanager
+    def with_fault(self, fault: Fault) -> Iterator[None]:
+        host = self.lab.hosts[fault.host]
+
+        def lab(command: str) -> None:
+            run(self.lab.command(command, host.name))
+
+        match fault.kind:
+            case "kill-agent":
+                host.kill_agent()
+                yield
+                host.start_agent()
+            case "stop-engine":
+                lab("stop-engine")
+                yield
+                lab("start-engine")
+            case "cut":
+                lab("cut")
+                yield
+                lab("heal")
+            case "pause":
+                with host.frozen():
+                    yield
+            case "reboot":
+                host.power_off()
+                yield
+                host.power_on()
+            case "full-disk":
+                filler = self.state_disk(host.name) / "filler"
+                fill(filler)
+                yield
+                filler.unlink()
+
+
+def fill(path: Path) -> None:
+    with path.open("wb", buffering=0) as file:
+        try:
+            while True:
+                file.write(bytes(1 << 20))
+        except OSError as error:
+            if error.errno != errno.ENOSPC:
+                raise

@@ -1,0 +1,113 @@
+"""The commands of steps: what each runs, when it makes sense, and what the manual promises for it."""
+
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from threading import Lock
+
+from tests.chaos import model, stacks
+from tests.chaos.cluster import Cluster
+from tests.chaos.model import Effect, Phase, World
+from tests.chaos.steps import Command
+from tests.lab import LabHost, eventually, expect
+
+# A working copy takes one commit at a time.
+COMMITTING = Lock()
+
+
+def nothing(*_: str) -> None:
+    pass
+
+
+@dataclass
+class Action:
+    arguments: list[str]
+    effect: Effect = model.unchanged
+    # The exit code if it runs alone and without a fault.
+    code: int = 0
+    # The services whose requests may fail even then.
+    interrupts: set[str] = field(default_factory=set)
+    stdin: str = ""
+    # The node that runs it, if the step cannot choose.
+    host: LabHost | None = None
+    # The effect does not depend on the exit code.
+    is_certain: bool = False
+    before: Callable[[], None] = nothing
+    # Gets the output of a command that has succeeded.
+    then: Callable[[str], None] = nothing
+
+
+def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | None:
+    """None if the command makes no sense in a state in which the cluster may be."""
+
+    def always(condition: Callable[[World], object]) -> bool:
+        return all(map(condition, cluster.worlds))
+
+    number, argument = next(cluster.numbers), command.argument
+    is_running = always(lambda world: world.front.phase is Phase.RUNNING)
+    is_whole = always(lambda world: not world.drained and not world.removed)
+    front = ["-p", "front"]
+    match command.kind:
+        case "up":
+            file = cluster.write(host, "front", stacks.front(f"r{number}"), f"r{number}")
+            return Action(["-f", file, "up", "-d", "--wait"], model.up(f"r{number}"))
+        case "bad-up" if is_running:
+            file = cluster.write(host, "front", stacks.front(f"bad{number}", is_bad=True), f"bad{number}")
+            return Action(["-f", file, "up", "-d", "--wait"], model.rolled_back, code=1, is_certain=True)
+        case "scale" if is_running:
+            # As in docker compose, it applies the file too.
+            revision = min(world.front.revision for world in cluster.worlds)
+            file = cluster.write(host, "front", stacks.front(revision), revision)
+            return Action(["-f", file, "scale", f"web={argument}"], model.up(revision, int(argument)))
+        case "undo" if always(lambda world: world.previous):
+            return Action(["undo", "front"], model.undo)
+        case "restart" if always(lambda world: world.front.phase is not Phase.DOWN):
+            # As docker compose does, it restarts all replicas at once.
+            return Action([*front, "restart"], model.entering(Phase.RUNNING), interrupts={"web"})
+        case "restart-one" if is_running:
+            return Action([*front, "restart", "front-web-1"], model.entering(Phase.RUNNING))
+        case "stop" if is_running:
+            return Action([*front, "stop"], model.entering(Phase.STOPPED), interrupts={"web"})
+        case "down" if always(lambda world: world.front.phase is not Phase.DOWN):
+            return Action([*front, "down"], model.entering(Phase.DOWN), interrupts={"web"})
+        case "secret":
+            return Action(["secret", "set", "front/token", "-"], model.setting(secret=f"s{number}"), stdin=f"s{number}")
+        case "push":
+            return push(cluster, f"c{number}")
+        case "snapshot":
+            arguments = ["volume", "snapshot", "store_data"]
+            return Action(arguments, then=lambda output: cluster.snapshots.add(output.strip()))
+        case "drain" if is_whole:
+            return Action(["node", "drain", argument], model.setting(drained=argument), interrupts={*stacks.WRITERS})
+        case "undrain" if drained := {world.drained for world in cluster.worlds} - {""}:
+            return Action(["node", "undrain", *drained], model.setting(drained=""))
+        case "remove" if is_whole:
+            return remove(cluster, cluster.lab.hosts[argument], host)
+        case "join" if removed := set(cluster.lab.hosts.values()) - set(cluster.members):
+            return join(cluster, removed.pop(), host)
+    return None
+
+
+def push(cluster: Cluster, revision: str) -> Action:
+    """A poll finds the commit, even if the command fails."""
+
+    def commit() -> None:
+        with COMMITTING:
+            cluster.repository.commit(revision, {"compose.yaml": stacks.pushed(revision)})
+
+    return Action(["git", "sync", "pushed"], model.setting(commit=revision), is_certain=True, before=commit)
+
+
+def remove(cluster: Cluster, leaving: LabHost, host: LabHost) -> Action:
+    """As in "Remove a node" of docs/cluster.md."""
+
+    def drain() -> None:
+        host.wharfie("node", "drain", leaving.name)
+        eventually(lambda: expect(not leaving.containers(), f"the drained node still runs {leaving.containers()}"))
+        cluster.traffic.stop(leaving)
+
+    effect = model.setting(removed=leaving.name)
+    return Action(["node", "rm", "--yes", leaving.name], effect, interrupts={*stacks.WRITERS}, before=drain)
+
+
+def join(cluster: Cluster, joining: LabHost, member: LabHost) -> Action:
+    return Action(["join", member.wharfie("token").strip()], model.setting(removed=""), host=joining)

@@ -1,0 +1,139 @@
+"""Performs a step on a cluster, and checks what it has left."""
+
+import logging
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from dataclasses import dataclass
+
+from tests.chaos import model, oracle
+from tests.chaos.cluster import Cluster
+from tests.chaos.commands import Action, action_for
+from tests.chaos.model import Phase
+from tests.chaos.steps import SILENCING, Fault, Step
+from tests.chaos.traffic import Request
+from tests.lab import LabHost, expect
+from tests.lab.checks import complete
+
+SHORT_FAULT_SECONDS = 4
+# Longer than `move-after` and a volume's lease.
+LONG_FAULT_SECONDS = 25
+# Wharfie waits for minutes in places, such as after a boot, so this only ends a run that hangs.
+SETTLE_TIMEOUT_SECONDS = 180
+
+
+@dataclass(frozen=True)
+class Report:
+    """What happened in a step that has passed."""
+
+    # None for a command that made no sense, and was left out.
+    codes: list[int | None]
+    requests: int
+    failed: int
+    lost: int
+
+
+class Driver:
+    def __init__(self, cluster: Cluster) -> None:
+        self.cluster = cluster
+        self.tasks = oracle.wait_until_settled(cluster, SETTLE_TIMEOUT_SECONDS)
+        self.settled = time.monotonic()
+        # The lines of the writes that the manual allowed to be lost.
+        self.lost: set[str] = set()
+
+    def database(self) -> oracle.Task:
+        return next(task for task in self.tasks if task.service == "db")
+
+    def perform(self, step: Step) -> Report:
+        cluster = self.cluster
+        members = {host.name: host for host in cluster.members}
+        fault = step.fault if step.fault and step.fault.host in members else None
+        usable = [
+            host for name, host in members.items() if not (fault and fault.kind in SILENCING and fault.host == name)
+        ]
+        hosts = [members[one.host] if one.host in members else usable[0] for one in step.commands]
+        actions = [action_for(cluster, command, host) for command, host in zip(step.commands, hosts, strict=True)]
+        active = [(action, action.host or host) for action, host in zip(actions, hosts, strict=True) if action]
+        interrupted = {service for action, _ in active for service in action.interrupts}
+        if any(world.front.phase is not Phase.RUNNING for world in cluster.worlds):
+            interrupted.add("web")
+
+        with ThreadPoolExecutor() as pool:
+
+            def start_commands() -> None:
+                is_strict = not fault and len(active) == 1
+                running.extend(pool.submit(run_action, action, host, is_strict) for action, host in active)
+
+            running: list[Future[int]] = []
+            fault_began = self.meanwhile(fault, start_commands)
+            codes = [command.result() for command in running]
+        outcomes = [
+            model.Outcome(action.effect, code == 0 or action.is_certain)
+            for (action, _), code in zip(active, codes, strict=True)
+        ]
+        cluster.worlds = model.after(cluster.worlds, outcomes, has_fault=bool(fault))
+        requests, lost = self.check(fault_began, interrupted)
+        in_order = iter(codes)
+        failed = sum(request.failed for request in requests)
+        return Report([next(in_order) if action else None for action in actions], len(requests), failed, len(lost))
+
+    def meanwhile(self, fault: Fault | None, start_commands: Callable[[], None]) -> float | None:
+        """Starts the commands, and lets a fault come and go. Returns when it began."""
+        if not fault or fault.delay:
+            start_commands()
+        if not fault:
+            return None
+        time.sleep(fault.delay)
+        began = time.monotonic()
+        logging.info("%s begins", fault)
+        with self.cluster.with_fault(fault):
+            if not fault.delay:
+                start_commands()
+            if fault.is_long:
+                oracle.wait_until_reported(self.cluster, fault.host)
+            length = LONG_FAULT_SECONDS if fault.is_long else SHORT_FAULT_SECONDS
+            time.sleep(max(0, began + length - time.monotonic()))
+        logging.info("%s has ended", fault)
+        return began
+
+    def check(self, fault_began: float | None, interrupted: set[str]) -> tuple[list[Request], list[Request]]:
+        """Returns the requests of the step, and the writes that it has lost."""
+        cluster, old_database = self.cluster, self.database()
+        joined = [host for host in cluster.members if host.name not in cluster.traffic.clients]
+        for host in joined:
+            cluster.traffic.start(host)
+        self.tasks = oracle.wait_until_settled(cluster, SETTLE_TIMEOUT_SECONDS)
+        requests, self.settled = cluster.traffic.since(self.settled), time.monotonic()
+        if fault_began is None:
+            # A node that has just joined is not yet expected to answer.
+            oracle.check_requests([r for r in requests if r.node not in {h.name for h in joined}], interrupted)
+        oracle.check_one_writer(requests)
+        lost = oracle.lost_writes(list(cluster.traffic.requests), self.tasks)
+        lost = [write for write in lost if write.line not in self.lost]
+        oracle.check_loss(cluster, lost, old_database, self.database(), fault_began)
+        self.lost |= {write.line for write in lost}
+        if cluster.snapshots:
+            listed = cluster.members[0].wharfie("volume", "snapshots")
+            expect(all(id in listed for id in cluster.snapshots), f"{cluster.snapshots} are not all in:\n{listed}")
+            cluster.snapshots.clear()
+        for host in cluster.lab.hosts.values():
+            expect("panicked" not in host.log.read_text(), f"the agent of {host.name} has panicked")
+        return requests, lost
+
+    def finish(self) -> None:
+        """The job has survived all steps."""
+        oracle.wait_for_job(self.database())
+
+
+def run_action(action: Action, host: LabHost, is_strict: bool) -> int:
+    """Returns the exit code. A strict command must end as the manual says."""
+    action.before()
+    name = f"`wharfie {' '.join(action.arguments)}` on {host.name}"
+    command = host.wharfie_command(*action.arguments)
+    done = complete(
+        command, code=action.code if is_strict else None, stdin=action.stdin, cwd=host.lab.project, name=name
+    )
+    logging.info("%s ended with %s:\n%s%s", name, done.returncode, done.stdout, done.stderr)
+    if done.returncode == 0:
+        action.then(done.stdout)
+    return done.returncode

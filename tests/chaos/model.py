@@ -1,0 +1,103 @@
+"""What the cluster should look like after commands, going by the manual and by their exit codes alone."""
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass, replace
+from enum import Enum
+from itertools import permutations
+
+from tests.chaos.stacks import REPLICAS
+
+
+class Phase(Enum):
+    RUNNING = "running"
+    STOPPED = "stopped"
+    DOWN = "down"
+
+
+@dataclass(frozen=True)
+class Front:
+    """A version of the stack `front`."""
+
+    revision: str
+    replicas: int = REPLICAS
+    phase: Phase = Phase.RUNNING
+
+
+@dataclass(frozen=True)
+class World:
+    """One state in which the cluster may be. After a command that has failed there are several."""
+
+    front: Front
+    secret: str
+    commit: str
+    # What `undo` restores, where the manual leaves no doubt.
+    previous: Front | None = None
+    drained: str = ""
+    removed: str = ""
+
+
+Effect = Callable[[World], set[World]]
+
+
+def unchanged(world: World) -> set[World]:
+    return {world}
+
+
+def setting(**fields: str) -> Effect:
+    return lambda world: {replace(world, **fields)}
+
+
+def deployed(world: World, front: Front) -> World:
+    is_clear = world.front.phase is Phase.RUNNING and front != world.front
+    return replace(world, front=front, previous=world.front if is_clear else None)
+
+
+def up(revision: str, replicas: int = REPLICAS) -> Effect:
+    return lambda world: {deployed(world, Front(revision, replicas))}
+
+
+def rolled_back(world: World) -> set[World]:
+    """A rollback restores the service. The manual leaves open whether the failed file's number of replicas stays."""
+    fronts = {world.front, replace(world.front, replicas=REPLICAS)}
+    return {replace(world, front=front, previous=None) for front in fronts}
+
+
+def entering(phase: Phase) -> Effect:
+    def effect(world: World) -> set[World]:
+        if world.front.phase is Phase.DOWN:
+            return {world}
+        return {replace(world, front=replace(world.front, phase=phase), previous=None)}
+
+    return effect
+
+
+def undo(world: World) -> set[World]:
+    return {replace(world, front=world.previous or world.front, previous=None)}
+
+
+@dataclass(frozen=True)
+class Outcome:
+    effect: Effect
+    succeeded: bool
+
+
+def after(worlds: set[World], outcomes: Sequence[Outcome], *, has_fault: bool) -> set[World]:
+    """The possible states after commands that ran at the same time, in any order.
+
+    One that succeeded has taken effect, and one that failed may have. With a fault, two commands may have met on
+    different sides of a partition, and then one of them wins as a whole.
+    """
+    found: set[World] = set()
+    for order in permutations(outcomes):
+        current = worlds
+        for outcome in order:
+            changed = {new for world in current for new in outcome.effect(world)}
+            current = changed if outcome.succeeded else changed | current
+        found |= current
+    if has_fault and len(outcomes) > 1:
+        alone = {new.front for outcome in outcomes for world in worlds for new in outcome.effect(world)}
+        alone -= {world.front for world in worlds}
+        found |= {replace(world, front=front) for world in found for front in alone}
+    if len(outcomes) > 1 or has_fault:
+        found = {replace(world, previous=None) for world in found}
+    return found

@@ -1,0 +1,222 @@
+"""What must be true, going by the Engines, the files in containers, and the client."""
+
+import time
+from collections import Counter
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.chaos.cluster import Cluster
+from tests.chaos.model import Phase, World
+from tests.chaos.stacks import COPY_INTERVAL_SECONDS, PUSHED_REPLICAS, WRITERS
+from tests.chaos.traffic import Request
+from tests.lab import Failure, LabHost, eventually, expect
+from tests.lab.host import PROJECT_LABEL, SERVICE_LABEL
+
+# docs/volumes.md: `status` reports a copy that is older. It had reported nothing when the step began.
+MAX_LOSS_SECONDS = 2 * COPY_INTERVAL_SECONDS + 60
+JOB = "tick"
+NO_FAILOVER = "stack store: store_data does not fail over by itself: that needs 3 nodes"
+
+
+@dataclass(frozen=True)
+class Task:
+    """A container, as its Engine describes it."""
+
+    host: str
+    id: str
+    name: str
+    service: str
+    revision: str
+    # `running` only if it is not waiting for or failing its health check.
+    state: str
+    pid: int
+
+    def __repr__(self) -> str:
+        return f"{self.name} {self.revision} on {self.host}: {self.state}"
+
+    def read(self, path: str) -> str:
+        try:
+            return Path(f"/proc/{self.pid}/root{path}").read_text()
+        except OSError as error:
+            raise Failure(f"cannot read {path} in {self}: {error}") from None
+
+
+def tasks_on(host: LabHost) -> list[Task]:
+    def describe(id: str) -> Task:
+        found = host.ask_engine(f"/containers/{id}/json")
+        state, config = found["State"], found["Config"]
+        variables = dict(variable.partition("=")[::2] for variable in config["Env"] or ())
+        health = state.get("Health", {}).get("Status", "healthy")
+        # A copy of the volume freezes its container for a moment.
+        status = state["Status"].replace("paused", "running")
+        return Task(
+            host=host.name,
+            id=id[:12],
+            name=found["Name"].removeprefix("/"),
+            service=config["Labels"].get(SERVICE_LABEL, ""),
+            revision=variables.get("REVISION", ""),
+            state=health if status == "running" and health != "healthy" else status,
+            pid=state["Pid"],
+        )
+
+    return [describe(entry["Id"]) for entry in host.ask_engine("/containers/json?all=1")]
+
+
+def check_tasks(world: World, tasks: list[Task]) -> None:
+    """The right containers of the right revision run, and no others exist."""
+    front = world.front
+    wanted = Counter({(service, "", "running"): 1 for service in WRITERS})
+    wanted["site", world.commit, "running"] = PUSHED_REPLICAS
+    services = [task for task in tasks if task.service != JOB]
+    if front.phase is Phase.RUNNING:
+        wanted["web", front.revision, "running"] = front.replicas
+    elif front.phase is Phase.STOPPED:
+        # Tasks that move while they are stopped need no container, and a rollout may have been under way.
+        services = [task for task in services if task.service != "web" or task.state not in ("exited", "created")]
+    found = Counter((task.service, task.revision, task.state) for task in services)
+    expect(found == wanted, f"missing: {dict(wanted - found)}; too many: {dict(found - wanted)}")
+    twice = [name for name, count in Counter(task.name for task in services).items() if count > 1]
+    expect(not twice, f"{twice} exist twice")
+    stayed = [task for task in tasks if task.host in (world.drained, world.removed) and task.state == "running"]
+    expect(not stayed, f"{stayed} run on a node that is drained or removed")
+    for task in services:
+        if task.service == "web":
+            secret = task.read("/run/secrets/token")
+            expect(secret == world.secret, f"{task} has the secret {secret}, not {world.secret}")
+    expect(len(tasks) - len(services) <= front.replicas + 3, "containers of the job pile up")
+
+
+def check_leftovers(cluster: Cluster, world: World) -> None:
+    volumes, networks = [], []
+    for host in cluster.members:
+        volumes += [f"{volume['Name']} on {host.name}" for volume in host.ask_engine("/volumes")["Volumes"]]
+        labels = ((network["Name"], network["Labels"] or {}) for network in host.ask_engine("/networks"))
+        networks += [f"{name} on {host.name}" for name, of in labels if of.get(PROJECT_LABEL) == "front"]
+    expect(len(volumes) == 1, f"the volumes are {volumes}")
+    expect(world.front.phase is not Phase.DOWN or not networks, f"`down` has left {networks}")
+
+
+def check_answers(cluster: Cluster, world: World, tasks: list[Task], since: float) -> None:
+    """The latest request for each route through each node got the answer of the right container."""
+    right = {task.service: task.id for task in tasks if task.service in WRITERS} | {"site": world.commit}
+    right["web"] = world.front.revision if world.front.phase is Phase.RUNNING else ""
+    latest = {(request.node, request.service): request for request in cluster.traffic.since(since)}
+    for node in cluster.traffic.clients:
+        for service, text in right.items():
+            request = latest.get((node, service))
+            if not request:
+                raise Failure(f"no request for {service} through {node} has ended")
+            is_right = request.text == text if text else request.status in (404, 503)
+            expect(is_right, f"{service} through {node} answers {request.status} {request.text[:80]}, not {text!r}")
+
+
+def matching_worlds(cluster: Cluster, since: float) -> tuple[set[World], list[Task]]:
+    tasks = [task for host in cluster.lab.hosts.values() for task in tasks_on(host)]
+    matching, problems = set(), set()
+    for world in cluster.worlds:
+        try:
+            check_tasks(world, tasks)
+            check_leftovers(cluster, world)
+            check_answers(cluster, world, tasks, since)
+            matching.add(world)
+        except Failure as failure:
+            problems.add(str(failure))
+    expect(matching, " or ".join(sorted(problems)))
+    return matching, tasks
+
+
+def troubles(host: LabHost) -> list[str]:
+    return list(host.listing("status")[0]["Troubles"])
+
+
+def check_status(cluster: Cluster, tasks: list[Task]) -> None:
+    """Every node says that all is well, with the numbers of the Engines. Two nodes say what they cannot do."""
+    running = sum(task.state == "running" and task.service != JOB for task in tasks)
+    members = len(cluster.members)
+    for host in cluster.members:
+        (status,) = host.listing("status")
+        expected = [NO_FAILOVER] if members < 3 else []
+        expect(status["Troubles"] == expected, f"`status` on {host.name} reports {status['Troubles']}")
+        # The job comes and goes.
+        is_right = status["Nodes"] == status["NodesUp"] == members and status["Running"] in (running, running + 1)
+        expect(is_right, f"{running} containers run, but {host.name} says {status}")
+
+
+def wait_until_settled(cluster: Cluster, timeout: float) -> list[Task]:
+    """Waits until the cluster is in one of its possible states and `status` agrees. Drops the other states."""
+    since = time.monotonic()
+
+    def check() -> list[Task]:
+        worlds, tasks = matching_worlds(cluster, since)
+        check_status(cluster, tasks)
+        # A state on the way to another one does not last through the round of `status`.
+        again, later = matching_worlds(cluster, since)
+        expect({t for t in tasks if t.service != JOB} == {t for t in later if t.service != JOB}, "containers change")
+        cluster.worlds = worlds & again or again
+        return later
+
+    try:
+        return eventually(check, timeout, pause=1)
+    except Failure as failure:
+        well = [host.name for host in cluster.members if "All is well" in host.wharfie("status", code=None)]
+        raise Failure(f"{failure}\n  `status` says that all is well on: {', '.join(well) or 'no node'}") from None
+
+
+def wait_until_reported(cluster: Cluster, faulty: str) -> None:
+    """No other node says that all is well while a host has a fault."""
+
+    def check() -> None:
+        for host in cluster.members:
+            if host.name != faulty:
+                found = troubles(host)
+                expect(any(faulty in text for text in found), f"`status` on {host.name} omits {faulty}: {found}")
+
+    eventually(check, pause=1)
+
+
+def check_requests(requests: list[Request], interrupted: set[str]) -> None:
+    """For a step without a fault."""
+    failed = [request for request in requests if request.failed and request.service not in interrupted]
+    expect(not failed, "\n  ".join([f"{len(failed)} requests failed without a fault:", *map(str, failed[:10])]))
+
+
+def check_one_writer(requests: list[Request]) -> None:
+    """No container acknowledges a write after its successor has."""
+    for service in WRITERS:
+        writes = [request for request in requests if request.service == service and not request.failed]
+        first = {request.text: request for request in reversed(writes)}
+        for write in writes:
+            newer = [one for one in first.values() if first[write.text].ended < one.began and one.ended < write.began]
+            newer = [one for one in newer if one.text != write.text]
+            expect(not newer, f"{service} has two writers:\n  {write}\n  after {newer and newer[0]}")
+
+
+def lost_writes(requests: list[Request], tasks: list[Task]) -> list[Request]:
+    """The acknowledged writes that are missing. No write and no run of the job is there twice."""
+    lost = []
+    for task in (task for task in tasks if task.service in WRITERS):
+        lines = Counter(task.read("/data/log").splitlines())
+        twice = [line for line, count in lines.items() if count > 1]
+        expect(not twice, f"{task} has got these twice: {twice}")
+        lost += [r for r in requests if r.service == task.service and not r.failed and r.line not in lines]
+    return lost
+
+
+def check_loss(cluster: Cluster, lost: list[Request], old: Task, new: Task, fault_began: float | None) -> None:
+    """docs/volumes.md allows one loss: after a failover, the last writes of the old primary, which keeps them."""
+
+    def refuse(wrong: list[Request], why: str) -> None:
+        expect(not wrong, "\n  ".join([f"{len(wrong)} acknowledged writes are lost, {why}:", *map(str, wrong[:10])]))
+
+    if fault_began is None or old.host == new.host:
+        return refuse(lost, "without a failover")
+    refuse([write for write in lost if write.service != old.service], "of a service that does not fail over")
+    refuse([write for write in lost if write.ended < fault_began - MAX_LOSS_SECONDS], "from long before the fault")
+    copies = Path(cluster.lab.hosts[old.host].ask_engine("/info")["DockerRootDir"], "wharfie-data")
+    kept = {line for file in copies.rglob("log") for line in file.read_text().splitlines()}
+    return refuse([write for write in lost if write.line not in kept], f"and {old.host} has no snapshot with them")
+
+
+def wait_for_job(db: Task) -> None:
+    runs = db.read("/data/log").count("run-")
+    eventually(lambda: expect(db.read("/data/log").count("run-") > runs, "the job does not run any more"))

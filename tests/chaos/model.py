@@ -98,6 +98,6 @@ def after(worlds: set[World], outcomes: Sequence[Outcome], *, has_fault: bool) -
         alone = {new.front for outcome in outcomes for world in worlds for new in outcome.effect(world)}
         alone -= {world.front for world in worlds}
         found |= {replace(world, front=front) for world in found for front in alone}
-    if len(outcomes) > 1 or has_fault:
+    if (has_fault and len(outcomes) > 1) or not all(outcome.succeeded for outcome in outcomes):
         found = {replace(world, previous=None) for world in found}
     return found

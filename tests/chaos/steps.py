@@ -8,7 +8,7 @@ from dataclasses import dataclass
 HOSTS = ("h1", "h2", "h3")
 # With their weights.
 COMMANDS = {
-    **{"up": 5, "bad-up": 3, "scale": 3, "undo": 3, "restart": 1, "restart-one": 1, "stop": 1, "down": 1},
+    **{"up": 5, "bad-up": 3, "scale": 3, "undo": 1, "restart": 1, "restart-one": 1, "stop": 1, "down": 1},
     **{"secret": 2, "push": 2, "snapshot": 1, "drain": 2, "remove": 1},
 }
 # These end a state in which most others have nothing to do, so they follow soon.
@@ -103,6 +103,8 @@ def generate(seed: int) -> Iterator[Step]:
             kinds = dice.choices(CONCURRENT, [COMMANDS[kind] for kind in CONCURRENT], k=2)
         else:
             kinds = dice.choices(list(COMMANDS), list(COMMANDS.values()))
+        if kinds[0] in ("up", "scale") and dice.random() < 0.4:
+            owed.insert(0, "undo")
         owed += [ENDED_BY[kind] for kind in kinds if kind in ENDED_BY]
         fault = None
         if dice.random() < 0.5 and kinds[0] not in ("remove", "join"):

@@ -7,7 +7,7 @@ use wharfie_lab::{EngineKind, Lab};
 use crate::cluster::{Cluster, Node};
 use crate::engines::own_host;
 use crate::stack::{Stack, container_name, text, wait_until, wharfie};
-use crate::upgrade::released;
+use crate::upgrade::second_release;
 
 /// Its tasks are healthy unless the file `v` of their image says `bad`.
 const BUILT: &str = "
@@ -116,8 +116,8 @@ fn a_build_is_the_same_on_nodes_with_both_stores() {
     // A build from the cache has another id, and the same content.
     let state = || (all.map(Stack::ids), h1.ok("history").lines().len());
     let before = state();
-    let file = h1.path("compose.yaml").display().to_string();
     for node in [h2, h3] {
+        let file = h1.copy_to(node);
         node.ok(["-f", &file, "up", "-d"]).never_says("Building");
         assert_eq!(state(), before);
     }
@@ -242,7 +242,7 @@ fn one_host_rolls_a_rebuilt_image_out_and_back() {
 
 #[test]
 fn a_stack_of_the_released_program_is_rolled_back_to_its_image() {
-    let Some(released) = released() else {
+    let Some(released) = second_release() else {
         return;
     };
     let Some(mut cluster) =

@@ -1,6 +1,6 @@
 //! Upgrades from the released program: its store opens whole, and both versions work in one cluster while the nodes
-//! are upgraded one by one. The programs are in `../shared/released` beside the checkout, or in `WHARFIE_RELEASED` and
-//! `WHARFIE_FIRST_RELEASE`.
+//! are upgraded one by one. The programs are in `../shared/released` beside the checkout, or in `WHARFIE_RELEASED`,
+//! `WHARFIE_SECOND_RELEASE` and `WHARFIE_FIRST_RELEASE`.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -23,7 +23,14 @@ use crate::stack::{text, wait_until, wharfie};
 /// The latest release. Without it the tests say so and pass, except in CI.
 pub(crate) fn released() -> Option<&'static str> {
     static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
-    let program = PROGRAM.get_or_init(|| unpack("WHARFIE_RELEASED", "ecb4499c/wharfie.xz"));
+    let program = PROGRAM.get_or_init(|| unpack("WHARFIE_RELEASED", "f4063a4c/wharfie.xz"));
+    program.as_ref()?.to_str()
+}
+
+/// The second release, which knows no copies of volumes, git and sites, and keeps no images.
+pub(crate) fn second_release() -> Option<&'static str> {
+    static PROGRAM: OnceLock<Option<PathBuf>> = OnceLock::new();
+    let program = PROGRAM.get_or_init(|| unpack("WHARFIE_SECOND_RELEASE", "ecb4499c/wharfie.xz"));
     program.as_ref()?.to_str()
 }
 
@@ -134,6 +141,14 @@ fn history(node: &Node) -> Vec<(String, Value)> {
         .collect()
 }
 
+/// The same on a node of an earlier release. Those also list the version in which an upgraded node has identified the
+/// images, which has the same state as the one before it.
+fn earlier_history(node: &Node) -> Vec<(String, Value)> {
+    let mut all = history(node);
+    all.retain(|(_, command)| command != "identify-images");
+    all
+}
+
 /// Starts three nodes of a released program, with the stack and a published port.
 fn start_released(lab: LabBuilder, program: &str) -> Option<Cluster> {
     let cluster = Cluster::with_program(lab.hosts(3), "upgraded", APP, program)?;
@@ -147,8 +162,18 @@ fn start_released(lab: LabBuilder, program: &str) -> Option<Cluster> {
 
 #[test]
 fn nodes_are_upgraded_one_by_one() {
+    upgrade_one_by_one(released());
+}
+
+#[test]
+#[ignore = "make test-long: CI upgrades from the latest release"]
+fn long_nodes_of_the_second_release_are_upgraded_one_by_one() {
+    upgrade_one_by_one(second_release());
+}
+
+fn upgrade_one_by_one(program: Option<&str>) {
     let lab = Lab::builder().engine_of(2, EngineKind::Debian);
-    let Some(mut cluster) = released().and_then(|program| start_released(lab, program)) else {
+    let Some(mut cluster) = program.and_then(|program| start_released(lab, program)) else {
         return;
     };
     // Two nodes of the released version and one of this, then the other way round.
@@ -161,13 +186,11 @@ fn nodes_are_upgraded_one_by_one() {
 
     // The last one takes over its store: nothing changes, and nothing is forgotten.
     let ids = |cluster: &Cluster| Vec::from_iter(cluster.nodes().iter().map(|n| n.ids()));
-    let mut before = (history(cluster.node(1)), ids(&cluster));
-    // The released program lists this version, which has the same state as the one before it.
-    before.0.retain(|(_, command)| command != "identify-images");
+    let before = (earlier_history(cluster.node(1)), ids(&cluster));
     assert!(before.0.len() >= 5, "{before:?}");
     cluster.upgrade(1, wharfie());
     let h1 = cluster.node(1);
-    let deployed = cluster.node(2).path("compose.yaml").display().to_string();
+    let deployed = cluster.node(2).copy_to(h1);
     h1.ok(["-f", &deployed, "up", "-d"]);
     assert_eq!((history(h1), ids(&cluster)), before);
     h1.ok("exec -T data cat /note").says(["swordfish-old-4711"]);
@@ -214,7 +237,7 @@ fn long_nodes_of_the_first_release_are_upgraded_one_by_one() {
     }
 
     // The last one takes over its store: nothing changes, and nothing is forgotten.
-    let before = history(cluster.node(1));
+    let before = earlier_history(cluster.node(1));
     let ids: Vec<_> = cluster.nodes().iter().map(|n| n.ids()).collect();
     cluster.upgrade(1, wharfie());
     let h1 = cluster.node(1);

@@ -34,6 +34,28 @@ const BLOG: &str = "services:
 /// Sets a variable and the title if it runs as script, and changes a terminal's title and colour.
 const HOSTILE: &str = "<img src=x onerror=window.harmed=1></textarea></div><script>window.harmed=1</script>\x1b]0;harmed\x07\x1b[31m\"'end";
 
+/// The only test in a browser that CI runs.
+#[test]
+fn the_editor_deploys_a_change_of_a_running_stack() {
+    let compose = BLOG.replace("restrat", "restart");
+    let Some(cluster) = Cluster::standalone(1, "blog", &compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    let browser = Browser::start(h1);
+    browser.log_in_by_link("");
+    browser.click("Stacks");
+    browser.click("blog");
+    change_the_greeting(&browser);
+    let variables = h1.inspect("app-1")["Config"]["Env"].to_string();
+    assert!(variables.contains("GREETING=goodbye"), "{variables}");
+    browser.click("History");
+    browser.click("Differences");
+    browser.sees(".diff ins", "GREETING: goodbye");
+    assert_eq!(browser.errors(), [""; 0]);
+}
+
 #[test]
 #[ignore = "needs Chromium: make test-dashboard"]
 fn browser_does_the_work_of_the_command_line() {
@@ -132,7 +154,7 @@ fn deploys_after_mending_a_fault(browser: &Browser, other: &Node) {
     other.ok("-p blog exec -T app env").says(["GREETING=hello"]);
 }
 
-fn edits_compares_and_rolls_back(browser: &Browser, other: &Node) {
+fn change_the_greeting(browser: &Browser) {
     browser.click("Editor");
     browser.sees("#check", "Nothing to do");
     let file = browser
@@ -146,6 +168,10 @@ fn edits_compares_and_rolls_back(browser: &Browser, other: &Node) {
     browser.click("Deploy");
     browser.sees("#result", "Done.");
     browser.click("Close");
+}
+
+fn edits_compares_and_rolls_back(browser: &Browser, other: &Node) {
+    change_the_greeting(browser);
     other
         .ok("-p blog exec -T app env")
         .says(["GREETING=goodbye"]);

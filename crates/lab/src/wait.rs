@@ -6,7 +6,9 @@ use anyhow::{Context, Result};
 
 /// Pauses between two checks. They are short at first, so that fast events are noticed soon.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
-const MAX_PAUSE: Duration = Duration::from_millis(100);
+const USUAL_PAUSE: Duration = Duration::from_millis(100);
+/// A check that starts programs takes processor time from what it waits for. So the pause after it is longer.
+const MAX_PAUSE: Duration = Duration::from_millis(750);
 
 /// Repeats `check` until it succeeds, and returns its result. After `deadline` it returns the last
 /// error.
@@ -25,6 +27,7 @@ pub fn eventually<T>(deadline: Duration, mut check: impl FnMut() -> Result<T>) -
     let end = Instant::now() + deadline;
     let mut pause = FIRST_PAUSE;
     loop {
+        let began = Instant::now();
         match check() {
             Ok(value) => return Ok(value),
             Err(last) if Instant::now() >= end => {
@@ -32,8 +35,9 @@ pub fn eventually<T>(deadline: Duration, mut check: impl FnMut() -> Result<T>) -
             }
             Err(_) => {}
         }
-        sleep(pause.min(end.saturating_duration_since(Instant::now())));
-        pause = (pause * 2).min(MAX_PAUSE);
+        let longer = pause.max(began.elapsed() * 3).min(MAX_PAUSE);
+        sleep(longer.min(end.saturating_duration_since(Instant::now())));
+        pause = (pause * 2).min(USUAL_PAUSE);
     }
 }
 
@@ -42,7 +46,7 @@ pub fn throughout(period: Duration, mut check: impl FnMut() -> Result<()>) -> Re
     let start = Instant::now();
     while start.elapsed() < period {
         check().with_context(|| format!("failed after {:?}", start.elapsed()))?;
-        sleep(MAX_PAUSE);
+        sleep(USUAL_PAUSE);
     }
     Ok(())
 }

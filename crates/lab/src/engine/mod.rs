@@ -180,6 +180,7 @@ impl Engine {
             .arg(self.machine.layout().cgroup(self.machine.name()))
             .args(self.kind.dockerd_args())
             .args(&self.args)
+            .args(self.without_seccomp())
             .env_clear()
             .env("PATH", &installation.path)
             .env(LAB_VARIABLE, &dir)
@@ -203,6 +204,13 @@ impl Engine {
             .with_context(|| format!("cannot run {command:?}"))?;
         *self.child() = Some(child);
         Ok(())
+    }
+
+    /// For `scripts/test`: the filter is a fifth of the cost of a container's start, and Wharfie has no part in it.
+    /// Engine 20.10 lacks the option.
+    fn without_seccomp(&self) -> Option<&'static str> {
+        let is_wanted = std::env::var_os("WHARFIE_LAB_NO_SECCOMP").is_some();
+        (is_wanted && self.kind != EngineKind::Debian).then_some("--seccomp-profile=unconfined")
     }
 
     /// Removes what a killed Engine left behind. Its containerd ends with it, but later, and both

@@ -221,7 +221,8 @@ fn others_do_not_see_a_private_stack(bob: &User) {
 /// Calls every operation of the OpenAPI document about a stack of another user.
 fn every_route_checks_the_role(viewer: &User, operator: &User) {
     let document = viewer.ask("/v1/openapi.json", &[]).has_status(200).json();
-    let mut passed: [BTreeSet<String>; 3] = Default::default();
+    let mut ids = Vec::new();
+    let mut requests = Vec::new();
     for (path, methods) in document["paths"].as_object().unwrap() {
         let fill = |part| match part {
             "{node}" => "h1",
@@ -238,19 +239,26 @@ fn every_route_checks_the_role(viewer: &User, operator: &User) {
                 "GET" => vec!["--head"],
                 _ => vec!["-X", &method, "--data", r#"{"name": "shop/own"}"#],
             };
-            let answers = [
-                viewer.anonymous(&path, &options),
-                viewer.ask(&path, &options),
-                operator.ask(&path, &options),
-            ];
-            for (answer, passed) in answers.iter().zip(&mut passed) {
-                assert!(
-                    answer.status < 500 && !answer.body.contains("no such route"),
-                    "{id}: {}",
-                    answer.body
-                );
-                passed.extend((![401, 403, 404].contains(&answer.status)).then(|| id.clone()));
+            requests.push(viewer.request(&path, &options));
+            for user in [viewer, operator] {
+                let token = user.token();
+                requests.push(user.request(
+                    &path,
+                    &[&["--oauth2-bearer", &token], &options[..]].concat(),
+                ));
             }
+            ids.push(id);
+        }
+    }
+    let mut passed: [BTreeSet<String>; 3] = Default::default();
+    for (id, answers) in ids.iter().zip(viewer.send_all(&requests).chunks(3)) {
+        for (answer, passed) in answers.iter().zip(&mut passed) {
+            assert!(
+                answer.status < 500 && !answer.body.contains("no such route"),
+                "{id}: {}",
+                answer.body
+            );
+            passed.extend((![401, 403, 404].contains(&answer.status)).then(|| id.clone()));
         }
     }
     let set = |words: &str| BTreeSet::from_iter(words.split(' ').map(str::to_owned));

@@ -13,7 +13,7 @@ use serde_json::Value;
 use wharfie_lab::{EngineKind, throughout};
 
 use crate::engines::own_host;
-use crate::stack::{Stack, agent_env, ask_agent, container_name, text, wait_until};
+use crate::stack::{Stack, agent_env, ask_agent, container_name, text, wait_until, wharfie};
 
 const STACK: &str = "
 services:
@@ -77,7 +77,7 @@ fn kill_agent(stack: &Stack) {
 /// Starts an agent as `wharfie up` does, with additional arguments.
 fn start_agent(stack: &Stack, engine: &Path, more: &[&str]) -> wharfie_lab::Spawned {
     let [socket, state] = agent_env(&stack.host);
-    let mut command = crate::unit::agent(&stack.host, env!("CARGO_BIN_EXE_wharfie"));
+    let mut command = crate::unit::agent(&stack.host, wharfie());
     command
         .arg("--engine")
         .arg(format!("unix://{}", engine.display()))
@@ -201,40 +201,35 @@ fn kill_at_each_request(compose: &str) {
     stack.env("DOCKER_HOST", &format!("unix://{}", engine.display()));
     let mut rounds = 0;
     for forwards in [false, true] {
-        for (command, outcome) in [
-            ("up -d", check_complete as fn(&Stack) -> Result<()>),
-            ("down -v -t 0", check_removed),
-        ] {
-            for at in 0.. {
-                if command.starts_with("down") {
-                    start_agent(&stack, &engine, &[]);
-                    stack.ok("up -d");
-                    kill_agent(&stack);
-                }
+        // Each command leaves what the other one starts from. They go on until both have passed their last request.
+        for at in 0.. {
+            let rounds_before = rounds;
+            for (command, outcome) in [
+                ("up -d", check_complete as fn(&Stack) -> Result<()>),
+                ("down -v -t 0", check_removed),
+            ] {
                 let agent = start_agent(&stack, &engine, &[]);
                 proxy.arm(at, forwards, agent);
                 let ran = stack.run(command);
-                let killed = proxy.disarm();
-                if killed {
+                if proxy.disarm() {
                     assert!(!ran.status.success(), "{ran}");
                     ran.says(["lost the connection to the agent"]);
                     start_agent(&stack, &engine, &[]);
+                    rounds += 1;
+                } else {
+                    ran.has_code(0);
                 }
                 wait_until(|| outcome(&stack));
                 // The result is stable.
                 throughout(Duration::from_millis(500), || outcome(&stack)).unwrap();
-                if command.starts_with("up") {
-                    stack.ok("down -v -t 0");
-                }
                 if let Some(survivor) = proxy.take_survivor() {
                     survivor.kill().unwrap();
                 } else {
                     kill_agent(&stack);
                 }
-                rounds += 1;
-                if !killed {
-                    break;
-                }
+            }
+            if rounds == rounds_before {
+                break;
             }
         }
     }
@@ -242,6 +237,36 @@ fn kill_at_each_request(compose: &str) {
         rounds > 20,
         "the agent was killed at only {rounds} requests"
     );
+}
+
+#[test]
+fn a_change_waits_until_a_new_agent_has_reached_its_engine() {
+    let Some(host) = own_host(EngineKind::default()) else {
+        return;
+    };
+    let mut stack = Stack::on(host, "early", STACK);
+    let socket = stack.host.dir().join("slow.sock");
+    let listener = UnixListener::bind(&socket).unwrap();
+    stack.env("DOCKER_HOST", &format!("unix://{}", socket.display()));
+    start_agent(&stack, &socket, &[]);
+    // The agent's first connection gets no answer for now. Later ones go straight to the Engine.
+    let (first, _) = listener.accept().unwrap();
+    let engine = stack.host.engine().socket();
+    std::fs::remove_file(&socket).unwrap();
+    std::os::unix::fs::symlink(&engine, &socket).unwrap();
+
+    let mut up = stack.start("up -d");
+    throughout(Duration::from_secs(2), || {
+        ensure!(up.is_running(), "{}", up.stderr());
+        Ok(())
+    })
+    .unwrap();
+    let mut server = UnixStream::connect(&engine).unwrap();
+    let (back, mut to_agent) = (server.try_clone().unwrap(), first.try_clone().unwrap());
+    std::thread::spawn(move || copy(back, &mut to_agent, |_| true));
+    std::thread::spawn(move || copy(first, &mut server, |_| true));
+    up.wait_for_exit().has_code(0);
+    check_complete(&stack).unwrap();
 }
 
 /// Containers keep running whatever happens to the agent, including an upgrade of its program.
@@ -273,7 +298,7 @@ fn containers_outlive_agents() {
     kill_agent(&stack);
     // The upgrade: another program is started in the same way.
     let copy = stack.host.dir().join("wharfie-new");
-    std::fs::copy(env!("CARGO_BIN_EXE_wharfie"), &copy).unwrap();
+    std::fs::copy(wharfie(), &copy).unwrap();
     let [socket, state] = agent_env(&stack.host);
     let mut command = crate::unit::agent(&stack.host, &copy);
     let engine = format!("unix://{}", stack.host.engine().socket().display());

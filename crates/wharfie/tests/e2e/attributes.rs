@@ -111,10 +111,9 @@ fn files_on_host(stack: &Stack, short: &str) -> PathBuf {
         .iter()
         .find(|m| m["Destination"] == "/run/secrets/token")
         .unwrap();
-    Path::new(&text(&secret["Source"]))
-        .parent()
-        .unwrap()
-        .to_owned()
+    stack
+        .host
+        .file(Path::new(&text(&secret["Source"])).parent().unwrap())
 }
 
 #[test]

@@ -54,15 +54,17 @@ fn services_come_back_in_order() {
         return;
     };
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    let out = h1.shared_dir("out");
+    let write = |name: &str| fs::write(out.join(name), "").unwrap();
     let wait_for_log = |expected: &str| {
         wait_until(|| {
-            let log = fs::read_to_string(h1.path("out/log"))?;
+            let log = fs::read_to_string(out.join("log"))?;
             ensure!(log == expected, "{log:?}");
             Ok(())
         });
     };
-    h1.write("out/ready", "");
-    h1.write(".env", &format!("OUT={}", h1.path("out").display()));
+    write("ready");
+    h1.write(".env", &format!("OUT={}", out.display()));
     h1.ok("up -d");
     wait_for_policy(h2, "api-1", "always");
     let ids = [h2.id("api-1"), h3.id("web-1")];
@@ -75,8 +77,8 @@ fn services_come_back_in_order() {
         .nodes()
         .iter()
         .for_each(|node| node.host.power_off().unwrap());
-    fs::remove_file(h1.path("out/ready")).unwrap();
-    h1.write("out/log", "");
+    fs::remove_file(out.join("ready")).unwrap();
+    write("log");
     for node in [h3, h2, h1] {
         node.host.power_on().unwrap();
         node.start_agent();
@@ -97,9 +99,9 @@ fn services_come_back_in_order() {
         Ok(())
     })
     .unwrap();
-    h1.write("out/ready", "");
+    write("ready");
     wait_for_output(h1, "status", "out/device");
-    h1.write("out/device", "");
+    write("device");
     wait_for_output(
         h1,
         "status",
@@ -112,7 +114,7 @@ fn services_come_back_in_order() {
         .has_code(0);
     wait_for_log("db\napi\nweb\n");
     // The order is for a boot. After a crash a service is restarted even without its dependency.
-    fs::remove_file(h1.path("out/ready")).unwrap();
+    fs::remove_file(out.join("ready")).unwrap();
     h1.ok("restart db");
     wait_for_log("db\napi\nweb\ndb\n");
     h2.host

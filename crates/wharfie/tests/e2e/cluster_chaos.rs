@@ -302,15 +302,6 @@ impl SmallDisk {
     }
 }
 
-impl Drop for SmallDisk {
-    fn drop(&mut self) {
-        // The agent may still have open files there.
-        let _ = std::process::Command::new("umount")
-            .args(["-l", &self.path])
-            .status();
-    }
-}
-
 #[test]
 fn a_node_with_a_full_disk_keeps_its_tasks_and_gets_no_new_ones() {
     let Some(cluster) = Cluster::new(3, "full", SIX) else {

@@ -171,8 +171,8 @@ fn long_no_fault_starts_an_instant_twice() {
         return;
     };
     let h1 = cluster.node(1);
-    let out = &h1.path("out");
-    h1.write("out/clock", "+0");
+    let out = &h1.shared_dir("out");
+    fs::write(out.join("clock"), "+0").unwrap();
     h1.write(".env", &format!("OUT={}", out.display()));
     h1.ok("up -d");
     let name = wait_until(|| {

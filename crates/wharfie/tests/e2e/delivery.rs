@@ -306,9 +306,24 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
     };
     let h1 = cluster.node(1);
     let data = h1.path("registry");
-    h1.write("registry.yaml", &format!("version: 0.1\nhttp: {{addr: '127.0.0.1:5000'}}\nstorage: {{filesystem: {{rootdirectory: {data:?}}}}}\n"));
+    h1.write("registry.yaml", &format!("version: 0.1\nhttp: {{addr: '127.0.0.1:5000'}}\nstorage: {{filesystem: {{rootdirectory: {data:?}}}}}\nauth: {{htpasswd: {{realm: lab, path: users}}}}\n"));
+    h1.write(
+        "users",
+        "ada:$2y$04$GjZ19rlVeOcWfGPfx1Rkze0j2ZjSdVxEUCEYrwsPuAYmxWMkj5HeC\n",
+    );
     let mut registry = h1.spawn("docker-registry", &["serve", "registry.yaml"]);
     registry.says("listening on");
+    // The agent has no `HOME`, and must find the login all the same.
+    for server in ["localhost:5000", "127.0.0.1:5000"] {
+        let login = [
+            "--config=/root/.docker",
+            "login",
+            "--username=ada",
+            "--password=sesame",
+            server,
+        ];
+        h1.host.run("docker", login).unwrap();
+    }
     h1.write("image/Dockerfile", "FROM busybox\nCOPY version /www/\n");
     let publish = |version| {
         h1.write("image/version", version);
@@ -316,7 +331,9 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
         h1.host
             .run("docker", ["build", "-t", name, context.to_str().unwrap()])
             .unwrap();
-        h1.host.run("docker", ["push", name]).unwrap();
+        h1.host
+            .run("docker", ["--config=/root/.docker", "push", name])
+            .unwrap();
         h1.host.run("docker", ["rmi", name]).unwrap();
     };
     let update = || -> Value { h1.ok("image outdated --all --format json").json() };

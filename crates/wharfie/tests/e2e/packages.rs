@@ -371,6 +371,12 @@ fn the_programs_and_images_run() {
         if !release().join(format!("wharfie-linux-{arch}")).exists() {
             continue;
         }
+        let size = release()
+            .join(format!("wharfie-linux-{arch}"))
+            .metadata()
+            .unwrap()
+            .len();
+        assert!(size <= 45 << 20, "the program for {arch} has {size} bytes");
         let version = concat!(env!("CARGO_PKG_VERSION"), "\n");
         let emulated = format!("qemu-{machine} wharfie-linux-{arch} version --short");
         assert_eq!(shell(&emulated), version);

@@ -7,7 +7,7 @@ use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{LazyLock, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
@@ -24,7 +24,7 @@ const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Makes the names of directories and files unique.
 static COUNTER: AtomicUsize = AtomicUsize::new(0);
 
-/// A stack in a directory of its own. It is taken down when it is dropped. If the test fails, all commands
+/// A stack in a directory that only its host has. It is taken down when it is dropped. If the test fails, all commands
 /// are printed with their output.
 pub(crate) struct Stack {
     pub(crate) host: SharedHost,
@@ -108,8 +108,7 @@ impl Stack {
 
     fn empty(host: SharedHost, name: &str) -> Self {
         let number = COUNTER.fetch_add(1, Ordering::Relaxed);
-        let root =
-            std::env::temp_dir().join(format!("wharfie-e2e-{}-{number}", std::process::id()));
+        let root = host.files().join(number.to_string());
         let dir = root.join(name);
         fs::create_dir_all(&dir).unwrap();
         Self {
@@ -139,6 +138,19 @@ impl Stack {
     /// The path of a file in the stack's directory.
     pub(crate) fn path(&self, path: &str) -> PathBuf {
         self.dir.join(path)
+    }
+
+    /// A directory that all hosts see, as if they had mounted it from a file server.
+    pub(crate) fn shared_dir(&self, name: &str) -> PathBuf {
+        let dir = self.host.lab().dir().join("shared").join(name);
+        fs::create_dir_all(&dir).unwrap();
+        dir
+    }
+
+    /// Copies the stack's directory to the same path on another host, and returns the path of its compose file.
+    pub(crate) fn copy_to(&self, other: &Stack) -> String {
+        copy_directory(&self.dir, &other.host.file(&self.dir));
+        self.path("compose.yaml").display().to_string()
     }
 
     /// A command on the host, in the stack's directory.
@@ -347,7 +359,6 @@ impl Stack {
             eprintln!("────");
         }
         if self.is_node {
-            let _ = fs::remove_dir_all(&self.root); // best effort: it is in the temporary directory
             return;
         }
         // By name and from another directory, because the compose file may be invalid by now.
@@ -374,7 +385,6 @@ impl Stack {
                 Err(error) => eprintln!("cannot take down {}: {error}", self.name),
             }
         }
-        let _ = fs::remove_dir_all(&self.root); // best effort: it is in the temporary directory
     }
 }
 
@@ -613,9 +623,17 @@ impl Args for &[&str] {
     }
 }
 
-/// The binary under test.
+/// The binary under test: that of this build, or the one in the folder `WHARFIE_BIN`.
 pub(crate) fn wharfie() -> &'static str {
-    env!("CARGO_BIN_EXE_wharfie")
+    static PROGRAM: LazyLock<String> = LazyLock::new(|| match std::env::var("WHARFIE_BIN") {
+        Ok(folder) => {
+            let checkout = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
+            let program = checkout.join(folder).join("wharfie").canonicalize();
+            program.unwrap().display().to_string()
+        }
+        Err(_) => env!("CARGO_BIN_EXE_wharfie").to_owned(),
+    });
+    &PROGRAM
 }
 
 /// The text of a JSON string, or an empty text.

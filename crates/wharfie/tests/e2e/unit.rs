@@ -11,6 +11,15 @@ use crate::stack::{ask_agent, wait_until, wharfie};
 
 const UNIT: &str = include_str!("../../../cli/src/install/wharfie.service");
 
+/// All that systemd gives the unit, as far as programs look at it. Without `User=` there is no `HOME`.
+const ENVIRONMENT: [(&str, &str); 2] = [
+    (
+        "PATH",
+        "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
+    ),
+    ("LANG", "C.UTF-8"),
+];
+
 /// The directives that [`restricted`] and [`agent`] apply.
 const APPLIED: [&str; 3] = ["CapabilityBoundingSet", "NoNewPrivileges", "UMask"];
 
@@ -87,11 +96,20 @@ pub(crate) fn restricted(host: &Host, program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// The command `wharfie agent`, with the umask of the unit too.
+/// The command `wharfie agent`, with the umask and the environment of the unit too.
 pub(crate) fn agent(host: &Host, program: impl AsRef<OsStr>) -> Command {
     let script = format!(r#"umask {} && exec "$0" agent "$@""#, value("UMask"));
     let mut command = restricted(host, "sh");
     command.args(["-c", &script]).arg(program);
+    let of_lab = command.get_envs();
+    let of_lab = Vec::from_iter(
+        of_lab.filter_map(|(name, value)| Some((name.to_owned(), value?.to_owned()))),
+    );
+    command
+        .env_clear()
+        .envs(of_lab)
+        .envs(ENVIRONMENT)
+        .current_dir("/");
     command
 }
 

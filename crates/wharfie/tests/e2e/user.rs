@@ -22,6 +22,15 @@ pub(crate) struct Answer {
 }
 
 impl Answer {
+    fn parse(text: &str) -> Option<Self> {
+        let (head, body) = text.split_once("\r\n\r\n")?;
+        Some(Self {
+            status: head.split(' ').nth(1)?.parse().ok()?,
+            head: head.to_owned(),
+            body: body.to_owned(),
+        })
+    }
+
     pub(crate) fn json(&self) -> Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
     }
@@ -78,13 +87,11 @@ impl<'a> User<'a> {
         std::fs::read_to_string(self.machine.path(&format!("{}/token", self.name))).unwrap()
     }
 
-    /// Starts curl, which trusts the cluster's authority and has no token yet.
-    pub(crate) fn curl(&self, path: &str, options: &[&str]) -> RunningCommand<'a> {
-        let (root, url) = (
-            format!("{}/ca.pem", self.name),
-            format!("{}{path}", self.url),
-        );
-        let mut args = vec![
+    /// Arguments for curl, which trusts the cluster's authority and has no token yet.
+    pub(crate) fn request(&self, path: &str, options: &[&str]) -> Vec<String> {
+        let root = format!("{}/ca.pem", self.name);
+        let url = format!("{}{path}", self.url);
+        let fixed = [
             "-sSiN",
             "--noproxy",
             "*",
@@ -95,21 +102,41 @@ impl<'a> User<'a> {
             &root,
             &url,
         ];
-        args.extend(options);
-        self.machine.spawn("curl", &args)
+        fixed
+            .iter()
+            .chain(options)
+            .map(|&word| word.to_owned())
+            .collect()
+    }
+
+    /// Starts curl with such a request.
+    pub(crate) fn curl(&self, path: &str, options: &[&str]) -> RunningCommand<'a> {
+        let words = self.request(path, options);
+        self.machine
+            .spawn("curl", &Vec::from_iter(words.iter().map(String::as_str)))
+    }
+
+    /// Sends requests one after the other, with one curl: to start it takes longer than a request.
+    pub(crate) fn send_all(&self, requests: &[Vec<String>]) -> Vec<Answer> {
+        let files =
+            Vec::from_iter((0..requests.len()).map(|n| format!("{}/answer-{n}", self.name)));
+        let mut words = Vec::new();
+        for (request, file) in requests.iter().zip(&files) {
+            words.extend(request.iter().map(String::as_str));
+            words.extend(["--output", file, "--next"]);
+        }
+        words.pop();
+        let output = self.machine.program("curl", &words[..]);
+        let answers = files.iter().map(|file| {
+            let text = std::fs::read_to_string(self.machine.path(file)).unwrap_or_default();
+            Answer::parse(&text).unwrap_or_else(|| panic!("{file}: {}", output.stderr))
+        });
+        answers.collect()
     }
 
     pub(crate) fn anonymous(&self, path: &str, options: &[&str]) -> Answer {
         let output = self.curl(path, options).wait_for_exit();
-        let (head, body) = output
-            .stdout
-            .split_once("\r\n\r\n")
-            .unwrap_or_else(|| panic!("{path}: {output}"));
-        Answer {
-            status: head.split(' ').nth(1).unwrap().parse().unwrap(),
-            head: head.to_owned(),
-            body: body.to_owned(),
-        }
+        Answer::parse(&output.stdout).unwrap_or_else(|| panic!("{path}: {output}"))
     }
 
     pub(crate) fn ask(&self, path: &str, options: &[&str]) -> Answer {

@@ -261,7 +261,7 @@ fn a_backup_brings_a_stack_back_on_an_empty_host() {
         return;
     };
     let (h1, h2) = (cluster.node(1), cluster.node(2));
-    let repository = h1.path("repository").display().to_string();
+    let repository = h1.shared_dir("repository").display().to_string();
     let secret = "    secrets: [word]\n    volumes: [data";
     let compose = counter(
         "more",
@@ -413,7 +413,7 @@ fn a_standby_takes_over_once_the_old_writer_is_cut_off() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "make test-long"]
 fn long_with_two_nodes_a_command_promotes_the_copy_of_a_bind_mount() {
     let Some(cluster) = Cluster::new(2, "pair", "") else {
         return;
@@ -430,8 +430,6 @@ fn long_with_two_nodes_a_command_promotes_the_copy_of_a_bind_mount() {
     wait_for_new_copy(h2);
     h1.kill_agent();
     h1.host.power_off().unwrap();
-    // The hosts of a lab share their files.
-    std::fs::rename(h1.path("files"), h1.path("files-of-h1")).unwrap();
     h2.wait_to_see(h1, "down");
     h2.run("status").says([
         "pair_data is on a node that is down",
@@ -441,7 +439,7 @@ fn long_with_two_nodes_a_command_promotes_the_copy_of_a_bind_mount() {
         .says(["from a copy that is", "Make sure that h1 is switched off"]);
     h2.ok("volume promote --yes pair_data");
     count_beyond(h2, "pair_data", copied + 100);
-    assert!(count(&h1.path("files")).unwrap() >= copied);
+    assert!(count(&h2.host.file(&h1.path("files"))).unwrap() >= copied);
 
     // The old primary boots, and cannot ask the other node.
     h2.host.machine().cut().unwrap();
@@ -487,7 +485,7 @@ fn long_with_two_nodes_a_command_promotes_the_copy_of_a_bind_mount() {
 }
 
 #[test]
-#[ignore = "long"]
+#[ignore = "make test-long"]
 fn long_a_lost_volume_replaces_no_copy_and_a_stopped_agent_causes_no_failover() {
     let compose = counter("more", "", "standby: 1, every: 1s, failover: auto");
     let Some(cluster) = Cluster::new(3, "calm", &compose) else {

@@ -1,20 +1,45 @@
 //! Reports failures and hanging tests at once. The test harness prints them only after the last test, which
-//! never comes if one hangs.
+//! never comes if one hangs. It also records how long each test takes, for `scripts/test`.
 
 use std::cell::OnceCell;
+use std::fs::File;
 use std::io::Write;
 use std::panic::PanicHookInfo;
 use std::sync::Once;
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::thread::Thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// No test takes this long, even on the slowest machine.
 const TEST_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 thread_local! {
     /// Is dropped together with the thread. Each test has a thread of its own.
-    static RUNNING: OnceCell<SyncSender<()>> = const { OnceCell::new() };
+    static RUNNING: OnceCell<RunningTest> = const { OnceCell::new() };
+}
+
+struct RunningTest {
+    name: String,
+    began: Instant,
+    /// The watching thread waits for it to be dropped.
+    _running: SyncSender<()>,
+}
+
+impl Drop for RunningTest {
+    fn drop(&mut self) {
+        let Some(path) = std::env::var_os("WHARFIE_TEST_TIMES") else {
+            return;
+        };
+        let line = format!(
+            "{:7.1} s  {}\n",
+            self.began.elapsed().as_secs_f32(),
+            self.name
+        );
+        let file = File::options().create(true).append(true).open(path);
+        if let Err(error) = file.and_then(|mut file| file.write_all(line.as_bytes())) {
+            print_directly(&format!("cannot write to WHARFIE_TEST_TIMES: {error}"));
+        }
+    }
 }
 
 /// Watches the test that calls this function.
@@ -31,6 +56,7 @@ pub(crate) fn watch_current_test() {
         running.get_or_init(|| {
             let (running, ended) = sync_channel(0);
             let test = std::thread::current();
+            let name = thread_name(&test).to_owned();
             std::thread::spawn(move || {
                 if ended.recv_timeout(TEST_TIMEOUT) == Err(RecvTimeoutError::Timeout) {
                     print_directly(&format!(
@@ -40,7 +66,11 @@ pub(crate) fn watch_current_test() {
                     std::process::exit(1);
                 }
             });
-            running
+            RunningTest {
+                name,
+                began: Instant::now(),
+                _running: running,
+            }
         });
     });
 }

@@ -1,17 +1,28 @@
-# make demo | test | sim | bench | package | image | soak | lint | docs | clean. Each target installs the packages that it
-# needs.
+# `make help` lists the targets. Each installs the packages that it needs.
 SHELL := /bin/bash
 CARGO ?= cargo
+TARGET := $(abspath $(or $(CARGO_TARGET_DIR),target))
+# With the compiler of scripts/test, so that all suites share its build.
+TEST_CARGO := RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/scripts/test-compiler CLIPPY_ARGS=-Dwarnings__CLIPPY_HACKERY__ $(CARGO)
+# The folder with the programs under test. Without WHARFIE_BIN, `programs` builds them.
+BIN := $(abspath $(or $(WHARFIE_BIN),$(TARGET)/$(or $(filter-out dev,$(PROFILE)),debug)))
+BUILD := $(if $(WHARFIE_BIN),,programs)
+PYTHON := WHARFIE_BIN=$(BIN) python3 -B
+PEERS := $(TARGET)/peers
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo test test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
 
 prerequisites:
 	@scripts/prerequisites test
+
+# Without a test among the targets, libraries would get other features, and everything would be built again.
+programs: prerequisites
+	$(if $(filter-out dev,$(PROFILE)),$(CARGO) build --profile $(PROFILE),$(TEST_CARGO) build --test e2e) --locked --workspace --bins
 
 demo: ## bring up examples/three-tier and show it
 	@scripts/prerequisites demo
@@ -27,94 +38,92 @@ lint: ## check format, lints and licences
 test: ## run all checks of CI: lints, unit, property and end-to-end tests, simulation
 	@scripts/test
 
+release-check: ## run every suite against one build, and write tests/release-check.md (SUITES="test-shop fuzz" for some)
+	@scripts/release-check $(if $(PROFILE),--profile $(PROFILE)) $(SUITES)
+
+test-chaos: prerequisites $(BUILD) ## mix commands and faults at random on three hosts, for an hour (CHAOS="--help" for options)
+	$(PYTHON) -m tests.chaos $(CHAOS)
+
+test-mesh: ## start 500 nodes in one process
+	$(CARGO) test --locked --release -p wharfie-cluster --test tests -- --ignored --nocapture mesh::
+
 test-long: prerequisites ## run the long tests of faults on real Engines, whose rules shorter tests check in CI
-	$(CARGO) test --locked --workspace --test e2e -- --ignored ::long_
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored ::long_
 
 test-engines: prerequisites ## run the applications of examples/ on Engine 20.10 too
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --skip boot_ --skip ::browser_ --skip ::api_ --skip traefik:: --skip nodes_over_ssh:: --skip packages:: --skip ::soak_ --skip ::long_
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored _on_20_10
 
 test-api: ## use the APIs with real clients: docker, docker compose, Python, Traefik, Prometheus, ssh, schemathesis
 	@scripts/prerequisites api
 	@scripts/peers traefik schemathesis
-	peers=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin; \
-		WHARFIE_TRAEFIK=$$peers/traefik WHARFIE_SCHEMATHESIS=$$peers/schemathesis \
-		$(CARGO) test --locked --workspace --test e2e -- --ignored ::api_
+	WHARFIE_TRAEFIK=$(PEERS)/bin/traefik WHARFIE_SCHEMATHESIS=$(PEERS)/bin/schemathesis \
+		$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored ::api_
 
 test-dashboard: ## use the dashboard in Chromium, and check its pages with axe-core (WHARFIE_SCREENSHOTS=DIR keeps pictures)
 	@scripts/prerequisites dashboard
 	@scripts/peers axe
-	WHARFIE_AXE=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/axe \
-		$(CARGO) test --locked --workspace --test e2e -- --ignored ::browser_
+	WHARFIE_AXE=$(PEERS)/bin/axe \
+		$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored ::browser_
 
 test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a container
 	@scripts/prerequisites boot
-	$(CARGO) test --locked --workspace --test e2e -- --ignored boot_
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored boot_
 
 test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 	@scripts/prerequisites nodes
-	$(CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
 
 test-packages: ARCHS ?= amd64 arm64
 test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation
 	@scripts/prerequisites test-packages
-	@scripts/debian-root $${CARGO_TARGET_DIR:-target}/debian-root
+	@scripts/debian-root $(TARGET)/debian-root
 	$(CARGO) build --locked --release -p wharfie
-	$(CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
 
-test-shop: ## take examples/shop through deploys and failures on three hosts (SHOP="--help" for options)
+test-shop: $(BUILD) ## take examples/shop through deploys and failures on three hosts (SHOP="--help" for options)
 	@scripts/prerequisites shop
-	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
 	@scripts/peers weed
-	WHARFIE_WEED=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/weed \
-		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/shop/run $(SHOP)
+	WHARFIE_WEED=$(PEERS)/bin/weed $(PYTHON) -m tests.shop $(SHOP)
 
-test-delivery: ## let examples/shop follow Gitea through pushes and faults, and update images from a registry (DELIVERY="--help" for options)
+test-delivery: $(BUILD) ## let examples/shop follow Gitea through pushes and faults, and update images from a registry (DELIVERY="--help" for options)
 	@scripts/prerequisites delivery
-	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
 	@scripts/peers gitea
-	WHARFIE_GITEA=$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/gitea PYTHONPATH=tests/shop \
-		WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) tests/delivery/run $(DELIVERY)
+	WHARFIE_GITEA=$(PEERS)/bin/gitea $(PYTHON) -m tests.delivery $(DELIVERY)
 
-test-sites: ## run clusters across clouds and homes behind NAT, with delay and loss (SITES="--help" lists the layouts)
+test-sites: $(BUILD) ## run clusters across clouds and homes behind NAT, with delay and loss (SITES="--help" lists the layouts)
 	@scripts/prerequisites test
-	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
-	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) PYTHONPATH=tests/shop tests/sites/run $(SITES)
+	$(PYTHON) -m tests.sites $(SITES)
 
-test-volumes: ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
+test-volumes: $(BUILD) ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
 	@scripts/prerequisites volumes
-	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins)
-	WHARFIE_BIN=$(or $(WHARFIE_BIN),$${CARGO_TARGET_DIR:-target}/debug) PYTHONPATH=tests/shop tests/volumes/run $(VOLUMES)
+	$(PYTHON) -m tests.volumes $(VOLUMES)
 
-test-stock: ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
+test-stock: $(BUILD) ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
 	@scripts/prerequisites stock
-	$(if $(WHARFIE_BIN),,$(CARGO) build --locked --workspace --bins --profile $(or $(PROFILE),dev))
-	WHARFIE_BIN=$${WHARFIE_BIN:-$${CARGO_TARGET_DIR:-target}/$(or $(filter-out dev,$(PROFILE)),debug)} \
-		python3 -B tests/stock/run.py $(STOCK)
+	$(PYTHON) -m tests.stock $(STOCK)
 
-test-ingress: ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, take over Traefiks, order certificates by DNS, and hold 20,000 idle connections
+test-ingress: $(BUILD) ## compare the proxy's answers to bad input with nginx and HAProxy and its routes with Traefik, take over Traefiks, order certificates by DNS, and hold 20,000 idle connections
 	@scripts/prerequisites ingress
 	@scripts/peers traefik oauth2-proxy
-	$(CARGO) test --locked --workspace --test proxy -- --ignored --nocapture --test-threads 1
-	WHARFIE_TRAEFIK=$${WHARFIE_TRAEFIK:-$$(realpath $${CARGO_TARGET_DIR:-target})/peers/bin/traefik} \
-		$(CARGO) test --locked --workspace --test e2e -- --ignored traefik::
-	$(CARGO) build --locked --workspace --bins
-	WHARFIE_PEERS=$$(realpath $${CARGO_TARGET_DIR:-target})/peers WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/debug \
-		PYTHONPATH=tests/shop python3 -B tests/ingress/run
+	$(TEST_CARGO) test --locked --workspace --test proxy -- --ignored --nocapture --test-threads 1
+	WHARFIE_TRAEFIK=$${WHARFIE_TRAEFIK:-$(PEERS)/bin/traefik} \
+		$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored traefik::
+	WHARFIE_PEERS=$(PEERS) $(PYTHON) -m tests.ingress
 
 SEEDS ?= 150
-sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more)
-	$(CARGO) build --locked --workspace --all-targets
-	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES))
-	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --jobs --seeds $(SEEDS)
-	$${CARGO_TARGET_DIR:-target}/debug/wharfie-sim --failover --seeds $(SEEDS)
+SIMULATIONS ?= stacks jobs failover
+sim: $(BUILD) ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more, SIMULATIONS=jobs for one)
+	$(if $(filter stacks,$(SIMULATIONS)),$(BIN)/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES)))
+	$(if $(filter jobs,$(SIMULATIONS)),$(BIN)/wharfie-sim --jobs --seeds $(SEEDS))
+	$(if $(filter failover,$(SIMULATIONS)),$(BIN)/wharfie-sim --failover --seeds $(SEEDS))
 
 fuzz: ## run every fuzz target for a minute (FUZZ="--seconds 300 load" for longer, or only some)
 	@scripts/fuzz $(FUZZ)
 
 docs: ## write the documents that are generated from the code
-	WHARFIE_WRITE_DOCS=1 $(CARGO) test --locked --workspace --lib the_document
-	WHARFIE_UPDATE=1 $(CARGO) test --locked --workspace --test help every_command_has_its_help
-	$(CARGO) build --locked --workspace --all-targets
+	WHARFIE_WRITE_DOCS=1 $(TEST_CARGO) test --locked --workspace --lib the_document
+	WHARFIE_UPDATE=1 $(TEST_CARGO) test --locked --workspace --test help every_command_has_its_help
+	$(TEST_CARGO) build --locked --workspace --all-targets
 	scripts/compose-parity --write
 
 bench: ## compare with docker compose, Swarm and the bare Engine API
@@ -132,11 +141,11 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/bench-api
 	@scripts/bench-metrics
 	@scripts/bench-dashboard
-	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/delivery/bench
-	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/sites/bench
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.delivery.bench
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.sites.bench
 	@scripts/prerequisites volumes
-	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench
-	@WHARFIE_BIN=$${CARGO_TARGET_DIR:-target}/release PYTHONPATH=tests/shop tests/volumes/bench --file-system xfs --minutes 0 --files 0
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench --file-system xfs --minutes 0 --files 0
 
 package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package
@@ -146,12 +155,11 @@ image: ## write an image of wharfie to wharfie.tar, for `docker load`
 	@scripts/prerequisites package
 	@program=$$(PROFILE=$${PROFILE:-release} scripts/package-binary) && WHARFIE=$$program scripts/image wharfie.tar
 
-soak: prerequisites ## upgrades under traffic, hours of random faults on a host and in a cluster, and of hostile DNS packets (SOAK="--seconds 600" for less)
-	$(CARGO) test --locked --workspace --test e2e -- --ignored ::soak_
-	@scripts/soak $(SOAK)
+soak: prerequisites $(BUILD) ## upgrades under traffic, hours of random faults on a host, and of hostile DNS packets (SOAK="--seconds 600" for less)
+	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored ::soak_
+	@WHARFIE_BIN=$(BIN) scripts/soak --no-build $(SOAK)
 	@scripts/dns-conformance --differences
 	@scripts/soak-dns $(SOAK)
-	@scripts/soak-cluster $(SOAK)
 
 clean: ## remove build output and the labs of tests
 	-@scripts/clean-up

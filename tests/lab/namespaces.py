@@ -22,7 +22,10 @@ from tests.lab.host import Host
 # All that systemd gives the unit of the agent, as far as programs look at it. There is no HOME.
 UNIT_ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8")
 # Makes the host's Engine the default one, so that no command can reach the Engine of this machine.
-WITH_OWN_ENGINE = '[ ! -e /run/docker.sock ] || mount --bind "$0" /run/docker.sock && exec env -u DOCKER_HOST "$@"'
+# An Engine that is stopped has no socket.
+WITH_OWN_ENGINE = """socket=$0; [ -e "$socket" ] || socket=/dev/null
+[ ! -e /run/docker.sock ] || mount --bind "$socket" /run/docker.sock && exec env -u DOCKER_HOST "$@"
+"""
 # Gives each boot of a host an id of its own.
 WITH_OWN_BOOT = 'mount --bind "$0" /proc/sys/kernel/random/boot_id && exec "$@"'
 

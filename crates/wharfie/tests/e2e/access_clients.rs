@@ -21,6 +21,7 @@ fn api_commands_work_over_a_real_sshd() {
     laptop.write("sshd_config", &format!("HostKey {dir}id\nAuthorizedKeysFile {dir}id.pub\nStrictModes no\nPidFile none\nSetEnv PATH={programs}\n"));
     laptop.write("bin/ssh", &format!("#!/bin/sh\nexec /usr/bin/ssh -F none -i {dir}id -o StrictHostKeyChecking=no -o UserKnownHostsFile={dir}known \"$@\"\n"));
     laptop.program("chmod", "+x bin/ssh").has_code(0);
+    laptop.copy_to(server);
     std::fs::create_dir_all("/run/sshd").unwrap();
     let mut sshd = server.spawn(
         "/usr/sbin/sshd",

@@ -303,8 +303,9 @@ fn uses_a_terminal_and_copies_files(browser: &Browser, home: &str, node: &Node) 
         "grün-42\n"
     );
     let content = "0123456789".repeat(300_000);
-    node.write("a file.txt", &content);
-    browser.type_in("[name=file]", node.path("a file.txt").to_str().unwrap());
+    let file = browser.downloads.join("a file.txt");
+    std::fs::write(&file, &content).unwrap();
+    browser.type_in("[name=file]", file.to_str().unwrap());
     browser.click("Upload");
     browser.sees("#uploaded", "Copied a file.txt (3MB) to /tmp");
     assert!(

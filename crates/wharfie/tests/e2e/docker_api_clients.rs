@@ -96,11 +96,10 @@ fn api_docker_compose_and_pythons_sdk_work() {
         assert_eq!(root.names(), [""; 0]);
     }
 
-    root.node.write("sdk.py", include_str!("docker_sdk.py"));
-    let script = root.node.path("sdk.py");
     for node in cluster.nodes() {
+        node.write("sdk.py", include_str!("docker_sdk.py"));
         let mut registry = node.host.command("/usr/bin/python3");
-        registry.arg(&script).arg("registry");
+        registry.arg(node.path("sdk.py")).arg("registry");
         let registry = node.host.machine().spawn(registry).unwrap();
         registry.wait_for_output("listening", WAIT_TIMEOUT).unwrap();
     }

@@ -21,7 +21,8 @@ prerequisites:
 	@scripts/prerequisites test
 
 # Without a test among the targets, libraries would get other features, and everything would be built again.
-programs: prerequisites
+programs:
+	@scripts/prerequisites build
 	$(if $(filter-out dev,$(PROFILE)),$(CARGO) build --profile $(PROFILE),$(TEST_CARGO) build --test e2e) --locked --workspace --bins
 
 demo: ## bring up examples/three-tier and show it
@@ -77,7 +78,7 @@ test-packages: ARCHS ?= amd64 arm64
 test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation
 	@scripts/prerequisites test-packages
 	@scripts/debian-root $(TARGET)/debian-root
-	$(CARGO) build --locked --release -p wharfie
+	$(CARGO) build --locked --release --workspace --bins
 	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored --nocapture --test-threads 1 packages::
 
 test-shop: $(BUILD) ## take examples/shop through deploys and failures on three hosts (SHOP="--help" for options)

@@ -11,7 +11,7 @@ MAKEFILE = """\
 programs:
 \t@echo build >>target/ran
 test: ## first
-\t@echo test >>target/ran; test ! -e target/broken
+\t@echo test $(SHOP) >>target/ran; test ! -e target/broken || { touch regression; false; }
 test-other: ## second
 \t@echo other $$WHARFIE_BIN >>target/ran
 sim fuzz soak:
@@ -42,6 +42,8 @@ class ReleaseCheck(unittest.TestCase):
         """Returns what has run."""
         self.write("target/ran", "")
         environment = {key: os.environ[key] for key in ("PATH", "HOME") if key in os.environ}
+        # No suite may get this.
+        environment["SHOP"] = "deploy"
         done = subprocess.run(
             [SCRIPT, *arguments], cwd=self.repository, env=environment, capture_output=True, text=True
         )
@@ -60,7 +62,8 @@ class ReleaseCheck(unittest.TestCase):
         other = f"other {self.repository}/target/release"
         self.assertEqual(self.check(code=1), ["build", "test", other, *simulations, "fuzz --seconds 60 git", "soak"])
         self.assertEqual([name for name, result in self.results().items() if result != "passed"], ["test"])
-        (self.repository / "target/broken").unlink()
+        for file in ("target/broken", "regression"):
+            (self.repository / file).unlink()
         self.assertEqual(self.check(), ["build", "test"])
         self.assertEqual(self.check(), [])
         self.assertIn("7 of 7 suites have passed", self.output)

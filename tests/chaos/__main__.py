@@ -11,6 +11,7 @@ import shutil
 import signal
 import sys
 import time
+import traceback
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -55,7 +56,8 @@ def failing_steps(steps: Iterable[Step], evidence: Path, *, hold: bool = False) 
             took = round(time.monotonic() - began)
             print(ROW.format(str(step), codes, report.requests, report.failed, report.lost, took), flush=True)
         driver.finish()
-    except Failure as failure:
+    except Exception as error:
+        failure = error if isinstance(error, Failure) else traceback.format_exc()
         print(f"  failed {f'in {begun[-1]}' if begun else 'before the first step'}: {failure}", flush=True)
         keep_evidence(cluster, evidence)
         if hold:
@@ -63,7 +65,7 @@ def failing_steps(steps: Iterable[Step], evidence: Path, *, hold: bool = False) 
             signal.pause()
         return begun
     finally:
-        cluster.remove()
+        cluster.lab.remove()
     return None
 
 

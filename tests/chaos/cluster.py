@@ -18,23 +18,21 @@ STATE_DISK_SIZE = "96m"
 
 
 class Cluster:
-    """Creates nothing before `start`. `remove` works at any stage."""
+    """Creates nothing before `start`. `lab.remove` works at any stage."""
 
     def __init__(self) -> None:
         self.lab = Lab()
         self.traffic = Traffic(self.lab)
         self.numbers = itertools.count(1)
         self.worlds = {World(Front("r0"), secret="s0", commit="c0")}
+        # The revision at the head of the branch.
+        self.head = "c0"
         # The ids of the snapshots that commands have acknowledged.
         self.snapshots: set[str] = set()
 
-    def state_disk(self, name: str) -> Path:
-        return self.lab.directory / name / "state"
-
     def start(self) -> None:
         for name in HOSTS:
-            disk = self.state_disk(name)
-            run(["mount", "--mkdir", "-t", "tmpfs", "-o", f"size={STATE_DISK_SIZE},mode=700", "state", disk])
+            self.lab.limit_state_disk(name, STATE_DISK_SIZE)
         self.lab.project.mkdir()
         self.lab.start([])
         self.repository = Repository(self.lab, self.lab.directory / "pushed")
@@ -48,11 +46,6 @@ class Cluster:
         h3.wharfie("git", "add", "pushed", self.repository.serve(), "--every", "5s")
         for host in self.members:
             self.traffic.start(host)
-
-    def remove(self) -> None:
-        for name in HOSTS:
-            run(["umount", "--lazy", self.state_disk(name)], code=None)
-        self.lab.remove()
 
     def write(self, host: LabHost, stack: str, content: str, name: str = "compose") -> str:
         """Writes a compose file that only this host has, and returns its path there."""
@@ -93,7 +86,7 @@ class Cluster:
                 yield
                 host.power_on()
             case "full-disk":
-                filler = self.state_disk(host.name) / "filler"
+                filler = host.disk / "state/filler"
                 fill(filler)
                 yield
                 filler.unlink()

@@ -1,12 +1,13 @@
 """The commands of steps: what each runs, when it makes sense, and what the manual promises for it."""
 
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from threading import Lock
 
 from tests.chaos import model, stacks
 from tests.chaos.cluster import Cluster
 from tests.chaos.model import Effect, Phase, World
+from tests.chaos.promises import Promise, ready, removed, restarted, stopped
 from tests.chaos.steps import Command
 from tests.lab import LabHost, eventually, expect
 
@@ -14,7 +15,7 @@ from tests.lab import LabHost, eventually, expect
 COMMITTING = Lock()
 
 
-def nothing(*_: str) -> None:
+def nothing(*_: object) -> None:
     pass
 
 
@@ -34,6 +35,8 @@ class Action:
     before: Callable[[], None] = nothing
     # Gets the output of a command that has succeeded.
     then: Callable[[str], None] = nothing
+    # What holds once it has ended, if it runs alone and without a fault. Gets the tasks of `web` before and after.
+    promise: Promise = nothing
 
 
 def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | None:
@@ -49,7 +52,7 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
     match command.kind:
         case "up":
             file = cluster.write(host, "front", stacks.front(f"r{number}"), f"r{number}")
-            return Action(["-f", file, "up", "-d", "--wait"], model.up(f"r{number}"))
+            return Action(["-f", file, "up", "-d", "--wait"], model.up(f"r{number}"), promise=ready(f"r{number}"))
         case "bad-up" if is_running:
             file = cluster.write(host, "front", stacks.front(f"bad{number}", is_bad=True), f"bad{number}")
             return Action(["-f", file, "up", "-d", "--wait"], model.rolled_back, code=1, is_certain=True)
@@ -62,13 +65,15 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
             return Action(["undo", "front"], model.undo)
         case "restart" if always(lambda world: world.front.phase is not Phase.DOWN):
             # As docker compose does, it restarts all replicas at once.
-            return Action([*front, "restart"], model.entering(Phase.RUNNING), interrupts={"web"})
+            return Action([*front, "restart"], model.entering(Phase.RUNNING), interrupts={"web"}, promise=restarted(""))
         case "restart-one" if is_running:
-            return Action([*front, "restart", "front-web-1"], model.entering(Phase.RUNNING))
+            return Action(
+                [*front, "restart", "front-web-1"], model.entering(Phase.RUNNING), promise=restarted("front-web-1")
+            )
         case "stop" if is_running:
-            return Action([*front, "stop"], model.entering(Phase.STOPPED), interrupts={"web"})
+            return Action([*front, "stop"], model.entering(Phase.STOPPED), interrupts={"web"}, promise=stopped)
         case "down" if always(lambda world: world.front.phase is not Phase.DOWN):
-            return Action([*front, "down"], model.entering(Phase.DOWN), interrupts={"web"})
+            return Action([*front, "down"], model.entering(Phase.DOWN), interrupts={"web"}, promise=removed)
         case "secret":
             return Action(["secret", "set", "front/token", "-"], model.setting(secret=f"s{number}"), stdin=f"s{number}")
         case "push":
@@ -82,8 +87,8 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
             return Action(["node", "undrain", *drained], model.setting(drained=""))
         case "remove" if is_whole:
             return remove(cluster, cluster.lab.hosts[argument], host)
-        case "join" if removed := set(cluster.lab.hosts.values()) - set(cluster.members):
-            return join(cluster, removed.pop(), host)
+        case "join" if outside := set(cluster.lab.hosts.values()) - set(cluster.members):
+            return join(cluster, outside.pop(), host)
     return None
 
 
@@ -93,8 +98,12 @@ def push(cluster: Cluster, revision: str) -> Action:
     def commit() -> None:
         with COMMITTING:
             cluster.repository.commit(revision, {"compose.yaml": stacks.pushed(revision)})
+            cluster.head = revision
 
-    return Action(["git", "sync", "pushed"], model.setting(commit=revision), is_certain=True, before=commit)
+    def effect(world: World) -> set[World]:
+        return {replace(world, commit=cluster.head)}
+
+    return Action(["git", "sync", "pushed"], effect, is_certain=True, before=commit)
 
 
 def remove(cluster: Cluster, leaving: LabHost, host: LabHost) -> Action:

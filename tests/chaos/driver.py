@@ -12,7 +12,7 @@ from tests.chaos.commands import Action, action_for
 from tests.chaos.model import Phase
 from tests.chaos.steps import SILENCING, Fault, Step
 from tests.chaos.traffic import Request
-from tests.lab import LabHost, expect
+from tests.lab import LabHost, eventually, expect
 from tests.lab.checks import complete
 
 SHORT_FAULT_SECONDS = 4
@@ -58,31 +58,33 @@ class Driver:
         if any(world.front.phase is not Phase.RUNNING for world in cluster.worlds):
             interrupted.add("web")
 
+        is_strict = not fault and len(active) == 1
         with ThreadPoolExecutor() as pool:
 
             def start_commands() -> None:
-                is_strict = not fault and len(active) == 1
                 running.extend(pool.submit(run_action, action, host, is_strict) for action, host in active)
 
             running: list[Future[int]] = []
             fault_began = self.meanwhile(fault, start_commands)
             codes = [command.result() for command in running]
+        if is_strict:
+            active[0][0].promise(web(self.tasks), web(eventually(lambda: oracle.all_tasks(cluster), pause=0)))
         outcomes = [
             model.Outcome(action.effect, code == 0 or action.is_certain)
             for (action, _), code in zip(active, codes, strict=True)
         ]
         cluster.worlds = model.after(cluster.worlds, outcomes, has_fault=bool(fault))
-        requests, lost = self.check(fault_began, interrupted)
+        requests, lost = self.check(fault, fault_began, interrupted)
         in_order = iter(codes)
         failed = sum(request.failed for request in requests)
         return Report([next(in_order) if action else None for action in actions], len(requests), failed, len(lost))
 
-    def meanwhile(self, fault: Fault | None, start_commands: Callable[[], None]) -> float | None:
+    def meanwhile(self, fault: Fault | None, start_commands: Callable[[], None]) -> float:
         """Starts the commands, and lets a fault come and go. Returns when it began."""
         if not fault or fault.delay:
             start_commands()
         if not fault:
-            return None
+            return time.monotonic()
         time.sleep(fault.delay)
         began = time.monotonic()
         logging.info("%s begins", fault)
@@ -96,7 +98,9 @@ class Driver:
         logging.info("%s has ended", fault)
         return began
 
-    def check(self, fault_began: float | None, interrupted: set[str]) -> tuple[list[Request], list[Request]]:
+    def check(
+        self, fault: Fault | None, fault_began: float, interrupted: set[str]
+    ) -> tuple[list[Request], list[Request]]:
         """Returns the requests of the step, and the writes that it has lost."""
         cluster, old_database = self.cluster, self.database()
         joined = [host for host in cluster.members if host.name not in cluster.traffic.clients]
@@ -104,13 +108,16 @@ class Driver:
             cluster.traffic.start(host)
         self.tasks = oracle.wait_until_settled(cluster, SETTLE_TIMEOUT_SECONDS)
         requests, self.settled = cluster.traffic.since(self.settled), time.monotonic()
-        if fault_began is None:
+        if not fault:
             # A node that has just joined is not yet expected to answer.
             oracle.check_requests([r for r in requests if r.node not in {h.name for h in joined}], interrupted)
         oracle.check_one_writer(requests)
         lost = oracle.lost_writes(list(cluster.traffic.requests), self.tasks)
         lost = [write for write in lost if write.line not in self.lost]
-        oracle.check_loss(cluster, lost, old_database, self.database(), fault_began)
+        if fault and fault.host == old_database.host != self.database().host:
+            oracle.check_loss_in_failover(cluster.lab.hosts[fault.host], lost, fault_began)
+        else:
+            oracle.refuse_loss(lost, "without a failover")
         self.lost |= {write.line for write in lost}
         if cluster.snapshots:
             listed = cluster.members[0].wharfie("volume", "snapshots")
@@ -125,6 +132,10 @@ class Driver:
         oracle.wait_for_job(self.database())
 
 
+def web(tasks: list[oracle.Task]) -> list[oracle.Task]:
+    return [task for task in tasks if task.service == "web"]
+
+
 def run_action(action: Action, host: LabHost, is_strict: bool) -> int:
     """Returns the exit code. A strict command must end as the manual says."""
     action.before()
@@ -135,5 +146,6 @@ def run_action(action: Action, host: LabHost, is_strict: bool) -> int:
     )
     logging.info("%s ended with %s:\n%s%s", name, done.returncode, done.stdout, done.stderr)
     if done.returncode == 0:
+        expect(action.code == 0, f"{name} has succeeded:\n{done.stdout}{done.stderr}")
         action.then(done.stdout)
     return done.returncode

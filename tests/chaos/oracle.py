@@ -14,6 +14,10 @@ from tests.lab.host import PROJECT_LABEL, SERVICE_LABEL
 
 # docs/volumes.md: `status` reports a copy that is older. It had reported nothing when the step began.
 MAX_LOSS_SECONDS = 2 * COPY_INTERVAL_SECONDS + 60
+# `status` may take this long to notice a route that fails.
+NOTICE_SECONDS = 20
+# Until then `status` is not polled, since it takes processor time from the cluster.
+USUAL_SETTLING_SECONDS = 5
 JOB = "tick"
 NO_FAILOVER = "stack store: store_data does not fail over by itself: that needs 3 nodes"
 
@@ -60,6 +64,10 @@ def tasks_on(host: LabHost) -> list[Task]:
         )
 
     return [describe(entry["Id"]) for entry in host.ask_engine("/containers/json?all=1")]
+
+
+def all_tasks(cluster: Cluster) -> list[Task]:
+    return [task for host in cluster.lab.hosts.values() for task in tasks_on(host)]
 
 
 def check_tasks(world: World, tasks: list[Task]) -> None:
@@ -111,7 +119,7 @@ def check_answers(cluster: Cluster, world: World, tasks: list[Task], since: floa
 
 
 def matching_worlds(cluster: Cluster, since: float) -> tuple[set[World], list[Task]]:
-    tasks = [task for host in cluster.lab.hosts.values() for task in tasks_on(host)]
+    tasks = all_tasks(cluster)
     matching, problems = set(), set()
     for world in cluster.worlds:
         try:
@@ -142,12 +150,34 @@ def check_status(cluster: Cluster, tasks: list[Task]) -> None:
         expect(is_right, f"{running} containers run, but {host.name} says {status}")
 
 
+def false_claims(cluster: Cluster, well_since: dict[str, float]) -> list[str]:
+    """The routes that have failed throughout a period in which `status` on their node said that all is well."""
+    found = []
+    is_front_up = all(world.front.phase is Phase.RUNNING for world in cluster.worlds)
+    for host in cluster.members:
+        if troubles(host):
+            well_since.pop(host.name, None)
+        elif (since := time.monotonic() - NOTICE_SECONDS) > well_since.setdefault(host.name, time.monotonic()):
+            for service in ("site", *WRITERS, *(["web"] if is_front_up else [])):
+                requests = [r for r in cluster.traffic.since(since) if (r.node, r.service) == (host.name, service)]
+                if requests and all(request.failed for request in requests):
+                    found.append(str(requests[-1]))
+    return found
+
+
 def wait_until_settled(cluster: Cluster, timeout: float) -> list[Task]:
     """Waits until the cluster is in one of its possible states and `status` agrees. Drops the other states."""
     since = time.monotonic()
+    well_since: dict[str, float] = {}
+    unnoticed: list[str] = []
 
     def check() -> list[Task]:
-        worlds, tasks = matching_worlds(cluster, since)
+        try:
+            worlds, tasks = matching_worlds(cluster, since)
+        except Failure:
+            if time.monotonic() > since + USUAL_SETTLING_SECONDS:
+                unnoticed.extend(false_claims(cluster, well_since))
+            raise
         check_status(cluster, tasks)
         # A state on the way to another one does not last through the round of `status`.
         again, later = matching_worlds(cluster, since)
@@ -156,10 +186,12 @@ def wait_until_settled(cluster: Cluster, timeout: float) -> list[Task]:
         return later
 
     try:
-        return eventually(check, timeout, pause=1)
+        tasks = eventually(check, timeout, pause=1)
     except Failure as failure:
         well = [host.name for host in cluster.members if "All is well" in host.wharfie("status", code=None)]
         raise Failure(f"{failure}\n  `status` says that all is well on: {', '.join(well) or 'no node'}") from None
+    expect(not unnoticed, f"all was said to be well for {NOTICE_SECONDS} s in which a route failed: {unnoticed[:1]}")
+    return tasks
 
 
 def wait_until_reported(cluster: Cluster, faulty: str) -> None:
@@ -202,19 +234,17 @@ def lost_writes(requests: list[Request], tasks: list[Task]) -> list[Request]:
     return lost
 
 
-def check_loss(cluster: Cluster, lost: list[Request], old: Task, new: Task, fault_began: float | None) -> None:
-    """docs/volumes.md allows one loss: after a failover, the last writes of the old primary, which keeps them."""
+def refuse_loss(lost: list[Request], why: str) -> None:
+    expect(not lost, "\n  ".join([f"{len(lost)} acknowledged writes are lost, {why}:", *map(str, lost[:10])]))
 
-    def refuse(wrong: list[Request], why: str) -> None:
-        expect(not wrong, "\n  ".join([f"{len(wrong)} acknowledged writes are lost, {why}:", *map(str, wrong[:10])]))
 
-    if fault_began is None or old.host == new.host:
-        return refuse(lost, "without a failover")
-    refuse([write for write in lost if write.service != old.service], "of a service that does not fail over")
-    refuse([write for write in lost if write.ended < fault_began - MAX_LOSS_SECONDS], "from long before the fault")
-    copies = Path(cluster.lab.hosts[old.host].ask_engine("/info")["DockerRootDir"], "wharfie-data")
-    kept = {line for file in copies.rglob("log") for line in file.read_text().splitlines()}
-    return refuse([write for write in lost if write.line not in kept], f"and {old.host} has no snapshot with them")
+def check_loss_in_failover(old: LabHost, lost: list[Request], fault_began: float) -> None:
+    """docs/volumes.md allows one loss: the last writes of the old primary, which keeps them as a snapshot."""
+    refuse_loss([write for write in lost if write.service != "db"], "of a service that does not fail over")
+    refuse_loss([write for write in lost if write.ended < fault_began - MAX_LOSS_SECONDS], "from long before the fault")
+    snapshots = [one for one in old.listing("volume", "snapshots") if one["Cause"] == "unreplicated"]
+    kept = {line for one in snapshots for line in Path(one["Path"], "store_data/log").read_text().splitlines()}
+    refuse_loss([write for write in lost if write.line not in kept], "and no snapshot has them")
 
 
 def wait_for_job(db: Task) -> None:

@@ -19,6 +19,7 @@ from typing import Any
 from tests.lab.checks import COMMAND_TIMEOUT_SECONDS, Failure, eventually, expect, run
 from tests.lab.host import Host
 
+SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 # All that systemd gives the unit of the agent, as far as programs look at it. There is no HOME.
 UNIT_ENVIRONMENT = ("PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8")
 # Makes the host's Engine the default one, so that no command can reach the Engine of this machine.
@@ -214,6 +215,13 @@ class Lab:
         self.project = self.directory / "project"
         self.slow_flush = self.directory / "slow_flush.so"
         self.hosts: dict[str, LabHost] = {}
+        self.mounts: list[Path] = []
+
+    def limit_state_disk(self, name: str, size: str) -> None:
+        """Gives the agent of a host a small file system for its state. Call it before `create`."""
+        point = self.directory / name / "state"
+        run(["mount", "--mkdir", "-t", "tmpfs", "-o", f"size={size},mode=700", "state", point])
+        self.mounts.append(point)
 
     def command(self, *arguments: str) -> list[str]:
         labs = f"WHARFIE_LAB_DIR={self.directory}/lab"
@@ -240,9 +248,17 @@ class Lab:
             host.wharfie("join", first.wharfie("token").strip())
 
     def remove(self) -> None:
-        run(self.command("down", "--all"))
-        for host in self.hosts.values():
-            if host.agent:
-                host.agent.wait()
-        shutil.rmtree(self.memory, ignore_errors=True)
-        shutil.rmtree(self.directory)
+        """A second Ctrl-C does not cut it short."""
+        handlers = {number: signal.signal(number, signal.SIG_IGN) for number in SIGNALS}
+        try:
+            run(self.command("down", "--all"))
+            for host in self.hosts.values():
+                if host.agent:
+                    host.agent.wait()
+            for point in self.mounts:
+                run(["umount", "--lazy", point])
+            shutil.rmtree(self.memory, ignore_errors=True)
+            shutil.rmtree(self.directory)
+        finally:
+            for number, handler in handlers.items():
+                signal.signal(number, handler)

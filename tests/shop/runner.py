@@ -9,12 +9,12 @@ import time
 import traceback
 
 from tests.lab import Failure, Lab, name_of, run
+from tests.lab.namespaces import SIGNALS
 from tests.shop.shop import Shop
 from tests.shop.steps import NEEDS, Step
 
 ROW = "{:<27} {:>8} {:>6} {:>5} {:>7}  {}"
 LOG_LINES = 25
-SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 def print_row(*cells: object) -> None:
@@ -71,10 +71,7 @@ def run_in_new_lab(steps: list[Step], options: argparse.Namespace) -> Step | Non
                 signal.pause()
             return step
     finally:
-        handlers = {number: signal.signal(number, signal.SIG_IGN) for number in SIGNALS}
         lab.remove()
-        for number, handler in handlers.items():
-            signal.signal(number, handler)
     return None
 
 

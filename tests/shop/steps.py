@@ -312,6 +312,7 @@ def lan_address(shop: Shop) -> None:
 
 
 @step
+@needs(lan_address)
 def pauses_of_agents(shop: Shop) -> None:
     """Each agent is frozen for 1, 3, 5 and 10 s. Its containers go on."""
     with shop.in_place():
@@ -324,6 +325,7 @@ def pauses_of_agents(shop: Shop) -> None:
 
 
 @step
+@needs(lan_address)
 def pauses_of_hosts(shop: Shop) -> None:
     """Each host is frozen for 1, 3, 5 and 10 s, also those of the database and of Redis."""
     with shop.in_place():
@@ -337,6 +339,7 @@ def pauses_of_hosts(shop: Shop) -> None:
 
 
 @step
+@needs(lan_address)
 def relay(shop: Shop) -> None:
     """The database's host and another one lose each other. The third relays between them, and no task moves."""
     one = shop.host_of("db")
@@ -375,6 +378,7 @@ def roll_out_label(shop: Shop, label: str) -> None:
 
 
 @step
+@needs(lan_address)
 def slow_disk(shop: Shop) -> None:
     """Each flush on the host of Redis takes 5 s, during a deploy and while Prometheus scrapes all nodes."""
     with shop.in_place(), shop.nobody_down(), shop.host_of("cache").slow_disk(), ThreadPoolExecutor() as pool:
@@ -387,6 +391,7 @@ def slow_disk(shop: Shop) -> None:
 
 
 @step
+@needs(lan_address)
 def busy_processors(shop: Shop) -> None:
     """Twice as many busy processes as there are processors run during a deploy."""
     # In sessions of their own, since the kernel shares processors among sessions first.

@@ -18,7 +18,8 @@ fn api_commands_work_over_a_real_sshd() {
     laptop
         .program("ssh-keygen", ["-q", "-t", "ed25519", "-N", "", "-f", "id"])
         .has_code(0);
-    laptop.write("sshd_config", &format!("HostKey {dir}id\nAuthorizedKeysFile {dir}id.pub\nStrictModes no\nPidFile none\nSetEnv PATH={programs}\n"));
+    // With another `HOME`, no connection runs the start-up files of this machine's root.
+    laptop.write("sshd_config", &format!("HostKey {dir}id\nAuthorizedKeysFile {dir}id.pub\nStrictModes no\nPidFile none\nSetEnv PATH={programs} HOME={dir}\n"));
     laptop.write("bin/ssh", &format!("#!/bin/sh\nexec /usr/bin/ssh -F none -i {dir}id -o StrictHostKeyChecking=no -o UserKnownHostsFile={dir}known \"$@\"\n"));
     laptop.program("chmod", "+x bin/ssh").has_code(0);
     laptop.copy_to(server);
@@ -71,10 +72,12 @@ fn api_survives_schemathesis() {
     node.ok("up -d");
     let admin = User::add(node, node, "admin", "admin");
     node.write("openapi.json", &admin.ask("/v1/openapi.json", &[]).body);
-    // `If-Match` is evaluated before the body (RFC 9110, section 13.2.1), so 412 refuses a request too.
+    // `If-Match` is evaluated before the body (RFC 9110, section 13.2.1), so 412 refuses a request too. The path of
+    // a bundle has two more methods, which only nodes may call and the document therefore leaves out.
     node.write(
         "schemathesis.toml",
-        "[checks.negative_data_rejection]\nexpected-statuses = ['4xx']\n",
+        "[checks.negative_data_rejection]\nexpected-statuses = ['4xx']\n\
+         [[operations]]\ninclude-operation-id = 'bundle-put'\nchecks.unsupported_method.enabled = false\n",
     );
     let program =
         std::env::var("WHARFIE_SCHEMATHESIS").expect("`make test-api` sets WHARFIE_SCHEMATHESIS");

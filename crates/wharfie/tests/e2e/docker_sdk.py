@@ -41,6 +41,9 @@ def serve_registry():
     blobs = {digest(config): config, digest(layer): layer}
 
     class Registry(http.server.BaseHTTPRequestHandler):
+        # The Engine tries TLS first, and falls back only if the refusal begins with "HTTP/".
+        default_request_version = "HTTP/1.0"
+
         def do_GET(self):
             body = blobs.get(self.path.rsplit("/", 1)[1], manifest)
             self.send_response(200)

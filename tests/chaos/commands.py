@@ -32,6 +32,8 @@ class Action:
     host: LabHost | None = None
     # The effect does not depend on the exit code.
     is_certain: bool = False
+    # What an operator runs after a fault, if the command has failed.
+    repeat: list[str] = field(default_factory=list)
     before: Callable[[], None] = nothing
     # Gets the output of a command that has succeeded.
     then: Callable[[str], None] = nothing
@@ -93,7 +95,7 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
 
 
 def push(cluster: Cluster, revision: str) -> Action:
-    """A poll finds the commit, even if the command fails."""
+    """A poll finds the commit. One that has failed, also because of a fault, is deployed again only on request."""
 
     def commit() -> None:
         with COMMITTING:
@@ -103,7 +105,8 @@ def push(cluster: Cluster, revision: str) -> Action:
     def effect(world: World) -> set[World]:
         return {replace(world, commit=cluster.head)}
 
-    return Action(["git", "sync", "pushed"], effect, is_certain=True, before=commit)
+    sync = ["git", "sync", "pushed"]
+    return Action(sync, effect, is_certain=True, before=commit, repeat=[*sync, "--force"])
 
 
 def remove(cluster: Cluster, leaving: LabHost, host: LabHost) -> Action:

@@ -5,6 +5,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
+from functools import partial
 
 from tests.chaos import model, oracle
 from tests.chaos.cluster import Cluster
@@ -67,6 +68,9 @@ class Driver:
             running: list[Future[int]] = []
             fault_began = self.meanwhile(fault, start_commands)
             codes = [command.result() for command in running]
+        for (action, host), code in zip(active, codes, strict=True):
+            if fault and code != 0 and action.repeat:
+                eventually(partial(host.wharfie, *action.repeat))
         if is_strict:
             active[0][0].promise(web(self.tasks), web(eventually(lambda: oracle.all_tasks(cluster), pause=0)))
         outcomes = [

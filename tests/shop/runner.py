@@ -34,7 +34,8 @@ def run_step(shop: Shop, step: Step) -> None:
 def print_evidence(shop: Shop) -> None:
     """Prints the cluster's own view, the last failed requests and the agents' logs."""
     for host in shop.hosts()[:1]:
-        for arguments in (["status"], ["ps", "--all"], ["history"], ["logs", "--timestamps", "--tail", "5"]):
+        logs = ["logs", "--timestamps", "--tail", "5"], ["job", "logs", "web-before-rollout"]
+        for arguments in (["status"], ["ps", "--all"], ["history"], *logs):
             with contextlib.suppress(Failure):
                 output = run(["timeout", "30", *host.wharfie_command(*arguments)], code=None, cwd=shop.lab.project)
                 print(f"\n== wharfie {' '.join(arguments)}, on {host.name}\n{output}")

@@ -180,7 +180,7 @@ fn long_logins_of_the_old_proxy_outlive_it() {
     h1.write("compose.yaml", &site("site", &labels));
     for command in ["plan", "up -d --remove-orphans", "status"] {
         h1.run(command)
-            .says(["sso@file, so router sso answers 503"]);
+            .says(["defines middleware sso@file", "so router sso answers 503"]);
     }
     expect(h1, "open.lan", "/", "site");
     expect(h1, "t.lan", "/", "401");

@@ -275,23 +275,23 @@ fn lan_devices_are_found_and_container_bridges_are_not() {
     assert!(seen.is_up && seen.has_carrier && seen.mac.is_some());
     let subnets = ["192.0.2.0/24", "2001:db8::/64"].map(|s| s.parse().unwrap());
     assert_eq!(seen.subnets, subnets);
-    // A bridge without ports has no carrier to lose.
-    let fit = || {
+    // The kernel updates a bridge's carrier a moment after its port's, possibly between these two readings.
+    let agree_on_carrier = |expected: bool| {
         let mut held = LanAddresses::open(&namespace).unwrap();
         held.apply(&[]).unwrap();
-        let linked = device(&namespace, "near").unwrap().unwrap().has_carrier;
-        assert_eq!(held.usable_devices().contains("near"), linked);
         assert!(held.usable_devices().contains("eth0"));
         assert!(held.others().contains(&"192.0.2.65".parse().unwrap()));
-        linked
+        let linked = device(&namespace, "near").unwrap().unwrap().has_carrier;
+        linked == expected && held.usable_devices().contains("near") == expected
     };
-    assert!(fit());
+    // A bridge without ports has no carrier to lose.
+    assert!(agree_on_carrier(true));
     host.space.ip("link add p0 type veth peer name p1");
     host.space.ip("link set p0 master near");
     host.space.ip("link set p0 up");
-    wait_until("the bridge has lost its carrier", || !fit());
+    wait_until("the bridge has no carrier", || agree_on_carrier(false));
     host.space.ip("link set p1 up");
-    wait_until("the bridge has a carrier", fit);
+    wait_until("the bridge has a carrier", || agree_on_carrier(true));
     host.space.ip("link set near down");
     assert!(!device(&namespace, "near").unwrap().unwrap().is_up);
     assert_eq!(device(&namespace, "gone0").unwrap(), None);

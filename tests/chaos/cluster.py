@@ -9,10 +9,11 @@ from pathlib import Path
 from tests.chaos import stacks
 from tests.chaos.model import Front, World
 from tests.chaos.steps import HOSTS, Fault
-from tests.chaos.traffic import Traffic
+from tests.chaos.traffic import CLIENT, Request
 from tests.lab import Lab, LabHost, eventually, run
 from tests.lab.checks import complete
 from tests.lab.repository import Repository
+from tests.lab.traffic import Traffic
 
 STATE_DISK_SIZE = "96m"
 
@@ -22,7 +23,7 @@ class Cluster:
 
     def __init__(self) -> None:
         self.lab = Lab()
-        self.traffic = Traffic(self.lab)
+        self.traffic = Traffic(self.lab, Request, CLIENT)
         self.numbers = itertools.count(1)
         self.worlds = {World(Front("r0"), secret="s0", commit="c0")}
         # The revision at the head of the branch.

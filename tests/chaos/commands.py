@@ -23,7 +23,9 @@ def nothing(*_: object) -> None:
 class Action:
     arguments: list[str]
     effect: Effect = model.unchanged
-    # The exit code if it runs alone and without a fault.
+    # Of two commands that change the same subject at the same time, one may fail.
+    subject: str = "front"
+    # The exit code otherwise, if there is no fault.
     code: int = 0
     # The services whose requests may fail even then.
     interrupts: set[str] = field(default_factory=set)
@@ -77,12 +79,13 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
         case "down" if always(lambda world: world.front.phase is not Phase.DOWN):
             return Action([*front, "down"], model.entering(Phase.DOWN), interrupts={"web"}, promise=removed)
         case "secret":
-            return Action(["secret", "set", "front/token", "-"], model.setting(secret=f"s{number}"), stdin=f"s{number}")
+            value = f"s{number}"
+            return Action(["secret", "set", "front/token", "-"], model.setting(secret=value), "token", stdin=value)
         case "push":
             return push(cluster, f"c{number}")
         case "snapshot":
             arguments = ["volume", "snapshot", "store_data"]
-            return Action(arguments, then=lambda output: cluster.snapshots.add(output.strip()))
+            return Action(arguments, subject="store", then=lambda output: cluster.snapshots.add(output.strip()))
         case "drain" if is_whole:
             return Action(["node", "drain", argument], model.setting(drained=argument), interrupts={*stacks.WRITERS})
         case "undrain" if drained := {world.drained for world in cluster.worlds} - {""}:
@@ -106,7 +109,7 @@ def push(cluster: Cluster, revision: str) -> Action:
         return {replace(world, commit=cluster.head)}
 
     sync = ["git", "sync", "pushed"]
-    return Action(sync, effect, is_certain=True, before=commit, repeat=[*sync, "--force"])
+    return Action(sync, effect, "pushed", is_certain=True, before=commit, repeat=[*sync, "--force"])
 
 
 def remove(cluster: Cluster, leaving: LabHost, host: LabHost) -> Action:

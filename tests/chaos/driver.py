@@ -2,6 +2,7 @@
 
 import logging
 import time
+from collections import Counter
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
@@ -38,7 +39,8 @@ class Driver:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.tasks = oracle.wait_until_settled(cluster, SETTLE_TIMEOUT_SECONDS)
-        self.settled = time.monotonic()
+        # The number of requests that had ended when the last step did. One that was open counts for the next step.
+        self.counted = len(cluster.traffic.requests)
         # The lines of the writes that the manual allowed to be lost.
         self.lost: set[str] = set()
 
@@ -59,11 +61,13 @@ class Driver:
         if any(world.front.phase is not Phase.RUNNING for world in cluster.worlds):
             interrupted.add("web")
 
-        is_strict = not fault and len(active) == 1
+        subjects = Counter(action.subject for action, _ in active)
         with ThreadPoolExecutor() as pool:
 
             def start_commands() -> None:
-                running.extend(pool.submit(run_action, action, host, is_strict) for action, host in active)
+                for action, host in active:
+                    is_strict = not fault and subjects[action.subject] == 1
+                    running.append(pool.submit(run_action, action, host, is_strict))
 
             running: list[Future[int]] = []
             fault_began = self.meanwhile(fault, start_commands)
@@ -71,8 +75,10 @@ class Driver:
         for (action, host), code in zip(active, codes, strict=True):
             if fault and code != 0 and action.repeat:
                 eventually(partial(host.wharfie, *action.repeat))
-        if is_strict:
+        if not fault and len(active) == 1:
             active[0][0].promise(web(self.tasks), web(eventually(lambda: oracle.all_tasks(cluster), pause=0)))
+        elif not fault and active:
+            expect(0 in codes, f"commands that ran at the same time have all failed, with {codes}")
         outcomes = [
             model.Outcome(action.effect, code == 0 or action.is_certain)
             for (action, _), code in zip(active, codes, strict=True)
@@ -111,7 +117,8 @@ class Driver:
         for host in joined:
             cluster.traffic.start(host)
         self.tasks = oracle.wait_until_settled(cluster, SETTLE_TIMEOUT_SECONDS)
-        requests, self.settled = cluster.traffic.since(self.settled), time.monotonic()
+        requests = cluster.traffic.requests[self.counted :]
+        self.counted += len(requests)
         if not fault:
             # A node that has just joined is not yet expected to answer.
             oracle.check_requests([r for r in requests if r.node not in {h.name for h in joined}], interrupted)

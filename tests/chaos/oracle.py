@@ -91,17 +91,20 @@ def check_tasks(world: World, tasks: list[Task]) -> None:
         if task.service == "web":
             secret = task.read("/run/secrets/token")
             expect(secret == world.secret, f"{task} has the secret {secret}, not {world.secret}")
-    expect(len(tasks) - len(services) <= front.replicas + 3, "containers of the job pile up")
+    # A run's container is removed when it ends. The check is repeated if it falls between two runs.
+    runs = [task for task in tasks if task.service == JOB]
+    expect(len(runs) <= 1, f"containers of the job pile up: {runs}")
 
 
-def check_leftovers(cluster: Cluster, world: World) -> None:
+def check_leftovers(cluster: Cluster) -> list[str]:
+    """The database's volume exists once. Returns the networks of `front`."""
     volumes, networks = [], []
     for host in cluster.members:
         volumes += [f"{volume['Name']} on {host.name}" for volume in host.ask_engine("/volumes")["Volumes"]]
         labels = ((network["Name"], network["Labels"] or {}) for network in host.ask_engine("/networks"))
         networks += [f"{name} on {host.name}" for name, of in labels if of.get(PROJECT_LABEL) == "front"]
     expect(len(volumes) == 1, f"the volumes are {volumes}")
-    expect(world.front.phase is not Phase.DOWN or not networks, f"`down` has left {networks}")
+    return networks
 
 
 def check_answers(cluster: Cluster, world: World, tasks: list[Task], since: float) -> None:
@@ -119,12 +122,12 @@ def check_answers(cluster: Cluster, world: World, tasks: list[Task], since: floa
 
 
 def matching_worlds(cluster: Cluster, since: float) -> tuple[set[World], list[Task]]:
-    tasks = all_tasks(cluster)
+    tasks, networks = all_tasks(cluster), check_leftovers(cluster)
     matching, problems = set(), set()
     for world in cluster.worlds:
         try:
             check_tasks(world, tasks)
-            check_leftovers(cluster, world)
+            expect(world.front.phase is not Phase.DOWN or not networks, f"`down` has left {networks}")
             check_answers(cluster, world, tasks, since)
             matching.add(world)
         except Failure as failure:

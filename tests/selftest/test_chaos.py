@@ -14,7 +14,7 @@ WORLD = World(Front("r0"), secret="s0", commit="c0")
 
 
 def write(container: str, began: float) -> Request:
-    return Request("h1", "db", f"line-{began}", 200, container, began, began + 1)
+    return Request("h1", began, began + 1, 200, container, "db", f"line-{began}")
 
 
 class Chaos(unittest.TestCase):

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.lab import Container, Lab, LabHost, eventually, expect, run
-from tests.shop.traffic import Request, Traffic
+from tests.shop.traffic import Customers, Request
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/shop"
 REPLICAS = {"web": 3, "db": 1, "cache": 1}
@@ -64,7 +64,7 @@ class Tally:
 class Shop:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
-        self.traffic = Traffic(lab)
+        self.traffic = Customers(lab)
         # The version with which every replica must answer.
         self.version = "1"
         self.may_fail: list[Exemption] = []

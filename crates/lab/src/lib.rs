@@ -1,7 +1,6 @@
 //! Docker hosts on one machine, for development and tests. Each host is a network namespace on the
 //! lab's own LAN, with a Docker Engine, an offline base image and [files](Host::files) of its own.
-//! A lab can also have clients and
-//! faults.
+//! A lab can also have clients and faults.
 //!
 //! ```no_run
 //! use wharfie_lab::{EngineKind, Lab};

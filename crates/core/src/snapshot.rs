@@ -8,7 +8,7 @@ use wharfie_time::Millis;
 
 use crate::assignment::{Assignments, Reported, Tasks};
 use crate::desired::{Stack, task};
-use crate::observed::{Container, State};
+use crate::observed::{Container, Health, State};
 use crate::presence::{Availability, Describe, Liveness, Member, Partition, Presence, Times};
 use crate::report::{Report, ReportedContainer};
 use crate::rollout::ObservedTask;
@@ -297,6 +297,7 @@ impl ClusterSnapshot {
         let nodes = self.nodes.iter().filter(|n| used.contains(&n.id));
         let nodes: BTreeMap<&String, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect();
         let mut containers = BTreeMap::new();
+        let mut running: BTreeMap<_, usize> = BTreeMap::new();
         for (id, node) in &nodes {
             for c in node
                 .containers(stack)
@@ -307,6 +308,8 @@ impl ClusterSnapshot {
                 if c.state == State::Running || known.state != State::Running {
                     *known = c;
                 }
+                *running.entry((*id, c.number)).or_default() +=
+                    usize::from(c.state == State::Running);
             }
         }
         let each = tasks.iter().map(|(number, id)| {
@@ -326,7 +329,12 @@ impl ClusterSnapshot {
                 seen.revision
                     .clone_from(adopted.0.get(&c.id).unwrap_or(&c.revision));
                 seen.running = c.state == State::Running;
-                seen.health = c.health;
+                // An update ends with the old container. The next step would interrupt its stop.
+                let is_replacing = running[&(id, *number)] > 1;
+                seen.health = match c.health {
+                    Health::None | Health::Healthy if is_replacing => Health::Starting,
+                    health => health,
+                };
                 seen.exit_code = c.exit_code;
             }
             (*number, seen)

@@ -353,12 +353,14 @@ impl Executor<'_> {
         };
         let made = self.create(service, (number, name), &temporary, Some(former), note);
         let id = made.await?;
+        let mut serves = false;
         let swap = async {
             if running && start_first {
                 self.start(service, &id).await?;
                 // If the container has a health check, this waits until it is healthy.
                 let healthy = self.wait(service, &id, Condition::Started);
                 self.step_slots.release_while(healthy).await?;
+                serves = true;
             }
             if running {
                 self.drain(old).await;
@@ -371,9 +373,13 @@ impl Executor<'_> {
             self.assign_name(&id, name, old).await
         };
         if let Err(error) = swap.await {
-            // The old container still exists. Remove the new one, so that there are not two of
-            // them.
-            if engine.inspect(old).await.is_ok() {
+            if serves && matches!(error, Error::Cancelled(_)) {
+                // The old container is ending, so the new one has to stay. The next plan removes
+                // the one without the task's name.
+                engine.rename(old, &temporary_name(&id, name)).await?;
+                engine.rename(&id, name).await?;
+            } else if engine.inspect(old).await.is_ok() {
+                // Remove the new container, so that there are not two of them.
                 self.before_removal(&id).await;
                 let _ = engine.remove(&id, false, true).await;
             }

@@ -200,6 +200,76 @@ fn a_rollout_pauses_resumes_and_survives_its_coordinator() {
     );
 }
 
+/// After SIGTERM, a container goes on until it is killed.
+const SLOW_TO_STOP: &str = r#"
+services:
+  app:
+    image: busybox
+    command: [sh, -c, 'trap "touch /ending" TERM; sleep 1000 & while true; do wait; done']
+    stop_grace_period: 1h
+    network_mode: none
+    environment: {VERSION: "1"}
+    deploy:
+      replicas: 2
+      update_config: {order: start-first, monitor: 1ms}
+"#;
+
+#[test]
+fn a_new_container_stays_while_the_old_one_is_slow_to_stop() {
+    let Some(cluster) = Cluster::new(2, "lingering", SLOW_TO_STOP) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let ask = |node: &Node, method: &str, path: &str| node.host.engine().api(method, path, None);
+    let ids_on = |node: &Node| -> BTreeSet<String> {
+        let listed = ask(node, "GET", "/containers/json?all=1").unwrap();
+        let listed = listed.as_array().unwrap().iter();
+        listed.map(|container| text(&container["Id"])).collect()
+    };
+    h1.ok("up -d --wait");
+    let tasks = running_tasks(&cluster, "lingering").into_iter();
+    let tasks: Vec<(&Node, String)> = tasks
+        .map(|(_, name)| {
+            let node = cluster.nodes().iter().find(|n| n.name() == name).unwrap();
+            (node, ids_on(node).pop_first().unwrap())
+        })
+        .collect();
+
+    let next = SLOW_TO_STOP.replace("\"1\"", "\"2\"").replace("1h", "0s");
+    h1.write("compose.yaml", &next);
+    let mut up = h1.start("up -d");
+    up.says("1 of 2 updated");
+    for (index, (node, old)) in tasks.iter().enumerate() {
+        wait_until(|| {
+            let changes = ask(node, "GET", &format!("/containers/{old}/changes"))?;
+            ensure!(changes.to_string().contains("/ending"), "{changes}");
+            Ok(())
+        });
+        let mut new = ids_on(node);
+        new.remove(old);
+        assert_eq!(new.len(), 1);
+        // Any request interrupts the node's repair.
+        node.ok("rebalance --dry-run");
+        wait_until(|| {
+            let named = ask(
+                node,
+                "GET",
+                &format!("/containers/lingering-app-{}/json", index + 1),
+            )?;
+            ensure!(new.contains(&text(&named["Id"])), "{named}");
+            Ok(())
+        });
+        assert_eq!(rollout_state(h1).1["updated"], index + 1);
+        ask(node, "POST", &format!("/containers/{old}/kill")).unwrap();
+        wait_until(|| {
+            let left = ids_on(node);
+            ensure!(left == new, "{left:?} instead of {new:?}");
+            Ok(())
+        });
+    }
+    up.says("all 2 updated");
+}
+
 /// The server refuses new connections after SIGTERM and completes the open ones. The client tries the
 /// addresses of the service one after the other, as HTTP clients do.
 const SERVED: &str = r#"

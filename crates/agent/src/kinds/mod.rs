@@ -64,9 +64,9 @@ kinds! {
     /// Configs that are not part of a stack.
     CONFIG: SecretObject = Kind::Config.word(),
         { history: Versions(10), backup: All, owner: Node, conflict: Warn, cache: Uncached, wakes: |_| Wakes::Secrets };
-    /// Keys for nodes that came to read a content later, by the content's key.
+    /// Keys for nodes that came to read a content later, by the content's key. Agents add a missing one again.
     SECRET_KEY: MoreKeys = "secret-key",
-        { history: Versions(1), backup: Unlisted, owner: Node, conflict: Warn, cache: Uncached, wakes: |_| Wakes::Secrets };
+        { history: Versions(1), backup: Unlisted, owner: Node, conflict: Ignore, cache: Uncached, wakes: |_| Wakes::Secrets };
     /// The public part of the recovery key.
     RECOVERY_KEY: RecoveryPublic = "recovery-key",
         { history: Versions(1), backup: Unlisted, owner: Node, conflict: Warn, cache: Uncached, wakes: |_| Wakes::Nobody };

@@ -91,7 +91,10 @@ impl<'p> Provider<'p> {
         let own = parse(&challenge_name(host))?;
         let alias = match self.is_own(&own) {
             true => None,
-            false => Resolvers::new(&self.settings).await.final_alias(&own).await,
+            false => {
+                let resolvers = Resolvers::new(&self.settings).await;
+                resolvers.final_alias(&own, |name| self.is_own(name)).await
+            }
         };
         for name in alias.into_iter().chain([own]) {
             if self.has(&name).await? {

@@ -61,9 +61,19 @@ impl Resolvers {
     }
 
     /// The name at the end of a name's aliases. `None` if it has none.
-    pub(super) async fn final_alias(&self, name: &Name) -> Option<Name> {
+    ///
+    /// Names of the cluster's own zone are not looked up. A resolver would remember that the record is missing, and a private
+    /// authority may ask the same resolver a moment later.
+    pub(super) async fn final_alias(
+        &self,
+        name: &Name,
+        is_own: impl Fn(&Name) -> bool,
+    ) -> Option<Name> {
         let mut last = self.alias(name).await?;
         for _ in 1..MAX_ALIASES {
+            if is_own(&last) {
+                return Some(last);
+            }
             match self.alias(&last).await {
                 Some(next) => last = next,
                 None => return Some(last),

@@ -28,6 +28,8 @@ class Cluster:
         self.worlds = {World(Front("r0"), secret="s0", commit="c0")}
         # The revision at the head of the branch.
         self.head = "c0"
+        # The secret at the time of the last removal of a node.
+        self.removed_with = ""
         # The ids of the snapshots that commands have acknowledged.
         self.snapshots: set[str] = set()
 

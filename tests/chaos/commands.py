@@ -119,10 +119,20 @@ def remove(cluster: Cluster, leaving: LabHost, host: LabHost) -> Action:
         host.wharfie("node", "drain", leaving.name)
         eventually(lambda: expect(not leaving.containers(), f"the drained node still runs {leaving.containers()}"))
         cluster.traffic.stop(leaving)
+        cluster.removed_with = min(world.secret for world in cluster.worlds)
 
     effect = model.setting(removed=leaving.name)
     return Action(["node", "rm", "--yes", leaving.name], effect, interrupts={*stacks.WRITERS}, before=drain)
 
 
 def join(cluster: Cluster, joining: LabHost, member: LabHost) -> Action:
-    return Action(["join", member.wharfie("token").strip()], model.setting(removed=""), host=joining)
+    """A removed node keeps the secret. It is refused if that has changed since, until it gives up its own."""
+    arguments = ["join", member.wharfie("token").strip()]
+
+    def give_up_secret() -> None:
+        refusal = joining.wharfie(*arguments, code=1)
+        expect("have secret front/token" in refusal, f"the join is refused for another reason:\n{refusal}")
+        joining.wharfie("secret", "rm", "front/token")
+
+    before = nothing if cluster.removed_with in {world.secret for world in cluster.worlds} else give_up_secret
+    return Action(arguments, model.setting(removed=""), host=joining, before=before)

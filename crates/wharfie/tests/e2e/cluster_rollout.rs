@@ -238,8 +238,8 @@ fn a_new_container_stays_while_the_old_one_is_slow_to_stop() {
     let next = SLOW_TO_STOP.replace("\"1\"", "\"2\"").replace("1h", "0s");
     h1.write("compose.yaml", &next);
     let mut up = h1.start("up -d");
-    up.says("1 of 2 updated");
     for (index, (node, old)) in tasks.iter().enumerate() {
+        up.says(&format!("{} of 2 updated", index + 1));
         wait_until(|| {
             let changes = ask(node, "GET", &format!("/containers/{old}/changes"))?;
             ensure!(changes.to_string().contains("/ending"), "{changes}");

@@ -4,7 +4,9 @@ use std::path::{Path, PathBuf};
 
 use wharfie_compose::model::Project;
 use wharfie_compose::{LoadOptions, config_hash};
+use wharfie_core::Stack;
 use wharfie_core::desired::Definition;
+use wharfie_core::origin::{Commit, Origin};
 
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -73,4 +75,37 @@ fn a_definition_is_complete() {
         checked += 1;
     }
     assert!(checked > 300, "only {checked} cases were found");
+}
+
+#[test]
+fn deployments_of_one_commit_are_equivalent_until_a_user_changes_one() {
+    let deployed = |id: &str, node: &str| {
+        let commit = Commit {
+            id: id.to_owned(),
+            ..Commit::default()
+        };
+        Stack {
+            home: node.to_owned(),
+            images: [("web".to_owned(), format!("built on {node}"))].into(),
+            origin: Some(Origin {
+                latest: commit.clone(),
+                running: Some(commit),
+            }),
+            ..Stack::default()
+        }
+    };
+    let first = deployed("a", "h1");
+    assert!(first.is_equivalent(&deployed("a", "h2")));
+    assert!(!first.is_equivalent(&deployed("b", "h1")));
+    let (mut stopped, mut scaled) = (first.clone(), first.clone());
+    stopped.halted.insert("web/1".to_owned());
+    scaled.scale.insert("web".to_owned(), 2);
+    assert!(!first.is_equivalent(&stopped) && !first.is_equivalent(&scaled));
+
+    let by_hand = |node: &str| Stack {
+        origin: None,
+        ..deployed("a", node)
+    };
+    assert!(by_hand("h1").is_equivalent(&by_hand("h1")));
+    assert!(!by_hand("h1").is_equivalent(&by_hand("h2")));
 }

@@ -42,10 +42,14 @@ pub(crate) async fn follow(
         }
         match event {
             Ok(Event::Changed(keys)) => stacks.read_changed(keys),
-            Ok(Event::Lost(lost)) => lost
-                .into_iter()
-                .filter(|lost| rules_of(&lost.key.kind).conflict == OnConflict::Warn)
-                .for_each(|lost| stacks.edit_overwritten(&cluster, &lost)),
+            Ok(Event::Lost(all)) => {
+                for lost in all {
+                    let warns = rules_of(&lost.key.kind).conflict == OnConflict::Warn;
+                    if warns && !stacks.is_equivalent_to_winner(&lost).await {
+                        stacks.edit_overwritten(&cluster, &lost);
+                    }
+                }
+            }
             Ok(Event::Expelled) => {
                 if let Err(e) = stacks.leave_cluster(contact.was_away()).await {
                     warn!("{}", e.text());
@@ -71,6 +75,22 @@ pub(crate) async fn follow(
 }
 
 impl StackManager {
+    /// Whether both authors made the same change, as when two coordinators roll back one update. False if a version
+    /// cannot be read.
+    async fn is_equivalent_to_winner(&self, lost: &Lost) -> bool {
+        let (key, stamp, winner) = (lost.key.clone(), lost.stamp, lost.winner);
+        let versions = with_replica(&self.context.replica, move |r| {
+            Ok(r.version(&key, stamp)?.zip(r.version(&key, winner)?))
+        });
+        let Ok(Some((loser, winner))) = versions.await else {
+            return false;
+        };
+        let stack = |record: Record| serde_json::from_value::<Stack>(record.value?).ok();
+        loser.value == winner.value
+            || lost.key.kind == STACK.name
+                && (stack(loser).zip(stack(winner))).is_some_and(|(a, b)| a.is_equivalent(&b))
+    }
+
     /// Logs that a concurrent edit overwrote another one, and keeps the warning if that was made on this node.
     fn edit_overwritten(&self, cluster: &Cluster, lost: &Lost) {
         let own = lost.stamp.node == cluster.me();

@@ -226,6 +226,20 @@ impl Stack {
         Ok(stack)
     }
 
+    /// Whether it asks for the same as another version. Two deployments of one commit do, although each has its own
+    /// node, builds and encrypted secrets.
+    #[must_use]
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        let deployed = |stack: &Self| {
+            let commit = stack.origin.as_ref()?.running.as_ref()?;
+            Some((commit.repository.clone(), commit.id.clone()))
+        };
+        let is_same_commit = deployed(self).is_some_and(|commit| deployed(other) == Some(commit));
+        let has_same_tasks = (&self.active, &self.jobs, &self.scale, &self.halted)
+            == (&other.active, &other.jobs, &other.scale, &other.halted);
+        self == other || is_same_commit && has_same_tasks
+    }
+
     /// The adopted containers and networks after an `up`. Entries are never dropped: a node that is away may still have
     /// their containers.
     pub(crate) fn adopted_after(before: Option<&Self>, options: &UpOptions) -> Adopted {

@@ -122,6 +122,7 @@ fn both_sides_of_a_partition_go_on() {
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
     h1.ok("up -d --replicated 3");
     h2.ok("-p other up -d --replicated 3 web");
+    h2.ok("-p alike up -d --replicated 3 web");
 
     let parted = Instant::now();
     let lab = cluster.lab();
@@ -133,13 +134,15 @@ fn both_sides_of_a_partition_go_on() {
     h3.wait_to_see(h1, "down");
     // Each partition runs everything, and accepts changes.
     wait_until(|| {
-        for stack in ["parted", "other"] {
+        for stack in ["parted", "other", "alike"] {
             let all = running_tasks(&cluster, stack);
             let on_h1 = all.iter().filter(|(_, n)| n == "h1").count();
             ensure!(all.len() == 2 * on_h1 && on_h1 > 0, "{all:?}");
         }
         Ok(())
     });
+    h1.ok("-p alike stop -t 0");
+    h3.ok("-p alike stop -t 0");
     h1.ok("stop -t 0 web");
     wait_for_states(h1, &[("db-1", "running"), ("web-1", "exited")]);
     h2.ok("up -d --scale db=2 db");
@@ -164,7 +167,8 @@ fn both_sides_of_a_partition_go_on() {
         check_agreement(&cluster)?;
         let all = known_stacks(h1)?;
         let names: Vec<&str> = all.iter().map(|(name, ..)| name.as_str()).collect();
-        ensure!(names == ["left", "other", "parted", "right"], "{names:?}");
+        let expected = ["alike", "left", "other", "parted", "right"];
+        ensure!(names == expected, "{names:?}");
         Ok(())
     });
     // The later edit wins. The earlier one stays in the history, and its author is notified. Tasks that ran
@@ -223,4 +227,10 @@ fn both_sides_of_a_partition_go_on() {
     );
     h3.ok(["undo", "parted", "--to", &ids[0]]);
     runs("parted", &["db-1"]);
+
+    // Both sides have made the same change, so nothing is lost.
+    let history = h1.ok("history alike").stdout;
+    assert!(history.contains("lost to"), "{history}");
+    let status = h1.run("status").stdout;
+    assert!(!status.contains("an edit of stack alike"), "{status}");
 }

@@ -73,12 +73,13 @@ fn api_survives_schemathesis() {
     let admin = User::add(node, node, "admin", "admin");
     node.write("openapi.json", &admin.ask("/v1/openapi.json", &[]).body);
     // `If-Match` is evaluated before the body (RFC 9110, section 13.2.1), so 412 refuses a request too. The path of
-    // a bundle also has GET and POST, which are for nodes and which the document therefore leaves out.
+    // a bundle also has GET and POST, which are for nodes and which the document therefore leaves out. The answer
+    // to OPTIONS names them in `Allow`.
     node.write(
         "schemathesis.toml",
         "[checks.negative_data_rejection]\nexpected-statuses = ['4xx']\n\
          [[operations]]\ninclude-operation-id = 'bundle-put'\n\
-         phases.coverage.unexpected-methods = ['delete', 'options', 'patch', 'trace', 'query']\n",
+         phases.coverage.unexpected-methods = ['delete', 'patch', 'trace', 'query']\n",
     );
     let program =
         std::env::var("WHARFIE_SCHEMATHESIS").expect("`make test-api` sets WHARFIE_SCHEMATHESIS");

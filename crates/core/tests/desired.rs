@@ -1,8 +1,9 @@
 //! The desired state, as it is stored and sent.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use wharfie_compose::model::Project;
+use wharfie_compose::model::{Project, ProjectSource};
 use wharfie_compose::{LoadOptions, config_hash};
 use wharfie_core::Stack;
 use wharfie_core::desired::Definition;
@@ -101,6 +102,17 @@ fn deployments_of_one_commit_are_equivalent_until_a_user_changes_one() {
     stopped.halted.insert("web/1".to_owned());
     scaled.scale.insert("web".to_owned(), 2);
     assert!(!first.is_equivalent(&stopped) && !first.is_equivalent(&scaled));
+
+    let with_variable = |value: &str, node: &str| {
+        let mut stack = deployed("a", node);
+        stack.project.source = Some(Arc::new(ProjectSource {
+            variables: [("MODE".to_owned(), value.to_owned())].into(),
+            ..ProjectSource::default()
+        }));
+        stack
+    };
+    assert!(with_variable("on", "h1").is_equivalent(&with_variable("on", "h2")));
+    assert!(!with_variable("on", "h1").is_equivalent(&with_variable("off", "h2")));
 
     let by_hand = |node: &str| Stack {
         origin: None,

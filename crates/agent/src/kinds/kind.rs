@@ -8,7 +8,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use wharfie_cluster::{Error, Key, Record, Replica};
+use wharfie_cluster::{Error, Key, Lost, Record, Replica};
 
 /// An object to write. One without a value is deleted.
 pub(crate) type Put = (Key, Option<Value>);
@@ -73,12 +73,35 @@ pub(crate) enum Owner {
 }
 
 /// What happens when a concurrent edit overwrites another one.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy)]
 pub(crate) enum OnConflict {
-    /// Somebody's edit is lost, so the agent says so.
+    /// Somebody's edit is lost, so the agent says so, unless both have the same value.
     Warn,
+    /// The same, but values also count as the same if they pass a test.
+    WarnUnless(fn(&Value, &Value) -> bool),
     /// Agents merge the versions, or decide again.
     Ignore,
+}
+
+impl OnConflict {
+    /// Whether the agent reports an overwritten edit. It does if the history lacks one of the two versions.
+    pub(crate) fn warns(self, replica: &Replica, lost: &Lost) -> Result<bool, Error> {
+        let is_equivalent = match self {
+            Self::Ignore => return Ok(false),
+            Self::Warn => |_: &Value, _: &Value| false,
+            Self::WarnUnless(test) => test,
+        };
+        let history = replica.history(&lost.key.kind, &lost.key.name)?;
+        let value_at = |stamp| {
+            let version = history.iter().find(|v| v.record.stamp == stamp)?;
+            Some(version.record.value.as_ref())
+        };
+        let is_same = |(a, b): (Option<&Value>, Option<&Value>)| {
+            a == b || a.zip(b).is_some_and(|(a, b)| is_equivalent(a, b))
+        };
+        let values = value_at(lost.stamp).zip(value_at(lost.winner));
+        Ok(!values.is_some_and(is_same))
+    }
 }
 
 /// Which part of the parsed state is read again after a change.

@@ -22,12 +22,10 @@ use wharfie_core::{Stack, ingress};
 use Backup::{All, Nothing, Only, Unlisted};
 use Cache::{Networks, Snapshot, Uncached, Whole};
 use History::{Configured, Versions};
-use OnConflict::{Ignore, Warn};
+use OnConflict::{Ignore, Warn, WarnUnless};
 use Owner::{Cluster, ClusterUntilJoin, Node, NodeIn};
-pub(crate) use kind::{
-    AnyObjects, Backup, Cache, ObjectKind, Objects, OnConflict, Owner, Put, Reread, Wakes,
-};
-use kind::{History, KindRules};
+pub(crate) use kind::{AnyObjects, Backup, Cache, ObjectKind, Objects, Owner, Put, Reread, Wakes};
+use kind::{History, KindRules, OnConflict};
 pub(crate) use objects::{
     DesiredNode, MoreKeys, RecoveryPublic, RequestNote, SecretObject, VolumePlace,
 };
@@ -93,7 +91,7 @@ kinds! {
         { history: Versions(1), backup: All, owner: Node, conflict: Ignore, cache: Uncached, wakes: |name| Wakes::Job(name.to_owned()) };
     /// The desired state of each stack.
     STACK: Stack = "stack",
-        { history: Configured, backup: All, owner: NodeIn("home"), conflict: Warn, cache: Uncached, wakes: |name| Wakes::Stack(name.to_owned()) };
+        { history: Configured, backup: All, owner: NodeIn("home"), conflict: WarnUnless(is_same_stack), cache: Uncached, wakes: |name| Wakes::Stack(name.to_owned()) };
     /// Followed repositories, by the name of their stack.
     REPOSITORY: Repository = "git", {
         history: Versions(1), backup: All, owner: Cluster, conflict: Warn, cache: Snapshot,
@@ -163,6 +161,11 @@ static UNKNOWN: KindRules = KindRules {
     reread: None,
     wakes: |_| Wakes::Nobody,
 };
+
+fn is_same_stack(a: &Value, b: &Value) -> bool {
+    let [a, b] = [a, b].map(|value| serde_json::from_value::<Stack>(value.clone()).ok());
+    a.zip(b).is_some_and(|(a, b)| a.is_equivalent(&b))
+}
 
 /// The rules of the kind with a name.
 pub(crate) fn rules_of(kind: &str) -> &'static KindRules {

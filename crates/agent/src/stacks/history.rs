@@ -198,7 +198,7 @@ impl StackManager {
 
 /// The commit that a version has deployed or restored.
 fn deployed_commit(note: &str, stack: &Stack, before: Option<&Stack>) -> Option<CommitInfo> {
-    let running = stack.origin.as_ref()?.running.as_ref()?;
+    let running = stack.running_commit()?;
     let is_new = before.is_none_or(|before| before.origin != stack.origin);
     (is_new || note == "undo").then(|| running.into())
 }

@@ -20,7 +20,7 @@ use super::worker::StackState;
 use crate::context::cache::{self};
 use crate::context::with_replica;
 use crate::error::AgentError;
-use crate::kinds::{ASSIGNMENT, CONFIG, Cache, OnConflict, SECRET, STACK, VOLUME, rules_of};
+use crate::kinds::{ASSIGNMENT, CONFIG, Cache, SECRET, STACK, VOLUME, rules_of};
 
 /// Follows the events of the cluster as long as the agent runs.
 pub(crate) async fn follow(
@@ -44,8 +44,7 @@ pub(crate) async fn follow(
             Ok(Event::Changed(keys)) => stacks.read_changed(keys),
             Ok(Event::Lost(all)) => {
                 for lost in all {
-                    let warns = rules_of(&lost.key.kind).conflict == OnConflict::Warn;
-                    if warns && !stacks.is_equivalent_to_winner(&lost).await {
+                    if stacks.is_loss(&lost).await {
                         stacks.edit_overwritten(&cluster, &lost);
                     }
                 }
@@ -75,20 +74,11 @@ pub(crate) async fn follow(
 }
 
 impl StackManager {
-    /// Whether both authors made the same change, as when two coordinators roll back one update. False if a version
-    /// cannot be read.
-    async fn is_equivalent_to_winner(&self, lost: &Lost) -> bool {
-        let (key, stamp, winner) = (lost.key.clone(), lost.stamp, lost.winner);
-        let versions = with_replica(&self.context.replica, move |r| {
-            Ok(r.version(&key, stamp)?.zip(r.version(&key, winner)?))
-        });
-        let Ok(Some((loser, winner))) = versions.await else {
-            return false;
-        };
-        let stack = |record: Record| serde_json::from_value::<Stack>(record.value?).ok();
-        loser.value == winner.value
-            || lost.key.kind == STACK.name
-                && (stack(loser).zip(stack(winner))).is_some_and(|(a, b)| a.is_equivalent(&b))
+    /// Whether an overwritten edit is worth a warning. It is if the store cannot be read.
+    async fn is_loss(&self, lost: &Lost) -> bool {
+        let (conflict, lost) = (rules_of(&lost.key.kind).conflict, lost.clone());
+        let warns = with_replica(&self.context.replica, move |r| conflict.warns(r, &lost));
+        warns.await.unwrap_or(true)
     }
 
     /// Logs that a concurrent edit overwrote another one, and keeps the warning if that was made on this node.

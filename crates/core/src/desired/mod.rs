@@ -16,7 +16,7 @@ pub use changes::{changes, setting_changes};
 
 use crate::adoption::Adopted;
 use crate::observed::Observed;
-use crate::origin::Origin;
+use crate::origin::{Commit, Origin};
 use crate::refusal::Refusal;
 use crate::select::selection;
 use crate::shared;
@@ -226,18 +226,24 @@ impl Stack {
         Ok(stack)
     }
 
-    /// Whether it asks for the same as another version. Two deployments of one commit do, although each has its own
-    /// node, builds and encrypted secrets.
+    /// The commit that it runs, unless a user has deployed it by hand.
+    #[must_use]
+    pub fn running_commit(&self) -> Option<&Commit> {
+        self.origin.as_ref()?.running.as_ref()
+    }
+
+    /// Whether it asks for the same as another version. Two deployments of one commit with the same variables do,
+    /// although each has its own node, builds and encrypted secrets.
     #[must_use]
     pub fn is_equivalent(&self, other: &Self) -> bool {
-        let deployed = |stack: &Self| {
-            let commit = stack.origin.as_ref()?.running.as_ref()?;
-            Some((commit.repository.clone(), commit.id.clone()))
-        };
-        let is_same_commit = deployed(self).is_some_and(|commit| deployed(other) == Some(commit));
+        let commits = self.running_commit().zip(other.running_commit());
+        let is_same_commit =
+            commits.is_some_and(|(a, b)| (&a.repository, &a.id) == (&b.repository, &b.id));
+        let [variables, other_variables] =
+            [self, other].map(|stack| stack.project.source.as_ref().map(|s| &s.variables));
         let has_same_tasks = (&self.active, &self.jobs, &self.scale, &self.halted)
             == (&other.active, &other.jobs, &other.scale, &other.halted);
-        self == other || is_same_commit && has_same_tasks
+        self == other || is_same_commit && variables == other_variables && has_same_tasks
     }
 
     /// The adopted containers and networks after an `up`. Entries are never dropped: a node that is away may still have

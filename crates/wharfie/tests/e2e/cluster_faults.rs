@@ -231,6 +231,6 @@ fn both_sides_of_a_partition_go_on() {
     // Both sides have made the same change, so nothing is lost.
     let history = h1.ok("history alike").stdout;
     assert!(history.contains("lost to"), "{history}");
-    let status = h1.run("status").stdout;
+    let status = h1.ok("status").stdout;
     assert!(!status.contains("an edit of stack alike"), "{status}");
 }

@@ -83,14 +83,15 @@ class Cluster:
         eventually(partial(check, host, peer))
         eventually(partial(check, peer, host))
 
-    def deploy(self, host: LabHost, more: str = "", *, has_routes: bool = True) -> None:
-        """Only this host has the image."""
+    def deploy(self, host: LabHost, more: str = "", *, has_routes: bool = True, padding: int = 0) -> None:
+        """Only this host has the image. The first call makes it, with `padding` bytes that cannot be compressed."""
         root = self.lab.directory / "image"
         if not root.exists():
             (root / "bin").mkdir(parents=True)
             shutil.copy(shutil.which("busybox") or "busybox", root / "bin")
             for name in {*run(["busybox", "--list"]).split()} - {"busybox"}:
                 (root / "bin" / name).symlink_to("busybox")
+            (root / "padding").write_bytes(secrets.token_bytes(padding))
             host.run("sh", "-ec", f"tar -C {root} -c . | docker import - web:1")
         service = SERVICE + ROUTE if has_routes else SERVICE
         services = (service.format(host=one.name, secret=self.secret, big=BIG_BYTES) for one in self.hosts)

@@ -81,11 +81,14 @@ impl ImageManager {
     }
 
     /// The copies of a build that the other reachable nodes report.
-    pub(super) fn copies_elsewhere(&self, build: &ImageBuild) -> Vec<ReportedImage> {
+    pub(super) fn copies_elsewhere(&self, build: &ImageBuild) -> Vec<(Node, ReportedImage)> {
         let nodes = &self.context.nodes;
         let others = nodes.members().into_iter();
         let others = others.filter(|node| !node.me && node.may_answer());
-        let copies = others.filter_map(|node| nodes.report_of(&node)?.build(build).cloned());
+        let copies = others.filter_map(|node| {
+            let copy = nodes.report_of(&node)?.build(build)?.clone();
+            Some((node, copy))
+        });
         copies.collect()
     }
 

@@ -213,17 +213,15 @@ impl ImageManager {
         build: &ImageBuild,
         reasons: &mut Vec<String>,
     ) -> Result<Option<Image>, AgentError> {
-        let mut references = builds::references(build);
-        let copies = self.copies_elsewhere(build);
-        for copy in &copies {
-            if !references.contains(&copy.id) {
-                references.push(copy.id.clone());
-            }
+        let nodes = &self.context.nodes;
+        let site = nodes.site_of(&nodes.me());
+        let (mut near, mut far) = (Vec::new(), Vec::new());
+        for (node, copy) in self.copies_elsewhere(build) {
+            let is_near = nodes.site_of(&node) == site;
+            if is_near { &mut near } else { &mut far }.push(copy);
         }
-        // All nodes are asked for a reference that none reports, so those come last.
-        references.sort_by_key(|r| !copies.iter().any(|c| c.id == *r || c.tags.contains(r)));
         let keep_name = builds::keep_name(&build.fingerprint);
-        for reference in references {
+        for reference in builds::nearest_references(build, &near, &far) {
             match self.fetch_as(&keep_name, &reference).await {
                 Ok(false) => {}
                 Ok(true) => match engine.find_build(name, build).await? {

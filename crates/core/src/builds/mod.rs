@@ -16,6 +16,7 @@ use crate::image_identity::{digits, is_build};
 pub use crate::image_identity::{fingerprint, is_keep_name, keep_name, runs_on};
 use crate::names;
 use crate::observed::Image;
+use crate::report::ReportedImage;
 
 /// Number of digits of an image id in a message.
 const SHOWN_DIGITS: usize = 12;
@@ -93,6 +94,27 @@ pub fn references(build: &ImageBuild) -> Vec<String> {
     kept.into_iter().chain([build.id.clone()]).collect()
 }
 
+/// The references to ask other nodes for, given the copies that they report at this site and at others. A request goes
+/// to the nodes that report its reference, or else to all. So those of this site come first, and unreported ones last.
+#[must_use]
+pub fn nearest_references(
+    build: &ImageBuild,
+    near: &[ReportedImage],
+    far: &[ReportedImage],
+) -> Vec<String> {
+    let mut references = references(build);
+    for copy in near.iter().chain(far) {
+        if !references.contains(&copy.id) {
+            references.push(copy.id.clone());
+        }
+    }
+    let lack = |copies: &[ReportedImage], reference: &String| {
+        !(copies.iter()).any(|copy| copy.id == *reference || copy.tags.contains(reference))
+    };
+    references.sort_by_key(|reference| (lack(near, reference), lack(far, reference)));
+    references
+}
+
 /// Whether a node may use whichever image has the name, if it lacks a build. That is so if the build is for another
 /// platform, or cannot be recognised because an older agent stored it.
 #[must_use]
@@ -147,6 +169,25 @@ mod tests {
         first.builds = resolve(None, &first, &found("web:1", "aa", "same"), true);
         let again = resolve(Some(&first), &first, &found("web:1", "bb", "same"), true);
         assert_eq!(again, first.builds);
+    }
+
+    #[test]
+    fn a_copy_at_this_site_is_asked_for_first_under_whatever_name_it_has() {
+        let build = &found("web:1", "aa", "same")["web:1"];
+        let kept = keep_name("same");
+        let copy = |id: &str, tag: &str| ReportedImage {
+            id: format!("sha256:{id}"),
+            tags: vec![tag.to_owned()],
+            ..ReportedImage::default()
+        };
+        let far = [copy("aa", &kept)];
+        let first = |near: &[ReportedImage]| nearest_references(build, near, &far).remove(0);
+        assert_eq!(first(&[]), kept);
+        assert_eq!(first(&[copy("aa", "web:1")]), "sha256:aa");
+        assert_eq!(
+            nearest_references(build, &[copy("bb", "web:1")], &far),
+            ["sha256:bb", &kept, "sha256:aa"]
+        );
     }
 
     #[test]

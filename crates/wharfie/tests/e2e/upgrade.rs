@@ -57,6 +57,7 @@ fn unpack(variable: &str, file: &str) -> Option<PathBuf> {
     let name = file.trim_end_matches(".xz").replace('/', "-");
     let program = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
     if !program.exists() {
+        std::fs::create_dir_all(env!("CARGO_TARGET_TMPDIR")).unwrap();
         let partial = program.with_extension("partial");
         let unpacked = Command::new("sh")
             .args(["-c", "xz -dc \"$1\" >\"$2\" && chmod 755 \"$2\"", "sh"])

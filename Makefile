@@ -113,10 +113,12 @@ test-ingress: $(BUILD) ## compare the proxy's answers to bad input with nginx an
 
 SEEDS ?= 150
 SIMULATIONS ?= stacks jobs failover
-sim: $(BUILD) ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more, SIMULATIONS=jobs for one)
-	$(if $(filter stacks,$(SIMULATIONS)),$(BIN)/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES)))
-	$(if $(filter jobs,$(SIMULATIONS)),$(BIN)/wharfie-sim --jobs --seeds $(SEEDS))
-	$(if $(filter failover,$(SIMULATIONS)),$(BIN)/wharfie-sim --failover --seeds $(SEEDS))
+sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more, SIMULATIONS=jobs for one)
+	@scripts/prerequisites build
+	$(CARGO) build --locked --profile sim -p wharfie-sim
+	$(if $(filter stacks,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES)))
+	$(if $(filter jobs,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --jobs --seeds $(SEEDS))
+	$(if $(filter failover,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --failover --seeds $(SEEDS))
 
 fuzz: ## run every fuzz target for a minute (FUZZ="--seconds 300 load" for longer, or only some)
 	@scripts/fuzz $(FUZZ)

@@ -7,6 +7,10 @@ use std::time::Instant;
 
 use wharfie_sim::{Mutation, Outcome, Setup, run};
 
+/// With the C library's allocator, a run takes a quarter longer.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const HELP: &str = "\
 Simulates whole clusters in virtual time, with faults.
 

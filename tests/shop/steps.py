@@ -378,6 +378,26 @@ def roll_out_label(shop: Shop, label: str) -> None:
 
 
 @step
+def slow_stop(shop: Shop) -> None:
+    """The old replicas ignore their stop signal for longer than `monitor`. Each is replaced once."""
+    usual, deaf = "stop_grace_period: 30s", "stop_grace_period: 10s\n    stop_signal: SIGURG"
+    shop.edit("compose.yaml", usual, deaf)
+    roll_out_label(shop, "deaf")
+    shop.edit("compose.yaml", deaf, usual)
+    old = shop.ids("web")
+    were_healthy: set[str] = set()
+    with shop.untouched("db", "cache"), ThreadPoolExecutor() as pool:
+        deployed = pool.submit(roll_out_label, shop, "slow-stop")
+        while not deployed.done():
+            were_healthy |= {container.id for container in shop.containers("web") if container.healthy}
+            time.sleep(0.5)
+        deployed.result()
+    new = shop.ids("web")
+    expect(not old & new, f"the replicas {old & new} were not replaced")
+    expect(were_healthy <= old | new, f"the healthy new replicas {were_healthy - old - new} were removed")
+
+
+@step
 @needs(lan_address)
 def slow_disk(shop: Shop) -> None:
     """Each flush on the host of Redis takes 5 s, during a deploy and while Prometheus scrapes all nodes."""

@@ -99,6 +99,7 @@ test-volumes: $(BUILD) ## recover snapshots of real databases, and try copies wi
 	@scripts/prerequisites volumes
 	$(PYTHON) -m tests.volumes $(VOLUMES)
 
+test-stock: STOCK ?= --keep-going
 test-stock: $(BUILD) ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)
 	@scripts/prerequisites stock
 	$(PYTHON) -m tests.stock $(STOCK)

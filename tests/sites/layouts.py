@@ -166,12 +166,12 @@ def two_lans() -> None:
 
         eventually(has_sites)
         before = cluster.internet.sent(cloud, home)
-        # Much larger than the other traffic, which grows with the time that the deployment takes.
-        cluster.deploy(h1, SPREAD + DATABASE, padding=16_000_000)
+        # Much larger than the other traffic. The copy takes longer than a node waits for an ordinary answer.
+        cluster.deploy(h1, SPREAD + DATABASE, padding=12_000_000)
         size = int(h1.run("docker", "image", "inspect", "--format", "{{.Size}}", "web:1"))
         copies = (cluster.internet.sent(cloud, home) - before) / size
         print(f"  the image has crossed {copies:.2f} times, with all other traffic", flush=True)
-        expect(copies < 1.5, "both hosts at home have copied the image from the cloud")
+        expect(copies < 1.3, "both hosts at home have copied the image from the cloud")
         cluster.expect_all_reach_each_other()
 
         def stays_near(host: LabHost) -> None:

@@ -2,6 +2,7 @@
 //! copy it from the supplier.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
@@ -14,6 +15,8 @@ use wharfie_core::site::SITES_LEVEL;
 use super::ImageManager;
 use crate::handler::reply;
 use crate::json::Json;
+
+const SUPPLIER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// `POST /v1/images/supply`. The answer is the id that the build has on the supplier.
 #[derive(Serialize, Deserialize)]
@@ -68,11 +71,19 @@ impl ImageManager {
             name: name.to_owned(),
             build: build.clone(),
         };
-        let supplied = self
-            .context
-            .nodes
-            .ask(&supplier, routes::IMAGE_SUPPLY, &request)
-            .await;
+        let nodes = &self.context.nodes;
+        // A large image takes minutes on a slow link, so the wait lasts as long as the supplier's Engine answers.
+        let engine_answers =
+            || (nodes.report_of(&supplier)).is_some_and(|r| r.engine_away.is_none());
+        let engine_is_away = async {
+            while engine_answers() {
+                tokio::time::sleep(SUPPLIER_CHECK_INTERVAL).await;
+            }
+        };
+        let supplied = tokio::select! {
+            answer = nodes.ask_without_deadline(&supplier, routes::IMAGE_SUPPLY, &request) => answer,
+            () = engine_is_away => return None,
+        };
         let id = supplied
             .inspect_err(|failure| debug!(image = name, "{}", failure.text()))
             .ok()?;

@@ -1,5 +1,6 @@
 //! Serves connections from other nodes, and forwards requests to them.
 
+use std::fmt::Display;
 use std::sync::Arc;
 
 use axum::Router;
@@ -252,23 +253,47 @@ impl Nodes {
         route: Route<Opaque>,
         request: &impl Serialize,
     ) -> Result<T, AgentError> {
-        let invalid = |e: String| AgentError::failed(format!("node {}: {e}", node.name));
-        let body = serde_json::to_vec(request).map_err(|e| invalid(e.to_string()))?;
-        let request = Request::post(route.target())
-            .header(CONTENT_TYPE, "application/json")
-            .body(Body::from(body))
-            .map_err(|e| invalid(e.to_string()))?;
-        let answer = forward_request(self, node, request).await?;
-        let worked = answer.status().is_success();
-        let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
-        let body = body.map_err(|e| invalid(e.to_string()))?;
-        if worked {
-            return serde_json::from_slice(&body).map_err(|e| invalid(e.to_string()));
-        }
-        let fault = serde_json::from_slice::<Fault>(&body);
-        Err(invalid(fault.map_or_else(
-            |_| "it runs another version of wharfie".to_owned(),
-            |fault| fault.what,
-        )))
+        let answer = forward_request(self, node, question(node, route, request)?).await?;
+        read_answer(node, answer).await
     }
+
+    /// The same, for work that may take any time. It fails when the link ends; any other limit is the caller's.
+    pub(crate) async fn ask_without_deadline<T: DeserializeOwned>(
+        self: &Arc<Self>,
+        node: &Node,
+        route: Route<Opaque>,
+        request: &impl Serialize,
+    ) -> Result<T, AgentError> {
+        let answer = exchange(self, node, question(node, route, request)?).await?;
+        read_answer(node, answer).await
+    }
+}
+
+fn failure_of(node: &Node, why: impl Display) -> AgentError {
+    AgentError::failed(format!("node {}: {why}", node.name))
+}
+
+fn question(
+    node: &Node,
+    route: Route<Opaque>,
+    request: &impl Serialize,
+) -> Result<Request, AgentError> {
+    let body = serde_json::to_vec(request).map_err(|e| failure_of(node, e))?;
+    Request::post(route.target())
+        .header(CONTENT_TYPE, "application/json")
+        .body(Body::from(body))
+        .map_err(|e| failure_of(node, e))
+}
+
+async fn read_answer<T: DeserializeOwned>(node: &Node, answer: Response) -> Result<T, AgentError> {
+    let worked = answer.status().is_success();
+    let body = axum::body::to_bytes(answer.into_body(), MAX_BODY_BYTES).await;
+    let body = body.map_err(|e| failure_of(node, e))?;
+    if worked {
+        return serde_json::from_slice(&body).map_err(|e| failure_of(node, e));
+    }
+    Err(match serde_json::from_slice::<Fault>(&body) {
+        Ok(fault) => failure_of(node, fault.what),
+        Err(_) => failure_of(node, "it runs another version of wharfie"),
+    })
 }

@@ -30,6 +30,11 @@ impl Sim {
         for n in 0..self.nodes.len() {
             self.restore_host(n);
         }
+        // A pause cannot be ended early, since its events are already deferred.
+        let last_pause = self.nodes.iter().map(|n| n.paused_until).max();
+        if !self.run_until(last_pause.unwrap_or_default()) {
+            return;
+        }
         let started_at = self.now;
         loop {
             if !self.run_until(self.now + 2 * SEC) {

@@ -18,6 +18,12 @@ fn half_of_the_hosts_can_be_lost_for_good() {
 }
 
 #[test]
+fn a_cluster_has_not_settled_while_an_agent_is_still_paused() {
+    let outcome = run(&Setup::new(1827, 12));
+    assert!(outcome.violation.is_none(), "{outcome}");
+}
+
+#[test]
 fn runs_with_the_same_seed_are_equal() {
     let setup = Setup::new(7, 5);
     assert_eq!(run(&setup).stats, run(&setup).stats);

@@ -75,7 +75,7 @@ pub(crate) enum Owner {
 /// What happens when a concurrent edit overwrites another one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum OnConflict {
-    /// Somebody's edit is lost, so the agent says so, unless both have the same value.
+    /// The agent reports the overwritten edit, unless it has the same value as the winner.
     Warn,
     /// The same, but values also count as the same if they pass a test.
     WarnUnless(fn(&Value, &Value) -> bool),

@@ -24,8 +24,10 @@ use Cache::{Networks, Snapshot, Uncached, Whole};
 use History::{Configured, Versions};
 use OnConflict::{Ignore, Warn, WarnUnless};
 use Owner::{Cluster, ClusterUntilJoin, Node, NodeIn};
-pub(crate) use kind::{AnyObjects, Backup, Cache, ObjectKind, Objects, Owner, Put, Reread, Wakes};
-use kind::{History, KindRules, OnConflict};
+pub(crate) use kind::{
+    AnyObjects, Backup, Cache, ObjectKind, Objects, OnConflict, Owner, Put, Reread, Wakes,
+};
+use kind::{History, KindRules};
 pub(crate) use objects::{
     DesiredNode, MoreKeys, RecoveryPublic, RequestNote, SecretObject, VolumePlace,
 };

@@ -20,7 +20,7 @@ use super::worker::StackState;
 use crate::context::cache::{self};
 use crate::context::with_replica;
 use crate::error::AgentError;
-use crate::kinds::{ASSIGNMENT, CONFIG, Cache, SECRET, STACK, VOLUME, rules_of};
+use crate::kinds::{ASSIGNMENT, CONFIG, Cache, OnConflict, SECRET, STACK, VOLUME, rules_of};
 
 /// Follows the events of the cluster as long as the agent runs.
 pub(crate) async fn follow(
@@ -76,7 +76,11 @@ pub(crate) async fn follow(
 impl StackManager {
     /// Whether an overwritten edit is worth a warning. It is if the store cannot be read.
     async fn is_loss(&self, lost: &Lost) -> bool {
-        let (conflict, lost) = (rules_of(&lost.key.kind).conflict, lost.clone());
+        let conflict = rules_of(&lost.key.kind).conflict;
+        if matches!(conflict, OnConflict::Ignore) {
+            return false;
+        }
+        let lost = lost.clone();
         let warns = with_replica(&self.context.replica, move |r| conflict.warns(r, &lost));
         warns.await.unwrap_or(true)
     }

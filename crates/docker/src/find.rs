@@ -13,7 +13,7 @@ use crate::error::{Error, Result};
 use crate::routes::Kind;
 use crate::target::{Query, is_plain};
 use crate::upstream::{Ask, LIST_TIMEOUT, parse, unreadable};
-use crate::{lock, splice, text};
+use crate::{items, lock, splice, text};
 
 /// Length of the ids that `docker ps` prints, and of whole ones.
 const SHORT_ID_CHARS: usize = 12;
@@ -66,6 +66,15 @@ impl Found<'_> {
             .unwrap_or(&self.object)
             .get("Labels")
             .unwrap_or(&Value::Null)
+    }
+
+    /// Whether the Engine took what may be a name, such as `db`, for the beginning of this object's id.
+    fn is_guess(&self, name: &str) -> bool {
+        let is_tag = |tag: &Value| text(tag).strip_suffix(":latest") == Some(name);
+        name.len() < SHORT_ID_CHARS
+            && self.id().trim_start_matches("sha256:").starts_with(name)
+            && self.name() != name
+            && !items(&self.object["RepoTags"]).iter().any(is_tag)
     }
 }
 
@@ -185,6 +194,29 @@ impl Call<'_> {
         found
     }
 
+    /// Lets a name on one node go before the beginning of an id on another.
+    ///
+    /// # Errors
+    /// Only such ids were found, and a node that may have the name did not answer.
+    pub(crate) fn without_guesses<'n>(
+        &self,
+        kind: Kind,
+        mut found: Vec<Found<'n>>,
+        name: &str,
+    ) -> Result<Vec<Found<'n>>> {
+        if found.is_empty() || found.iter().any(|found| !found.is_guess(name)) {
+            found.retain(|found| !found.is_guess(name));
+        } else if let Some(node) = self.nodes.iter().find(|node| self.is_left_out(node)) {
+            return Err(Error::unavailable(format!(
+                "node {} does not answer, and may have the {} {name}: \
+                 if that is the beginning of an id, give {SHORT_ID_CHARS} characters",
+                node.name,
+                kind.word()
+            )));
+        }
+        Ok(found)
+    }
+
     /// The networks or volumes of a name or id that the caller sees. There is at least one.
     pub(crate) async fn find_all(
         &self,
@@ -194,6 +226,7 @@ impl Call<'_> {
     ) -> Result<Vec<Found<'_>>> {
         let (nodes, name) = self.scope(reference);
         let found = self.best(self.look_up(&nodes, kind, name, query).await?, name);
+        let found = self.without_guesses(kind, found, name)?;
         match found.is_empty() {
             true => Err(kind.missing(reference)),
             false => Ok(found),
@@ -230,6 +263,8 @@ impl Call<'_> {
                 Err(error) if !is_likely && likely.is_empty() => failure = Some(error),
                 Err(_) => {}
             }
+            // A node has this name, even if it does not answer.
+            found.retain(|found| likely.is_empty() || !found.is_guess(name));
             if !found.is_empty() {
                 return only(Kind::Container, found);
             }

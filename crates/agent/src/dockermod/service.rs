@@ -286,7 +286,11 @@ impl Service {
     /// Finds the node and the full id of a container, or returns the error reply.
     async fn find_container(&self, reference: &str) -> Result<(Node, String), Value> {
         // Includes unregistered nodes, since their containers still exist.
-        let nodes: Vec<Node> = self.nodes.nodes().into_iter().filter(|n| n.up).collect();
+        let (nodes, down): (Vec<Node>, Vec<Node>) =
+            self.nodes.nodes().into_iter().partition(|n| n.up);
+        let as_name = reference.trim_start_matches('/');
+        let mut out_of_reach = down.iter().flat_map(|node| self.nodes.containers(&node.id));
+        let is_name = out_of_reach.any(|c| c.name == as_name);
         let search = || {
             let reported = nodes.iter().enumerate().flat_map(|(node, of)| {
                 let containers = self.nodes.containers(&of.id).into_iter();
@@ -296,6 +300,8 @@ impl Service {
                     name: c.name,
                 })
             });
+            // The name of a container that is out of reach, such as `db`, is not the beginning of an id.
+            let reported = reported.filter(|c| !is_name || c.name == as_name);
             find::find_container(reference, &reported.collect::<Vec<_>>())
         };
         // No Engine is asked. A container that was just created is in the next report of its node.

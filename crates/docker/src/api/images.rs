@@ -42,9 +42,10 @@ impl<'n> Copies<'n> {
     }
 
     async fn find_with(call: &'n Call<'_>, name: &str, query: &Query) -> Result<Self> {
-        let mut found = call
+        let found = call
             .look_up(&call.all_nodes(), Kind::Image, name, query)
             .await?;
+        let mut found = call.without_guesses(Kind::Image, found, name)?;
         found.sort_by_cached_key(|found| std::cmp::Reverse(named_at(&found.object)));
         match found.is_empty() {
             true => Err(Kind::Image.missing(name)),

@@ -345,7 +345,32 @@ fn unusual_requests(cluster: &Cluster, docker: &Docker<'_>) {
     assert_eq!(list.json().unwrap().as_array().unwrap().len(), 2);
 }
 
+/// Each Engine takes a name that it lacks, such as `db`, for the beginning of an id. Returns the name of a new container on
+/// h3, with which the id of `c1` begins.
+fn names_go_before_ids(cluster: &Cluster, docker: &Docker<'_>) -> String {
+    let busybox = docker.ok("images -q busybox");
+    let image = &busybox[..6];
+    docker.ok(["commit", "c3", image]);
+    assert!(
+        docker
+            .ok(["rmi", image])
+            .contains(&format!("{image}:latest"))
+    );
+    assert_eq!(docker.ok("images -q busybox"), busybox);
+
+    let name = docker.ok("inspect --format {{.Id}} c1")[..6].to_owned();
+    let on_h3 = "--label=io.wharfie.node=h3";
+    docker.ok(["create", "--name", &name, on_h3, "busybox"]);
+    wait_until(|| {
+        let nodes = cluster.node(1).agent_get("/v1/nodes")?.to_string();
+        ensure!(nodes.contains(&format!("\"{name}\"")), "{nodes}");
+        Ok(())
+    });
+    name
+}
+
 fn a_node_dies(cluster: &Cluster, docker: &Docker<'_>) {
+    let like_an_id = names_go_before_ids(cluster, docker);
     let mut events = docker.start("events --since 1 --filter container=c3 --format {{.Action}}");
     let mut logs = docker.start("logs -f c3");
     let mut exec = docker.start(["exec", "c3", "sh", "-c", "echo inside; sleep 1000"]);
@@ -364,6 +389,13 @@ fn a_node_dies(cluster: &Cluster, docker: &Docker<'_>) {
     assert_eq!(docker.ok("ps -q --filter name=^c").lines().count(), 2);
     docker.run("info").says(["node h3 is left out"]);
     docker.refused("logs c3", "node h3 has been down");
+    docker.refused(["kill", &like_an_id], "node h3 has been down");
+    let network = docker.ok("network ls -q --filter name=none");
+    docker.refused(
+        ["network", "inspect", &network[..6]],
+        "node h3 does not answer, and may have the network",
+    );
+    docker.ok(["network", "inspect", &network]);
     // What happens while a node is away arrives when it is back.
     node.host
         .engine()

@@ -275,6 +275,20 @@ async fn a_full_id_does_not_wait_for_silent_nodes() {
 }
 
 #[tokio::test]
+async fn a_name_on_a_dead_node_is_not_taken_for_an_id() {
+    let cluster = cluster("name", &[Healthy, Healthy]);
+    cluster
+        .nodes
+        .add(1, &format!("db{}", "0".repeat(62)), "web");
+    cluster.nodes.add(2, &id('c'), "db");
+    cluster.nodes.set_up(2, false);
+    let request = json!({"action": "delete-container", "id": "db"});
+    let reply = cluster.ask(request).await;
+    assert_eq!(reply, json!({"status": "timeout or no such id"}));
+    assert_eq!(cluster.nodes.counts(), [1, 1]);
+}
+
+#[tokio::test]
 async fn ambiguous_ids_are_refused() {
     let cluster = cluster("several", &[Healthy, Healthy]);
     let (one, two) = (

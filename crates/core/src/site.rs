@@ -54,12 +54,17 @@ pub fn name<'a>(labels: &'a BTreeMap<String, String>, report: Option<&'a SiteRep
         .map_or("", String::as_str)
 }
 
-/// Keeps the candidates at a site, if it has any. `site_of` returns the site of a candidate. Nodes of earlier versions name
-/// none, and may well be near.
+/// Whether nodes with these sites count as near each other. Nodes of earlier versions name none, and may well be near.
+#[must_use]
+pub fn is_near(site: &str, other: &str) -> bool {
+    site.is_empty() || other.is_empty() || site == other
+}
+
+/// Keeps the candidates near a site, if there are any. `site_of` returns the site of a candidate.
 pub fn prefer<T, S: AsRef<str>>(site: &str, candidates: &mut Vec<T>, site_of: impl Fn(&T) -> S) {
-    let is_near = |candidate: &T| [site, ""].contains(&site_of(candidate).as_ref());
-    if !site.is_empty() && candidates.iter().any(is_near) {
-        candidates.retain(is_near);
+    let is_kept = |candidate: &T| is_near(site, site_of(candidate).as_ref());
+    if !site.is_empty() && candidates.iter().any(is_kept) {
+        candidates.retain(is_kept);
     }
 }
 

@@ -6,6 +6,7 @@ use std::sync::{MutexGuard, PoisonError};
 use tracing::warn;
 use wharfie_api::FetchImage;
 use wharfie_compose::model::{ImageBuild, Project, Service};
+use wharfie_core::site::is_near;
 use wharfie_core::{Image, Observed, builds, names};
 use wharfie_host::Engine;
 use wharfie_spawn::join_all;
@@ -217,8 +218,10 @@ impl ImageManager {
         let site = nodes.site_of(&nodes.me());
         let (mut near, mut far) = (Vec::new(), Vec::new());
         for (node, copy) in self.copies_elsewhere(build) {
-            let is_near = nodes.site_of(&node) == site;
-            if is_near { &mut near } else { &mut far }.push(copy);
+            match is_near(&site, &nodes.site_of(&node)) {
+                true => near.push(copy),
+                false => far.push(copy),
+            }
         }
         let keep_name = builds::keep_name(&build.fingerprint);
         for reference in builds::nearest_references(build, &near, &far) {
@@ -298,7 +301,7 @@ impl ImageManager {
         let far = nodes
             .remaining()
             .into_iter()
-            .filter(|node| node.may_answer() && nodes.site_of(node) != site);
+            .filter(|node| node.may_answer() && !is_near(&site, &nodes.site_of(node)));
         let has_image = |node: &wharfie_api::Node| {
             nodes
                 .report_of(node)

@@ -181,11 +181,19 @@ impl Sim {
                 // Too many hosts are lost for good: its tasks stay stopped.
                 continue;
             }
-            let tied = self.has_unreachable_volume(stack, service, live, &agent.volumes);
+            let holders = volume_holders(stack, service, &agent.volumes);
+            let is_lost = |id: &&String| {
+                self.index_by_name
+                    .get(*id)
+                    .is_some_and(|n| !live.contains(n))
+            };
+            let tied = holders.iter().any(is_lost);
+            // A drained node takes no new task, not even one whose data it has.
+            let waits = tied || holders.iter().any(|id| agent.drained.contains(*id));
             let global = is_global(stack, service);
             let count = stack.count(service);
             for number in 1..=count {
-                if !global && !tied && !assignment.tasks.contains_key(&number) {
+                if !global && !waits && !assignment.tasks.contains_key(&number) {
                     return Some(format!("{name} {service}/{number} is not assigned"));
                 }
             }
@@ -240,25 +248,6 @@ impl Sim {
         }
     }
 
-    /// Whether a service has a volume on a node that is not functional.
-    fn has_unreachable_volume(
-        &self,
-        stack: &Stack,
-        service: &str,
-        live: &[usize],
-        volumes: &BTreeMap<String, String>,
-    ) -> bool {
-        let project = &stack.project;
-        let Some(definition) = project.any_service(service) else {
-            return false;
-        };
-        let mut own = stacks::volume_names(project, definition).into_iter();
-        own.any(|v| {
-            let on = volumes.get(v).and_then(|id| self.index_by_name.get(id));
-            on.is_some_and(|n| !live.contains(n))
-        })
-    }
-
     /// A service that was placed without any disturbance, and whose tasks are distributed unevenly.
     fn find_uneven_service(&self) -> Option<String> {
         let live = self.functional_nodes();
@@ -290,6 +279,18 @@ impl Sim {
         }
         None
     }
+}
+
+/// The ids of the nodes that have volumes of a service.
+fn volume_holders<'v>(
+    stack: &Stack,
+    service: &str,
+    volumes: &'v BTreeMap<String, String>,
+) -> Vec<&'v String> {
+    let project = &stack.project;
+    let definition = project.any_service(service).into_iter();
+    let own = definition.flat_map(|service| stacks::volume_names(project, service));
+    own.filter_map(|name| volumes.get(name)).collect()
 }
 
 fn is_global(stack: &Stack, service: &str) -> bool {

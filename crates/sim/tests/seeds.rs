@@ -23,6 +23,13 @@ fn a_cluster_has_not_settled_while_an_agent_is_still_paused() {
     assert!(outcome.violation.is_none(), "{outcome}");
 }
 
+/// The stack is taken down, the node with its volume is drained, and the stack is started again.
+#[test]
+fn a_new_task_waits_while_the_node_with_its_data_is_drained() {
+    let outcome = run(&Setup::new(5189, 6));
+    assert!(outcome.violation.is_none(), "{outcome}");
+}
+
 #[test]
 fn runs_with_the_same_seed_are_equal() {
     let setup = Setup::new(7, 5);

@@ -83,7 +83,9 @@ class Cluster:
         eventually(partial(check, host, peer))
         eventually(partial(check, peer, host))
 
-    def deploy(self, host: LabHost, more: str = "", *, has_routes: bool = True, padding: int = 0) -> None:
+    def deploy(
+        self, host: LabHost, more: str = "", *, has_routes: bool = True, padding: int = 0, code: int | None = 0
+    ) -> str:
         """Only this host has the image. The first call makes it, with `padding` bytes that cannot be compressed."""
         root = self.lab.directory / "image"
         if not root.exists():
@@ -96,7 +98,7 @@ class Cluster:
         service = SERVICE + ROUTE if has_routes else SERVICE
         services = (service.format(host=one.name, secret=self.secret, big=BIG_BYTES) for one in self.hosts)
         (self.lab.project / "compose.yaml").write_text(f"name: sites\nservices:{''.join(services)}{more}")
-        host.wharfie("up", "-d", "--wait")
+        return host.wharfie("up", "-d", "--wait", code=code)
 
     def in_container(self, host: LabHost, script: str) -> list[str]:
         return self.lab.command(

@@ -1,5 +1,6 @@
 """The layouts of sites, and the faults that each must survive."""
 
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from itertools import combinations
 
@@ -196,6 +197,26 @@ def two_lans() -> None:
         cluster.expect_well()
 
 
+def supplier_dies() -> None:
+    """The agent that brings an image to a home is killed during the copy: its neighbour fetches the image itself."""
+    with cluster_of((Kind.CLOUD, 1), (Kind.HOME, 2)) as cluster, ThreadPoolExecutor() as threads:
+        h1, h2, h3 = cluster.hosts
+        cloud, home = cluster.internet.sites
+        cluster.expect_path(h2, h3, "lan")
+        ids = {row["Name"]: row["ID"] for row in h1.listing("node", "ls")}
+        supplier, neighbour = sorted((h2, h3), key=lambda host: ids[host.name])
+        before = cluster.internet.sent(cloud, home)
+        up = threads.submit(cluster.deploy, h1, padding=6_000_000, code=None)
+        eventually(lambda: expect(cluster.internet.sent(cloud, home) > before + 1_000_000, "no copy has begun"))
+        supplier.kill_agent()
+        said = up.result()
+        expect(f"node {supplier.name}" in said, f"`up` does not name the node that has died: {said}")
+        eventually(partial(cluster.fetch, neighbour, h1))
+        supplier.start_agent()
+        cluster.expect_all_reach_each_other()
+        cluster.expect_well()
+
+
 def dual_stack() -> None:
     """A cloud and two homes that have IPv6 too, which gives all a direct path."""
     conditions = Conditions(has_ipv6=True)
@@ -243,5 +264,5 @@ def upgrade() -> None:
 
 LAYOUTS = [
     *(clouds, homes, random_ports, relay_dies, narrow_link, narrow_path, two_lans),
-    *(dual_stack, unencrypted, upgrade),
+    *(supplier_dies, dual_stack, unencrypted, upgrade),
 ]

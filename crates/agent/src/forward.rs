@@ -2,11 +2,12 @@
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use futures_util::StreamExt;
 use serde::de::DeserializeOwned;
 use wharfie_api::Node;
+use wharfie_api::nodes::ANSWERED_BY;
 use wharfie_api::routes::OnNode;
 
 use crate::context::Context;
@@ -44,7 +45,10 @@ pub(crate) async fn forward_counted(
 ) -> Result<Response, AgentError> {
     let active_request = ActiveRequest::new(&context.active_requests);
     let answer = forward_request(&context.nodes, node, request).await?;
-    let (parts, body) = answer.into_parts();
+    let (mut parts, body) = answer.into_parts();
+    if let Ok(name) = HeaderValue::from_str(&node.name) {
+        parts.headers.insert(ANSWERED_BY, name);
+    }
     let chunks = body.into_data_stream().map(move |chunk| {
         let _active_request = &active_request;
         chunk

@@ -19,6 +19,8 @@ pub const ENGINE: &str = "engine";
 pub const AGENT: &str = "agent";
 /// Value of the `Upgrade` header that requests a stream to a service of another node.
 pub const PROTOCOL: &str = "wharfie-stream";
+/// Header of a forwarded answer, with the name of the node that it comes from.
+pub const ANSWERED_BY: &str = "x-wharfie-answered-by";
 
 /// One node in `GET /v1/nodes`.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

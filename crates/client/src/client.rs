@@ -17,7 +17,7 @@ use wharfie_host::{BoxedStream, Dialer, Engine, http1};
 
 use crate::failure::{Failure, Message as Words};
 use wharfie_api::bundles::BundleCheck;
-use wharfie_api::nodes::{ENGINE, PROTOCOL};
+use wharfie_api::nodes::{ANSWERED_BY, ENGINE, PROTOCOL};
 use wharfie_api::routes::{self, Decoder, Lines, Method, NoBody, Route, Upgrade};
 use wharfie_api::secrets::ProtectedProject;
 use wharfie_api::{Fault, FaultKind, Info, Message, Node, Planned, Request};
@@ -55,6 +55,8 @@ enum RequestError {
     Unreachable(String),
     /// The connection ended before the answer was complete.
     Disconnected(String),
+    /// The same for an answer that the agent was passing on from another node.
+    NodeDisconnected { node: String, why: String },
 }
 
 impl Client {
@@ -215,11 +217,17 @@ impl Client {
         mut last: impl FnMut(Line) -> Option<T>,
     ) -> Result<T, Failure> {
         let answer = self.begin(route.method(), route.target(), to_json(body)?);
-        let mut body = answer.await?.into_body();
+        let (head, mut body) = answer.await?.into_parts();
+        let node = head.headers.get(ANSWERED_BY).and_then(|v| v.to_str().ok());
+        let disconnected = |why: String| {
+            self.failure(match node.map(str::to_owned) {
+                Some(node) => RequestError::NodeDisconnected { node, why },
+                None => RequestError::Disconnected(why),
+            })
+        };
         let mut buffer = Vec::new();
         while let Some(frame) = body.frame().await {
-            let frame =
-                frame.map_err(|e| self.failure(RequestError::Disconnected(e.to_string())))?;
+            let frame = frame.map_err(|e| disconnected(e.to_string()))?;
             buffer.extend_from_slice(&frame.into_data().unwrap_or_default());
             while let Some(end) = buffer.iter().position(|b| *b == b'\n') {
                 let line: Vec<u8> = buffer.drain(..=end).collect();
@@ -229,8 +237,7 @@ impl Client {
                 }
             }
         }
-        let error = RequestError::Disconnected("the answer is incomplete".to_owned());
-        Err(self.failure(error))
+        Err(disconnected("the answer is incomplete".to_owned()))
     }
 
     /// Asks what a request would do. None if no agent runs, or if it is of the first release, which does not know.
@@ -419,6 +426,10 @@ impl Client {
                 "lost the connection to the agent at {place}: {why}"
             )))
             .help("the desired state is saved: run the same command again to continue"),
+            RequestError::NodeDisconnected { node, why } => Failure::NoEngine(Words::new(format!(
+                "lost the connection to node {node}, which handles the request for the agent at {place}: {why}"
+            )))
+            .help("run the same command again to continue; `wharfie node ls` shows which nodes are up"),
         }
     }
 }

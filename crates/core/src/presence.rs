@@ -167,7 +167,7 @@ pub type Describe<'a> = dyn Fn(&Member<'_>) -> String + 'a;
 pub struct Presence {
     /// When Engines were first reported to be away, by the id of the node.
     engines: BTreeMap<String, Millis>,
-    /// Ids of nodes that were up at some time.
+    /// Ids of nodes that were up for more than a moment.
     met: BTreeSet<String>,
     /// When the first snapshot was taken.
     began: Option<Millis>,
@@ -292,8 +292,10 @@ impl Presence {
         let now = times.now;
         let engine = self.engine_away(member, now);
         let began = self.began(now);
-        // Being suspected does not count: such a node may never have answered.
-        if member.liveness == Liveness::Up && !self.met.contains(member.id) {
+        // Being suspected does not count: such a node may never have answered. Nor does a moment of being up: without a
+        // link yet, this node would miss the last report, which says that the agent only restarts.
+        if member.liveness == Liveness::Up && !member.is_back(now) && !self.met.contains(member.id)
+        {
             self.met.insert(member.id.to_owned());
         }
         let expected = |until: Millis, why: String| match now < until {
@@ -508,6 +510,22 @@ mod tests {
         // Nodes that were never up since the start may still be booting.
         let mut fresh = Presence::default();
         assert_eq!(gone_after(&mut fresh, &[Up, Down], later), STARTUP_GRACE_MS);
+    }
+
+    /// Agents are restarted one right after the other, and this one has heard of the next only from others.
+    #[test]
+    fn a_node_that_stops_just_after_this_one_started_is_expected_back() {
+        let mut all = with(&[Up, Up]);
+        all.iter_mut().for_each(|m| m.since = DAY);
+        let times = Times {
+            now: DAY,
+            booted: 0,
+            failure_timeout: 3_000,
+        };
+        let mut presence = Presence::default();
+        presence.availability(&all, &times, &|_| String::new());
+        let wait = gone_after(&mut presence, &[Up, Down], DAY + 500);
+        assert_eq!(wait, STARTUP_GRACE_MS - 500);
     }
 
     #[test]

@@ -48,6 +48,7 @@ async fn check(
     Path(stack): Path<String>,
     Json(digests): Json<Vec<String>>,
 ) -> Response {
+    context.nodes.wait_for_first_reports().await;
     let missing = with_store(&context, &stack, |store| {
         Ok(digests
             .into_iter()

@@ -94,6 +94,7 @@ impl GitManager {
         settings.url = url.to_string();
         let before = self.repository(name).ok();
         check_rights(who, &settings, before.as_ref())?;
+        self.context.nodes.wait_for_first_reports().await;
         self.context
             .check_level(DELIVERY_LEVEL, "following repositories", before.is_none())?;
         if let Some(other) = self

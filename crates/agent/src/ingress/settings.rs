@@ -73,6 +73,7 @@ impl IngressManager {
             return Err(AgentError::invalid("HTTP and HTTPS need different ports"));
         }
         if request.traefik.is_some() {
+            self.context.nodes.wait_for_first_reports().await;
             self.context.check_front_door("an imported Traefik", true)?;
         }
         if request.credentials.is_some()

@@ -20,12 +20,16 @@ use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 use wharfie_spawn::spawn;
 
+use crate::context::now;
 use crate::error::AgentError;
 
 /// Buffer size of a connection within this process, in bytes.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
 /// Longest wait until a change is on the disks of all nodes that are up.
 pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time in which a node that has come up is expected to send its first report.
+const FIRST_REPORT_GRACE_MS: i64 = 10_000;
+const FIRST_REPORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Connection to the other nodes. Tests have their own implementation.
 pub(crate) trait Peers: Send + Sync + 'static {
@@ -191,6 +195,18 @@ impl Nodes {
         match node.me {
             true => Some(Arc::clone(&self.report.borrow())),
             false => self.peers.report(&node.id),
+        }
+    }
+
+    /// Waits for the first reports of nodes that came up a moment ago. Only these tell their versions and capacities.
+    pub(crate) async fn wait_for_first_reports(&self) {
+        let is_expected = |node: &Node| {
+            node.state == NodeState::Up
+                && (0..FIRST_REPORT_GRACE_MS).contains(&now().saturating_sub(node.since))
+                && self.report_of(node).is_none()
+        };
+        while self.peers.nodes().iter().any(is_expected) {
+            tokio::time::sleep(FIRST_REPORT_CHECK_INTERVAL).await;
         }
     }
 

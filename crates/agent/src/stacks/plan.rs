@@ -39,6 +39,7 @@ pub(super) async fn plan(
         Ok((_, asked)) => asked,
         Err(answer) => return answer,
     };
+    manager.context.nodes.wait_for_first_reports().await;
     if let What::Intent(intent) = &mut asked.what
         && let Err(failure) = manager.continue_from_stack(&name, intent)
     {

@@ -49,6 +49,7 @@ pub(super) async fn act(
     if let Some(Err(failure)) = on {
         return error_response(StatusCode::BAD_REQUEST, failure);
     }
+    manager.context.nodes.wait_for_first_reports().await;
     let supported = manager.check_job_support(&asked);
     if let Err(failure) = supported.and_then(|()| manager.secrets.identity.check_support(&asked)) {
         return error_response(StatusCode::CONFLICT, failure);

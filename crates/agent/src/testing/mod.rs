@@ -44,6 +44,13 @@ impl TestNetwork {
         node.since = 1_795_000_000_000;
     }
 
+    /// Lets all nodes count as having come up this moment.
+    pub fn come_up(&self) {
+        for node in self.nodes.lock().unwrap().iter_mut() {
+            node.since = crate::context::now();
+        }
+    }
+
     /// Lets reports of other nodes arrive only after a number of reads.
     pub fn hide_reports(&self, reads: usize) {
         *self.hidden_reads.lock().unwrap() = reads;

@@ -74,6 +74,18 @@ async fn nothing_is_published_before_the_first_observation() {
 }
 
 #[tokio::test]
+async fn a_node_that_has_just_joined_does_not_count_as_too_old() {
+    let cluster = Cluster::start(&["alpha", "beta"]).await;
+    let client = Client::new(cluster.members[0].socket.clone());
+    cluster.members[1].engine.run_container("a1", "shop", "web");
+    wait_for_report(&client, "a1").await;
+    cluster.net.come_up();
+    cluster.net.hide_reports(50);
+    let check = client.check_bundles("shop", &Vec::new()).await.unwrap();
+    assert_eq!(check.unwrap().older_nodes, [""; 0]);
+}
+
+#[tokio::test]
 async fn an_engine_is_reached_through_any_agent() {
     let cluster = Cluster::start(&["alpha", "beta"]).await;
     cluster.members[1].engine.run_container("b1", "", "lonely");

@@ -211,6 +211,10 @@ def supplier_dies() -> None:
         supplier.kill_agent()
         said = up.result()
         expect(f"node {supplier.name}" in said, f"`up` does not name the node that has died: {said}")
+        if "which handles the request" in said:
+            # A coordinator stores the stack only once it has the image.
+            print("  the supplier was also the coordinator", flush=True)
+            h1.wharfie("up", "-d")
         eventually(partial(cluster.fetch, neighbour, h1))
         supplier.start_agent()
         cluster.expect_all_reach_each_other()

@@ -19,8 +19,8 @@ use wharfie_cluster::{Mesh, Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
 use wharfie_spawn::spawn;
+use wharfie_time::now;
 
-use crate::context::now;
 use crate::error::AgentError;
 
 /// Buffer size of a connection within this process, in bytes.

@@ -47,7 +47,7 @@ impl TestNetwork {
     /// Lets all nodes count as having come up this moment.
     pub fn come_up(&self) {
         for node in self.nodes.lock().unwrap().iter_mut() {
-            node.since = crate::context::now();
+            node.since = wharfie_time::now();
         }
     }
 

@@ -218,9 +218,10 @@ impl ImageManager {
         let site = nodes.site_of(&nodes.me());
         let (mut near, mut far) = (Vec::new(), Vec::new());
         for (node, copy) in self.copies_elsewhere(build) {
-            match is_near(&site, &nodes.site_of(&node)) {
-                true => near.push(copy),
-                false => far.push(copy),
+            if is_near(&site, &nodes.site_of(&node)) {
+                near.push(copy);
+            } else {
+                far.push(copy);
             }
         }
         let keep_name = builds::keep_name(&build.fingerprint);

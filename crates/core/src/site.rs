@@ -63,7 +63,7 @@ pub fn is_near(site: &str, other: &str) -> bool {
 /// Keeps the candidates near a site, if there are any. `site_of` returns the site of a candidate.
 pub fn prefer<T, S: AsRef<str>>(site: &str, candidates: &mut Vec<T>, site_of: impl Fn(&T) -> S) {
     let is_kept = |candidate: &T| is_near(site, site_of(candidate).as_ref());
-    if !site.is_empty() && candidates.iter().any(is_kept) {
+    if candidates.iter().any(is_kept) {
         candidates.retain(is_kept);
     }
 }

@@ -78,6 +78,17 @@ impl Cluster {
         Self::start_program(lab, name, compose, program)?.join()
     }
 
+    /// The same hosts and agents, with the directory of another stack.
+    pub(crate) fn with_stack(&self, name: &str, compose: &str) -> Self {
+        let nodes = self.nodes.iter().map(|node| Node {
+            stack: Stack::on_node(node.host.clone(), name, compose),
+            agent: Mutex::new(node.agent().clone()),
+        });
+        Self {
+            nodes: nodes.collect(),
+        }
+    }
+
     /// Replaces the program of a node, as a package manager does: the agent stops, and the new one starts.
     pub(crate) fn upgrade(&mut self, number: usize, program: &str) {
         let node = &mut self.nodes[number - 1];

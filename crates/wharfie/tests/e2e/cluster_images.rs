@@ -8,13 +8,13 @@ use serde_json::{Value, json};
 use crate::cluster::{Cluster, Node};
 use crate::stack::{text, wait_until};
 
-const ONLY_ONE_HAS_IT: &str = "
+pub(crate) const ONLY_ONE_HAS_IT: &str = "
 services:
   web: {image: 'only/one:1', init: true, command: sleep 1000, pull_policy: missing}
 ";
 
 /// Creates an image that no other node has. It has one layer with this many random bytes for each file.
-fn make_image(node: &Node, files: &[&str], bytes: u64) {
+pub(crate) fn make_image(node: &Node, files: &[&str], bytes: u64) {
     let engine = node.host.engine();
     let mut image = "busybox";
     for file in files {
@@ -34,7 +34,7 @@ fn make_image(node: &Node, files: &[&str], bytes: u64) {
     }
 }
 
-fn has_image(node: &Node) -> bool {
+pub(crate) fn has_image(node: &Node) -> bool {
     let image = node
         .host
         .engine()
@@ -44,7 +44,7 @@ fn has_image(node: &Node) -> bool {
 
 /// Waits until a node knows that exactly these nodes have the image.
 #[track_caller]
-fn wait_for_holders(node: &Node, having: &[&str]) {
+pub(crate) fn wait_for_holders(node: &Node, having: &[&str]) {
     wait_until(|| {
         let images = node.ok("image ls --format json").json();
         let images = images.as_array().cloned().unwrap_or_default();
@@ -58,34 +58,6 @@ fn wait_for_holders(node: &Node, having: &[&str]) {
         ensure!(nodes.iter().eq(having), "{nodes:?}");
         Ok(())
     });
-}
-
-#[test]
-fn an_image_of_one_node_is_available_to_all() {
-    let Some(cluster) = Cluster::new(3, "given", ONLY_ONE_HAS_IT) else {
-        return;
-    };
-    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
-    make_image(h1, &["note"], 300_000);
-    wait_for_holders(h2, &["h1"]);
-    h2.fails(1, "image pull no/such:1");
-    assert!(!has_image(h2));
-    h2.ok("image pull only/one:1");
-    wait_for_holders(h1, &["h1", "h2"]);
-    wait_for_holders(h3, &["h1", "h2"]);
-    h2.ok("image rm only/one:1 h2");
-    wait_for_holders(h1, &["h1"]);
-    h1.ok("image push only/one:1 h2");
-    wait_for_holders(h3, &["h1", "h2"]);
-    // A missing image is fetched from nodes that have it, before any registry is asked.
-    h1.ok("up -d --on h3").says(["only/one:1"]);
-    wait_for_holders(h2, &["h1", "h2", "h3"]);
-    let said = h1.ok("exec -T web tail -n 1 /note");
-    assert_eq!(said.stdout, "made here\n");
-    h1.fails(1, "image rm only/one:1").says(["h3"]);
-    h1.ok("down -t 0");
-    h2.ok("image rm only/one:1 h3");
-    wait_for_holders(h1, &[]);
 }
 
 /// Sizes of the layers that a node has received of an incomplete image, whole or in part.

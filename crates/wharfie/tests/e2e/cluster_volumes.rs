@@ -33,7 +33,7 @@ volumes:
 const BOTH: [&str; 2] = ["db-1", "never-1"];
 
 /// A volume of a host, or `None` if the host has none of that name.
-fn volume(node: &Node, name: &str) -> Option<Value> {
+pub(crate) fn volume(node: &Node, name: &str) -> Option<Value> {
     let path = format!("/volumes/{name}");
     node.host.engine().api("GET", &path, None).ok()
 }
@@ -48,7 +48,7 @@ fn volume_content(node: &Node, name: &str) -> String {
 }
 
 /// Checks that both tasks run on this node, and nowhere else.
-fn check_both_run_on(cluster: &Cluster, stack: &str, node: &Node) -> Result<()> {
+pub(crate) fn check_both_run_on(cluster: &Cluster, stack: &str, node: &Node) -> Result<()> {
     let all = running_tasks(cluster, stack);
     let expected = BOTH.map(|t| (t.to_owned(), node.name().to_owned()));
     ensure!(all == expected, "{all:?}");
@@ -278,50 +278,4 @@ fn an_interrupted_move_changes_nothing() {
     wait_until(|| check_both_run_on(&cluster, "halves", h2));
     assert_eq!(volume_content(h2, "halves_data"), before);
     assert!(volume(h1, "halves_data").is_none());
-}
-
-const TWO: &str = "
-services:
-  db:
-    image: busybox
-    init: true
-    command: sleep 1000
-    stop_grace_period: 0s
-    network_mode: none
-    volumes: [one:/one, two:/two]
-  never:
-    image: busybox
-    init: true
-    command: sleep 1000
-    stop_grace_period: 0s
-    network_mode: none
-    volumes: [one:/one]
-    deploy: {placement: {constraints: [node.hostname != h3]}}
-volumes: {one: , two: }
-";
-
-#[test]
-fn volumes_that_are_used_together_move_together() {
-    let Some(cluster) = Cluster::new(3, "couple", TWO) else {
-        return;
-    };
-    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
-    h1.ok("up -d");
-    wait_until(|| check_both_run_on(&cluster, "couple", h1));
-    h2.fails(1, "volume move couple_one h2").says([
-        "couple_two is used together with couple_one",
-        "couple_one couple_two h2",
-    ]);
-    h2.fails(1, "volume move couple_one couple_two h3")
-        .says(["never/1", "node.hostname != h3"]);
-    check_both_run_on(&cluster, "couple", h1).unwrap();
-    assert!(volume(h2, "couple_one").is_none());
-    h2.ok("volume move couple_one couple_two h2");
-    wait_until(|| check_both_run_on(&cluster, "couple", h2));
-    for name in ["couple_one", "couple_two"] {
-        assert!(
-            volume(h1, name).is_none() && volume(h2, name).is_some(),
-            "{name}"
-        );
-    }
 }

@@ -85,6 +85,7 @@ mod podman;
 mod prometheus;
 mod reference;
 mod registry;
+mod shared_cluster;
 mod stack;
 mod system;
 mod teams;

@@ -230,27 +230,6 @@ networks: {default: {ipam: {config: [{subnet: 10.69.0.0/16}]}}}
     h2.ok("status");
 }
 
-#[test]
-fn network_rule_for_an_unknown_service_is_refused_with_its_position() {
-    let file = "
-services:
-  a:
-    image: busybox
-    command: sleep 1000
-    x-wharfie:
-      firewall:
-        ingress:
-          - {protocol: tcp, ports: [80], service: nobody}
-";
-    let Some(cluster) = Cluster::new(1, "rule", file) else {
-        return;
-    };
-    let h1 = cluster.node(1);
-    let refused = h1.fails(2, "up -d");
-    refused.says(["compose.yaml:9:", "nobody"]);
-    assert!(h1.names().is_empty());
-}
-
 /// Makes programs believe that the kernel has no nftables.
 const NO_NFTABLES: &str = r"
 #define _GNU_SOURCE

@@ -20,6 +20,7 @@ use wharfie_spawn::spawn;
 
 use crate::error::AgentError;
 use crate::handler::{Origin, error_response, with_extensions};
+use crate::socket::Listener;
 
 /// Pause after a connection could not be accepted, for example because the process has no free file
 /// descriptors.
@@ -142,7 +143,7 @@ fn local_caller(stream: &UnixStream) -> Caller {
 
 /// Serves the agent's socket until `end`. Returns when active requests are done.
 pub(crate) async fn serve_local(
-    listener: UnixListener,
+    listener: Listener,
     router: Router,
     idle: Duration,
     end: Arc<Notify>,
@@ -152,7 +153,7 @@ pub(crate) async fn serve_local(
     let mut http = http1::Builder::new();
     http.timer(TokioTimer::new()).header_read_timeout(idle);
     let accept = || listener.accept();
-    while let Some((permit, (stream, _))) = accept_next("socket", &permits, &end, accept).await {
+    while let Some((permit, stream)) = accept_next("socket", &permits, &end, accept).await {
         let service = with_extensions(router.clone(), (local_caller(&stream), Origin::Socket));
         let connection = http.serve_connection(TokioIo::new(stream), service);
         let mut ended = ended.clone();
@@ -314,7 +315,7 @@ mod tests {
         let router = Router::new().route("/", get(slow));
         let end = Arc::new(Notify::new());
         let idle = Duration::from_millis(200);
-        let served = tokio::spawn(serve_local(listener, router, idle, Arc::clone(&end)));
+        let served = tokio::spawn(serve_local(listener.into(), router, idle, Arc::clone(&end)));
         let read = |mut stream: UnixStream| async move {
             let mut all = String::new();
             let read = tokio::time::timeout(TEST_TIMEOUT, stream.read_to_string(&mut all));

@@ -10,6 +10,7 @@ use wharfie_cluster::Cluster;
 use wharfie_settings::{Settings, Start};
 
 use crate::access::AccessManager;
+use crate::conditions::ConditionManager;
 use crate::context::Context;
 use crate::data::DataManager;
 use crate::dockermod::DockermodListener;
@@ -21,6 +22,7 @@ use crate::jobs::JobManager;
 use crate::lan::LanManager;
 use crate::metrics::MetricsManager;
 use crate::network::NetworkManager;
+use crate::notifications::NotificationManager;
 use crate::rest::Rest;
 use crate::stacks::StackManager;
 use crate::updates::UpdateManager;
@@ -42,6 +44,8 @@ pub(crate) struct Agent {
     pub(crate) volumes: Arc<VolumeManager>,
     pub(crate) data: Arc<DataManager>,
     pub(crate) metrics: Arc<MetricsManager>,
+    pub(crate) conditions: Arc<ConditionManager>,
+    pub(crate) notifications: Arc<NotificationManager>,
     pub(crate) access: Arc<AccessManager>,
     pub(crate) rest: Arc<Rest>,
     pub(crate) git: Arc<GitManager>,
@@ -182,6 +186,7 @@ impl Agent {
                 || self.dockermod.is_open()
                 || self.access.has_listeners()
                 || !self.context.cache.objects.of(&kinds::REPOSITORY).is_empty()
+                || !self.context.cache.objects.of(&kinds::RECEIVER).is_empty()
             {
                 idle = Duration::ZERO;
                 continue;

@@ -1,6 +1,7 @@
 //! Connects the dashboard to this agent. It reads and changes the cluster through the REST API, as its user.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Router;
 use futures_util::future::BoxFuture;
@@ -12,6 +13,7 @@ use wharfie_api::Fault;
 use wharfie_api::access::Event;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 use wharfie_dashboard::Credentials;
 
 use crate::agent::Agent;
@@ -36,6 +38,20 @@ struct Backend {
 impl wharfie_dashboard::Agent for Backend {
     fn client(&self, caller: &Caller) -> Client {
         client_as(&self.api, caller)
+    }
+
+    fn status<'a>(
+        &'a self,
+        who: &'a Arc<Principal>,
+        max_age: Duration,
+    ) -> BoxFuture<'a, Result<Status, Failure>> {
+        Box::pin(async move {
+            self.agent
+                .conditions
+                .status(who, max_age)
+                .await
+                .map_err(to_failure)
+        })
     }
 
     fn log_in(

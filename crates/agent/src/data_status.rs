@@ -99,6 +99,7 @@ fn status(context: &Context, set: DataSet) -> DataStatus {
     let described = problems.iter().map(|problem| DataProblem {
         text: problem.text.clone(),
         fix: problem.fix.clone(),
+        code: Some(problem.code),
     });
     let info = DataSetInfo {
         stack: set.stack.clone(),

@@ -11,7 +11,7 @@ use axum::http::header::CONTENT_TYPE;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tracing::warn;
 use wharfie_access::{Caller, Denied, Owners, Principal};
 use wharfie_api::nodes::ENGINE;
@@ -207,7 +207,8 @@ pub(crate) struct DockerSocket {
 
 impl DockerSocket {
     /// Listens beside the agent's own socket. If that is not possible, the agent works without it.
-    pub(crate) async fn open(&self, settings: &Settings, router: Router) {
+    pub(crate) async fn open(&self, current: watch::Receiver<Settings>, router: Router) {
+        let settings = current.borrow().clone();
         let path = settings.socket.with_file_name(SOCKET_NAME);
         let is_other_file =
             std::fs::symlink_metadata(&path).is_ok_and(|file| !file.file_type().is_socket());
@@ -226,6 +227,7 @@ impl DockerSocket {
                 );
             }
         };
+        let listener = socket::Listener::restoring(listener, path.clone(), current);
         self.path.get_or_init(|| path);
         let mut files = getrlimit(Resource::Nofile);
         files.current = files

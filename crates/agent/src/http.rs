@@ -15,6 +15,7 @@ use wharfie_api::nodes::{AGENT, ENGINE};
 use wharfie_api::routes;
 use wharfie_api::secrets::{Restore, RotateKeys};
 use wharfie_api::{Info, Node};
+use wharfie_core::condition::Code;
 
 use crate::agent::Agent;
 use crate::error::AgentError;
@@ -52,6 +53,8 @@ pub(crate) fn router(agent: Arc<Agent>) -> Router {
         .merge(crate::identity::routes(&agent.stacks.secrets.identity))
         .merge(stacks::routes(&agent.stacks))
         .merge(crate::jobs::routes(&agent.jobs))
+        .merge(crate::conditions::routes(&agent.conditions))
+        .merge(crate::notifications::routes(&agent.notifications))
         .merge(crate::metrics::routes(&agent.metrics))
         .merge(templates::routes(&agent.context))
         .merge(volumes::routes(&agent.volumes))
@@ -131,9 +134,11 @@ async fn info(State(agent): State<Arc<Agent>>) -> Json<Info> {
     })
 }
 
-/// Edits of this node that other nodes overwrote without knowing them.
+/// Edits that other nodes overwrote without knowing them, for older clients.
 async fn overwritten(State(agent): State<Arc<Agent>>) -> Json<Vec<String>> {
-    Json(agent.stacks.overwritten())
+    let stored = agent.context.cache.objects.of(&crate::kinds::CONDITION);
+    let lost = stored.values().filter(|c| c.code == Code::EditOverwritten);
+    Json(lost.map(|condition| condition.text.clone()).collect())
 }
 
 async fn restore(State(agent): State<Arc<Agent>>, Json(request): Json<Restore>) -> Response {

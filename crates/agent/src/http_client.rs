@@ -1,6 +1,7 @@
 //! HTTP client for servers outside of the cluster. It opens a connection for each request, since there are few.
 
 use std::io;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -42,10 +43,34 @@ pub(crate) fn connector(own: Vec<CertificateDer<'static>>) -> Result<TlsConnecto
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
+/// The addresses that a request may go to. As an extension of a request, it limits [`send`].
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum Reach {
+    #[default]
+    Any,
+    /// Not the loopback, and no link-local address, where clouds serve their credentials.
+    Remote,
+}
+
+/// The addresses of a server.
+pub(crate) async fn resolve(host: &str, port: u16, reach: Reach) -> io::Result<Vec<SocketAddr>> {
+    let addresses = Vec::from_iter(tokio::net::lookup_host((host, port)).await?);
+    let is_local = |address: &SocketAddr| match address.ip().to_canonical() {
+        IpAddr::V4(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_link_local(),
+        IpAddr::V6(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_unicast_link_local(),
+    };
+    if reach == Reach::Remote && addresses.iter().any(is_local) {
+        return Err(io::Error::other(
+            "only admins may use loopback and link-local addresses",
+        ));
+    }
+    Ok(addresses)
+}
+
 /// Connects to the first address that answers soon: packets to an IPv6 address may be lost without an error.
-async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
+async fn connect(host: &str, port: u16, reach: Reach) -> io::Result<TcpStream> {
     let mut last = io::Error::other("the name has no address");
-    for address in tokio::net::lookup_host((host, port)).await? {
+    for address in resolve(host, port, reach).await? {
         match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => last = error,
@@ -57,10 +82,7 @@ async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 
 /// The proxy that `HTTPS_PROXY` and `NO_PROXY` of the agent name for a URL.
 fn proxy_for(uri: &Uri, host: &str) -> Option<Intercept> {
-    let is_local = host == "localhost"
-        || host
-            .parse()
-            .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
     Matcher::from_env().intercept(uri).filter(|_| !is_local)
 }
 
@@ -71,7 +93,12 @@ async fn tunnel(proxy: &Intercept, server: &str) -> Result<BoxedStream, AnyError
         .host()
         .filter(|_| uri.scheme_str() == Some("http"))
         .ok_or("it is not an http:// URL")?;
-    let stream = connect(host.trim_matches(['[', ']']), uri.port_u16().unwrap_or(80)).await?;
+    let stream = connect(
+        host.trim_matches(['[', ']']),
+        uri.port_u16().unwrap_or(80),
+        Reach::Any,
+    )
+    .await?;
     let mut request = Request::connect(server)
         .header(HOST, server)
         .body(http_body_util::Empty::new())?;
@@ -121,12 +148,13 @@ where
     let port = authority
         .port_u16()
         .unwrap_or(if tls.is_some() { 443 } else { 80 });
+    let reach = request.extensions().get().copied().unwrap_or_default();
     let stream: BoxedStream = match proxy_for(&uri, &host).filter(|_| tls.is_some()) {
         Some(proxy) => {
             let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
             opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
         }
-        None => Box::new(connect(&host, port).await?),
+        None => Box::new(connect(&host, port, reach).await?),
     };
     let stream: BoxedStream = match tls {
         Some(tls) => Box::new(tls.connect(ServerName::try_from(host)?, stream).await?),

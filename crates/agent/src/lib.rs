@@ -9,6 +9,7 @@ mod ambassadors;
 mod boot;
 mod boot_id;
 mod bundles;
+mod conditions;
 mod context;
 mod dashboard;
 mod data;
@@ -36,6 +37,7 @@ mod members;
 mod metrics;
 mod network;
 mod nodes;
+mod notifications;
 mod observe;
 mod rest;
 mod runtime_dir;
@@ -50,6 +52,7 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 mod traces;
+mod transmit;
 mod updates;
 mod volume_ties;
 mod volumes;
@@ -71,6 +74,7 @@ use wharfie_spawn::spawn;
 
 use crate::access::AccessManager;
 use crate::agent::Agent;
+use crate::conditions::ConditionManager;
 use crate::context::Context;
 use crate::data::DataManager;
 use crate::dockermod::templates::Templates;
@@ -86,6 +90,7 @@ use crate::metrics::MetricsManager;
 use crate::network::NetworkManager;
 use crate::nodes::peers::{ClusterPeers, IncomingConnections};
 use crate::nodes::{Nodes, Peers, proxy};
+use crate::notifications::NotificationManager;
 use crate::observe::Observer;
 use crate::rest::Rest;
 use crate::secrets::SecretManager;
@@ -135,9 +140,16 @@ impl Agent {
         let stacks = StackManager::start(Arc::clone(&lan), parts, Arc::clone(&secrets))?;
         let data = DataManager::open(&stacks)?;
         let jobs = JobManager::open(Arc::clone(&stacks))?;
+        let conditions = ConditionManager::new(Arc::clone(&context), Arc::clone(&jobs));
         let agent = Arc::new(Self {
             start,
-            metrics: MetricsManager::new(&stacks, &jobs, &zone, &ingress),
+            metrics: MetricsManager::new(&stacks, &jobs, &zone, &ingress, &conditions),
+            notifications: NotificationManager::new(
+                Arc::clone(&context),
+                Arc::clone(&secrets),
+                Arc::clone(&conditions),
+            ),
+            conditions,
             jobs,
             volumes: VolumeManager::new(Arc::clone(&stacks), Arc::clone(&data)),
             data: Arc::clone(&data),
@@ -167,6 +179,7 @@ impl Agent {
         images::offer(&context.nodes, Arc::clone(&images));
         volumes::offer(&context.nodes, &agent.volumes);
         let api = http::router(Arc::clone(&agent));
+        agent.conditions.set_api(api.clone());
         proxy::offer_agent(&context.nodes, api.clone());
         let loops = &context.loops;
         loops.spawn(
@@ -174,6 +187,7 @@ impl Agent {
             observe::follow_engine(Arc::clone(&stacks)),
         );
         loops.spawn("jobs", Arc::clone(&agent.jobs).run());
+        loops.spawn("notifications", Arc::clone(&agent.notifications).run());
         loops.spawn("copies of volumes", Arc::clone(&data).run());
         loops.spawn(
             "drained volumes",
@@ -207,6 +221,11 @@ impl Agent {
         loops.spawn("sites", network::track_sites(Arc::clone(&networks)));
         loops.spawn("the DNS zone", zone::reconcile(Arc::clone(&zone)));
         loops.spawn("LAN addresses", lan::reconcile(Arc::clone(&lan)));
+        let (found_errors, route_errors) = tokio::sync::watch::channel(Vec::new());
+        loops.spawn(
+            "errors of routes",
+            ingress::watch_errors(Arc::clone(&ingress), found_errors),
+        );
         loops.spawn("the proxy", ingress::reconcile(ingress));
         loops.spawn("certificates", ingress::maintain_certificates(certificates));
         let observer = Observer {
@@ -217,6 +236,7 @@ impl Agent {
             lan,
             stacks,
             data: data.reports.subscribe(),
+            route_errors,
             ended_runs: agent.jobs.ended_runs.subscribe(),
         };
         loops.spawn("the node's report", observer.run(report));
@@ -302,7 +322,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     streams.attach(&context.nodes);
     agent
         .docker_socket
-        .open(&settings, agent.docker.clone())
+        .open(context.settings.subscribe(), agent.docker.clone())
         .await;
     info!(
         version = env!("CARGO_PKG_VERSION"),
@@ -320,7 +340,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<()
     let mut served = {
         let over = Arc::clone(&over);
         spawn(accept::serve_local(
-            listener,
+            socket::Listener::restoring(listener, socket.clone(), context.settings.subscribe()),
             api,
             accept::LOCAL_IDLE_TIMEOUT,
             over,

@@ -1,11 +1,70 @@
 //! Unix sockets for clients. The permissions of a socket decide who may use it.
 
 use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::{Mutex, watch};
+use tracing::warn;
+use wharfie_settings::Settings;
 
 use crate::error::AgentError;
+
+/// Time without clients after which the agent checks that its socket still exists.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
+
+/// A listening socket.
+pub(crate) struct Listener {
+    listener: Mutex<UnixListener>,
+    /// Its path and the settings with its group, if it is created again after it was deleted.
+    restored: Option<(PathBuf, watch::Receiver<Settings>)>,
+}
+
+impl From<UnixListener> for Listener {
+    fn from(listener: UnixListener) -> Self {
+        Self {
+            listener: listener.into(),
+            restored: None,
+        }
+    }
+}
+
+impl Listener {
+    /// A socket that is created again if somebody deletes it.
+    pub(crate) fn restoring(
+        listener: UnixListener,
+        path: PathBuf,
+        settings: watch::Receiver<Settings>,
+    ) -> Self {
+        Self {
+            restored: Some((path, settings)),
+            ..listener.into()
+        }
+    }
+
+    pub(crate) async fn accept(&self) -> std::io::Result<UnixStream> {
+        let mut listener = self.listener.lock().await;
+        loop {
+            if let Ok(accepted) = tokio::time::timeout(CHECK_INTERVAL, listener.accept()).await {
+                return Ok(accepted?.0);
+            }
+            if let Some((path, settings)) = &self.restored
+                && !path.exists()
+            {
+                warn!(
+                    "the socket {} was deleted: creating it again",
+                    path.display()
+                );
+                let group = settings.borrow().socket_group.clone();
+                match bind(path, group.as_deref()).await {
+                    Ok(new) => *listener = new,
+                    Err(failure) => warn!("{}", failure.text()),
+                }
+            }
+        }
+    }
+}
 
 /// Creates the socket, and its directory if necessary. Replaces a socket on which no agent listens.
 pub(crate) async fn bind(path: &Path, group: Option<&str>) -> Result<UnixListener, AgentError> {

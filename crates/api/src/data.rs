@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use wharfie_core::condition::Code;
 use wharfie_core::data::describe_age;
 
 use crate::Fault;
@@ -89,6 +90,9 @@ pub struct DataProblem {
     pub text: String,
     /// The next step.
     pub fix: String,
+    /// The code of its condition. Unset from older versions.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub code: Option<Code>,
 }
 
 /// A snapshot on a node, or a backup in a repository.

@@ -139,7 +139,13 @@ impl UpdateInfo {
             _ if self.checked.is_none() => "not checked yet".to_owned(),
             _ if self.available.is_none() => "up to date".to_owned(),
             _ if self.is_automatic => "was undone, and is not deployed again".to_owned(),
-            _ => "waits for `wharfie up --pull always`".to_owned(),
+            _ => match self.available.as_deref().and_then(|a| a.split_once('@')) {
+                // A pull does not change the tag.
+                Some((image, _)) if image != self.image => {
+                    format!("waits for `image: {image}` in the file, and `wharfie up`")
+                }
+                _ => "waits for `wharfie up --pull always`".to_owned(),
+            },
         }
     }
 }

@@ -1,6 +1,7 @@
 //! Messages about the HTTP proxy in the agent's API.
 
 use serde::{Deserialize, Serialize};
+use wharfie_core::condition::Code;
 use wharfie_core::ingress::certificates::Credentials;
 use wharfie_core::ingress::traefik::Setup;
 use wharfie_core::ingress::{Filter, Settings, Tls, Transport};
@@ -34,6 +35,9 @@ pub struct RouteFinding {
     pub text: String,
     /// The next step, if requests are refused. Otherwise it is no problem.
     pub fix: Option<String>,
+    /// The code of its condition. Unset from older versions.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub code: Option<Code>,
 }
 
 /// Query of `GET /v1/ingress/check`.

@@ -4,6 +4,7 @@ pub mod access;
 pub mod bundles;
 pub mod bytes;
 pub mod common;
+pub mod conditions;
 pub mod data;
 pub mod director;
 pub mod dns;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_compose::model::ImageBuild;
+use wharfie_core::condition::Condition;
 use wharfie_core::crashes::CrashLoop;
 use wharfie_core::heal::Trouble;
 use wharfie_core::plan::StepEvent;
@@ -81,6 +82,12 @@ pub struct StackInfo {
     pub ended: Vec<String>,
     /// Why the stack as a whole cannot be healed.
     pub trouble: Option<String>,
+    /// The problems of the stack that have no field of their own. Unset from older versions, which only have `trouble`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub conditions: Option<Vec<Condition>>,
+    /// How many tasks a service lacks and why, by one of the tasks in `ended`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shortfalls: BTreeMap<String, String>,
     /// The node that the stack stays on although the cluster has others, and until when.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stays: Option<String>,
@@ -266,6 +273,9 @@ pub struct Explained {
     /// Whether the task moves there from another node.
     #[serde(default)]
     pub moves: bool,
+    /// Whether the task cannot be placed now. With a node, it stays assigned to that.
+    #[serde(default)]
+    pub waits: bool,
 }
 
 /// One task in `GET /v1/nodes/{node}/drain`: what happens to it if its node is drained.

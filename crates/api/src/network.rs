@@ -116,6 +116,9 @@ pub struct TraceNetwork {
     pub protocol: String,
     /// Port.
     pub port: Option<u16>,
+    /// The stack whose service is meant if several have one of that name.
+    #[serde(default)]
+    pub stack: String,
 }
 
 /// The answer to [`TraceNetwork`].

@@ -57,6 +57,9 @@ pub struct PutSecret {
 pub struct PutReply {
     /// Whether the content is another one than before.
     pub changed: bool,
+    /// On how many disks the change is. Unset on a single node, and from older versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub durable: Option<crate::Durable>,
 }
 
 /// `POST /v1/secrets/{kind}/remove`.

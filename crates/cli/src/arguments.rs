@@ -29,8 +29,8 @@ Data          volume, image         list them, move them between nodes
               backup, restore       the cluster's stacks, secrets and settings
 Access        user, team, audit     who may do what, and who did what
               context               work on a cluster from this machine
-Set-up        install, doctor       set up a host, check it
-              import                take over from compose, Portainer or Swarm
+Set-up        install, notify       set up a host, get told of problems
+              doctor, import        check a host, take over from other tools
 
 Example: `wharfie up -d` starts the application in ./compose.yaml
 More:    `wharfie COMMAND --help`; `wharfie help --all` lists every command
@@ -64,7 +64,12 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
     }
     let command = Cli::command().override_help(OVERVIEW);
     match command.try_get_matches_from(args) {
-        Ok(matches) => Cli::from_arg_matches(&matches),
+        Ok(matches) => {
+            let commands = std::iter::successors(matches.subcommand(), |(_, of)| of.subcommand());
+            let mut cli = Cli::from_arg_matches(&matches)?;
+            cli.name = Vec::from_iter(commands.map(|(name, _)| name)).join(" ");
+            Ok(cli)
+        }
         Err(error) => match move_global_option(args, &error) {
             Some(moved) => match parse(&moved)? {
                 cli if cli.command.is_local() => Err(error),

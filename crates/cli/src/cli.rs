@@ -29,6 +29,10 @@ pub(crate) struct Cli {
     /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
+
+    /// Its full name, such as `node label`.
+    #[arg(skip)]
+    pub(crate) name: String,
 }
 
 /// Options that come before the command. [`crate::arguments`] also accepts them after it.
@@ -194,6 +198,8 @@ pub(crate) enum Command {
     Rollout(commands::rollout::Rollout),
     Rebalance(commands::rebalance::Rebalance),
     Status(commands::status::Status),
+    Ack(commands::ack::Ack),
+    Notify(commands::notify::Notify),
     Dashboard(commands::access::dashboard::Dashboard),
     Agent(Box<commands::agent::Agent>),
     Reload(commands::reload::Reload),

@@ -58,6 +58,7 @@ pub use load::{LoadOptions, Loaded, load, variables};
 pub use model::Project;
 pub use output::{config_hash, network_hash, volume_hash};
 pub use schema::attribute_paths;
+pub use short::is_receiver_name;
 pub use source::{FileSystem, resolve_within};
 pub use template::Variable;
 pub use versions::VersionRange;

@@ -890,6 +890,10 @@ static NOTIFY: Object = closed(
     &[
         f("command", Command),
         f(
+            "receiver",
+            Matching(short::is_receiver_name, "the name of a receiver"),
+        ),
+        f(
             "url",
             Matching(crate::job::is_url, "an http:// or https:// URL"),
         ),

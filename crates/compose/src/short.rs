@@ -53,12 +53,27 @@ pub(crate) fn schedule(text: &str) -> Result<Vec<Node>, String> {
     Ok(vec![map_node([("cron", text.into())])])
 }
 
-/// `notify: URL`.
+/// `notify: URL`, or the name of a receiver.
 pub(crate) fn notify(text: &str) -> Result<Vec<Node>, String> {
-    match crate::job::is_url(text) {
-        true => Ok(vec![map_node([("url", text.into())])]),
-        false => Err("it takes an http:// or https:// URL, or `{command: …}`".to_owned()),
-    }
+    let key =
+        match text {
+            _ if crate::job::is_url(text) => "url",
+            _ if is_receiver_name(text) => "receiver",
+            _ => return Err(
+                "it takes the name of a receiver, an http:// or https:// URL, or `{command: …}`"
+                    .to_owned(),
+            ),
+        };
+    Ok(vec![map_node([(key, text.into())])])
+}
+
+/// Whether a text can name a receiver of notifications. It has no dots, so that a URL without its scheme is an error.
+#[must_use]
+pub fn is_receiver_name(text: &str) -> bool {
+    let is_plain = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
+    text.len() <= 63
+        && text.starts_with(is_plain)
+        && text.chars().all(|c| is_plain(c) || "-_".contains(c))
 }
 
 /// `on-secret-change: restart`, `nothing`, or a signal.

@@ -59,6 +59,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         crash_loops: _,
         disks: _,
         data: _,
+        conditions: _,
     } = new;
     let is_same_host = (level, cpus, memory, engine, os, arch)
         == (

@@ -43,3 +43,13 @@ impl Origin {
 pub fn short_id(id: &str) -> &str {
     id.get(..8).unwrap_or(id)
 }
+
+/// Tells users how a change of a stack's files takes effect.
+#[must_use]
+pub fn how_to_redeploy(follows_repository: bool) -> &'static str {
+    if follows_repository {
+        "push a commit"
+    } else {
+        "run `wharfie up -d`"
+    }
+}

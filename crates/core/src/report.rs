@@ -11,6 +11,7 @@ use wharfie_compose::model::ImageBuild;
 use crate::attachment::{Attachment, Mac};
 use crate::boot_report::BootReport;
 use crate::cidr;
+use crate::condition::{Code, Condition};
 use crate::crashes::CrashLoop;
 use crate::encrypt::Encryption;
 use crate::image_identity;
@@ -141,6 +142,9 @@ pub struct Report {
     /// The data sets of which the node is the primary or a standby.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub data: Vec<DataReport>,
+    /// The problems that only this node can see, and that have no field of their own.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
 }
 
 /// What a node has of a data set with standby copies.
@@ -247,6 +251,9 @@ pub struct NetworkFault {
     /// What to do about it; empty if `what` says so.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub fix: String,
+    /// The code of its condition, if it has a special one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code: Option<Code>,
 }
 
 impl Report {

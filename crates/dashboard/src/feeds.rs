@@ -11,7 +11,6 @@ use futures_util::stream::BoxStream;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_access::Principal;
-use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 use wharfie_client::status::Status;
 use wharfie_spawn::spawn;
@@ -65,14 +64,19 @@ fn rights_of(who: &Principal) -> String {
 
 impl SharedStatus {
     /// The status at an instant or later. It is fetched unless the latest one will do.
-    pub(crate) async fn get(&self, api: &Client, since: Instant) -> Result<Arc<Status>, Failure> {
+    pub(crate) async fn get(&self, view: &View, since: Instant) -> Result<Arc<Status>, Failure> {
         let mut latest = self.latest.lock().await;
         if let Some(status) = usable(latest.as_ref(), since) {
             return Ok(status);
         }
         let (requested, status) = (
             Instant::now(),
-            Arc::new(Status::fetch(api, MAX_ROUTE_CHECK_AGE).await?),
+            Arc::new(
+                view.app
+                    .agent
+                    .status(&view.who, MAX_ROUTE_CHECK_AGE)
+                    .await?,
+            ),
         );
         *latest = Some((requested, Arc::clone(&status)));
         Ok(status)
@@ -127,7 +131,7 @@ impl Feeds {
     pub(crate) async fn refresh(
         &self,
         status: &SharedStatus,
-        api: &Client,
+        view: &View,
         since: Instant,
     ) -> Result<Arc<Status>, Failure> {
         if let Some(known) = status.known(since).await {
@@ -141,7 +145,7 @@ impl Feeds {
         let mut next_turn = self.next_turn.lock().await;
         tokio::time::sleep_until(next_turn.unwrap_or(since)).await;
         let began = Instant::now();
-        let fetched = status.get(api, since).await;
+        let fetched = status.get(view, since).await;
         *next_turn = Some(Instant::now() + (began.elapsed() * REST_FACTOR).min(MAX_REST));
         fetched
     }

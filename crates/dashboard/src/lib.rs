@@ -29,6 +29,7 @@ mod text;
 mod view;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
@@ -36,6 +37,7 @@ use wharfie_access::{Caller, Principal};
 use wharfie_api::access::Event;
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_client::status::Status;
 
 pub use session::{Credentials, Peer};
 
@@ -46,6 +48,13 @@ const PREFIX: &str = "/ui/";
 pub trait Agent: Send + Sync + 'static {
     /// A client of the REST API that acts as a user.
     fn client(&self, caller: &Caller) -> Client;
+
+    /// The state of the cluster as a user sees it. Routes that have worked within `max_age` are not checked again.
+    fn status<'a>(
+        &'a self,
+        who: &'a Arc<Principal>,
+        max_age: Duration,
+    ) -> BoxFuture<'a, Result<Status, Failure>>;
 
     /// Starts a session for the cookie with a digest.
     fn log_in(

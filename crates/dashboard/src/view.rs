@@ -39,12 +39,12 @@ impl View {
 
     /// Nodes, stacks and containers as they are now.
     pub(crate) async fn status(&self) -> Result<Arc<Status>, Failure> {
-        self.status.get(&self.api, Instant::now()).await
+        self.status.get(self, Instant::now()).await
     }
 
     /// The same as they were at an instant or later, for a page that is open already. This may wait for other pages.
     pub(crate) async fn status_since(&self, since: Instant) -> Result<Arc<Status>, Failure> {
-        self.app.feeds.refresh(&self.status, &self.api, since).await
+        self.app.feeds.refresh(&self.status, self, since).await
     }
 
     pub(crate) fn may_change(&self, stack: &str) -> bool {

@@ -141,6 +141,10 @@ impl Error {
             EngineError::RequestTimeoutError => Self::Gone {
                 reason: format!("{context}: no answer in time"),
             },
+            // The messages around the cause only name libraries.
+            EngineError::HyperLegacyError { err } => Self::Gone {
+                reason: format!("{context}: {}", root_cause(&err)),
+            },
             other => Self::Gone {
                 reason: format!("{context}: {}", message_with_causes(&other)),
             },
@@ -193,6 +197,10 @@ fn strip_daemon_prefix(message: &str) -> String {
         .strip_prefix("Error response from daemon: ")
         .unwrap_or(message);
     message.to_owned()
+}
+
+fn root_cause(error: &dyn std::error::Error) -> String {
+    error.source().map_or_else(|| error.to_string(), root_cause)
 }
 
 /// The message of an error, followed by those of its causes.

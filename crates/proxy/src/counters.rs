@@ -17,6 +17,7 @@ pub(crate) struct RouteCounters {
     buckets: [AtomicU64; BOUNDS_US.len() + 1],
     microseconds: AtomicU64,
     bytes: AtomicU64,
+    task_errors: AtomicU64,
 }
 
 /// The requests that a route has answered since the proxy started.
@@ -35,6 +36,8 @@ pub struct RouteCounts {
     pub microseconds: u64,
     /// Bytes in the bodies of the responses.
     pub bytes: u64,
+    /// Responses with 5xx that came from tasks, not from the proxy.
+    pub task_errors: u64,
 }
 
 impl RouteCounters {
@@ -48,6 +51,13 @@ impl RouteCounters {
         self.bytes.fetch_add(bytes, Relaxed);
     }
 
+    /// Notes the status of a response that a task has sent.
+    pub(crate) fn count_from_task(&self, status: u16) {
+        if status >= 500 {
+            self.task_errors.fetch_add(1, Relaxed);
+        }
+    }
+
     pub(crate) fn read(&self, route: &str) -> RouteCounts {
         let buckets = self.buckets.each_ref().map(|n| n.load(Relaxed));
         RouteCounts {
@@ -57,6 +67,7 @@ impl RouteCounters {
             slower: buckets[BOUNDS_US.len()],
             microseconds: self.microseconds.load(Relaxed),
             bytes: self.bytes.load(Relaxed),
+            task_errors: self.task_errors.load(Relaxed),
         }
     }
 }

@@ -320,7 +320,10 @@ async fn route<'s, B: Body, R: Responder>(
     let refusal = match refusal {
         Some(refusal) => refusal,
         None => match request.send(&mut body, &mut responder).await {
-            Ok(ended) => return ended,
+            Ok(ended @ (_, status, _)) => {
+                route.counters.count_from_task(status);
+                return ended;
+            }
             Err(refusal) => refusal,
         },
     };

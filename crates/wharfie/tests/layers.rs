@@ -8,19 +8,19 @@ use std::path::{Path, PathBuf};
 
 /// The modules of `agent`, from the top to the bottom.
 const AGENT: &str = "
-    http dashboard members agent metrics templates dockermod git updates jobs observe rest volumes data
+    http dashboard members agent metrics notifications conditions templates dockermod git updates jobs observe rest volumes data
     access stacks ingress lan zone images network secrets bundles ambassadors sleep boot docker forward identity data_status volume_ties
     context accept nodes
-    handler guards json log socket detached http_client runtime_dir boot_id executors supervisor traces kinds error";
+    handler guards json log socket detached transmit http_client runtime_dir boot_id executors supervisor traces kinds error";
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "
-    git updates bundles data director controller network secrets boot ingress jobs heal intent placement reconcile concerned displaced
+    notifications git updates bundles data director controller network secrets boot ingress jobs heal intent placement reconcile concerned displaced
     drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape
     published_port labels needs outcome rollout_state versions desired up_options origin adoption pre_start shared
     protection firewall identity pod repair share unused_resources crashes extension job_task observed plan select
     attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal
-    service_address shared_list";
+    service_address shared_list condition";
 
 /// The modules of the agent's `network`, from the top to the bottom.
 const NETWORK: &str = "

@@ -100,7 +100,16 @@ pub(super) async fn remove(
         .context
         .change_access_confirmed("user rm", remove)
         .await;
-    reply(revoked.map(|revoked| query.unconfirmed.then_some(revoked)))
+    // They would hear of the stacks of a later user with this name.
+    let removed = manager
+        .context
+        .remove_receivers(|_, receiver| receiver.owner.as_ref() == Some(&name))
+        .await;
+    reply(
+        removed
+            .and(revoked)
+            .map(|revoked| query.unconfirmed.then_some(revoked)),
+    )
 }
 
 fn owner_of(directory: &Directory, stack: String) -> OwnerInfo {

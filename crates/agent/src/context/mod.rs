@@ -4,6 +4,7 @@
 mod access;
 mod audit;
 pub(crate) mod cache;
+mod conditions;
 mod director;
 mod drain;
 mod images;
@@ -40,6 +41,7 @@ use crate::traces::Tracer;
 pub(crate) use access::{Access, AccessChanges};
 pub(crate) use audit::keep_latest;
 pub(crate) use cache::StateCache;
+pub(crate) use conditions::refusal_of;
 pub(crate) use director::DirectorObjects;
 pub(crate) use networks::{NetworkObjects, addressed, holder_of};
 pub(crate) use notify::{

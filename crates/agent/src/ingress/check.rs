@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout};
 use wharfie_api::ingress::{CheckRoutes, RouteFinding};
 use wharfie_api::routes;
 use wharfie_api::{Node, NodeState};
+use wharfie_core::condition::Code;
 use wharfie_core::ingress::{Filter, Target, Transport};
 use wharfie_core::report::ROUTE_CHECK_LEVEL;
 use wharfie_spawn::{join_all, spawn_blocking};
@@ -229,6 +230,7 @@ impl IngressManager {
             node.me || report.is_none_or(|report| report.level >= ROUTE_CHECK_LEVEL)
         });
         let unchecked = |node: &Node, why: &str, fix| RouteFinding {
+            code: Some(Code::RouteFailing),
             stack: String::new(),
             text: format!("routes could not be checked from {}: {why}", node.name),
             fix,
@@ -259,7 +261,12 @@ impl IngressManager {
                 results.or_default().push((node.name.as_str(), probe));
             }
         }
-        findings.extend(by_target.values().filter_map(|results| judge(results)));
+        let redeploy = |stack: &str| self.context.how_to_redeploy(stack);
+        findings.extend(
+            by_target
+                .values()
+                .filter_map(|results| judge(results, redeploy)),
+        );
         findings.extend(
             by_target
                 .keys()
@@ -273,6 +280,7 @@ impl IngressManager {
         findings.extend(absent.filter_map(|((name, _), _)| {
             let (stack, service) = name.split_once('/')?;
             Some(RouteFinding {
+                code: Some(Code::RouteFailing),
                 stack: stack.to_owned(),
                 text: format!("the login server {service} has no ready task, so the routes behind it let nobody in"),
                 fix: Some(format!("start it: `wharfie -p {stack} start {service}`")),
@@ -286,9 +294,13 @@ impl IngressManager {
         let (stack, service) = name.split_once('/')?;
         let entry = self.context.cache.stack(stack)?;
         (entry.stack.project.any_service(service)?.network_mode == "none").then(|| RouteFinding {
+            code: Some(Code::RouteFailing),
             stack: stack.to_owned(),
             text: format!("the route to {service} fails: it has no network"),
-            fix: Some("remove `network_mode: none`, and run `wharfie up -d`".to_owned()),
+            fix: Some(format!(
+                "remove `network_mode: none`, and {}",
+                self.context.how_to_redeploy(stack)
+            )),
         })
     }
 }
@@ -298,9 +310,14 @@ fn max_age(query: &CheckRoutes) -> Duration {
 }
 
 /// The finding about one target, from the results of the nodes with these names.
-fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
+fn judge(
+    results: &[(&str, &Probe)],
+    redeploy: impl Fn(&str) -> &'static str,
+) -> Option<RouteFinding> {
     let (stack, service) = results.first()?.1.service.split_once('/')?;
+    let redeploy = redeploy(stack);
     let finding = |text: String, fix: String| RouteFinding {
+        code: Some(Code::RouteFailing),
         stack: stack.to_owned(),
         text,
         fix: Some(fix),
@@ -319,14 +336,11 @@ fn judge(results: &[(&str, &Probe)]) -> Option<RouteFinding> {
             match (on_loopback, listens.iter().find(|at| !is_loopback(at))) {
                 (Some(at), _) => finding(
                     format!("{text}; it listens only on {at}"),
-                    format!("make {service} listen on 0.0.0.0:{port}, and run `wharfie up -d`"),
+                    format!("make {service} listen on 0.0.0.0:{port}, and {redeploy}"),
                 ),
                 (None, Some(at)) => finding(
                     format!("{text}; it listens on port {}", at.port()),
-                    format!(
-                        "set the route's port to {}, and run `wharfie up -d`",
-                        at.port()
-                    ),
+                    format!("set the route's port to {}, and {redeploy}", at.port()),
                 ),
                 (None, None) => finding(
                     text,
@@ -414,7 +428,8 @@ mod tests {
             error: error.map(str::to_owned),
             ..Probe::default()
         };
-        let text = |h1: &Probe, h2: &Probe| judge(&[("h1", h1), ("h2", h2)]).map(|f| f.text);
+        let text =
+            |h1: &Probe, h2: &Probe| judge(&[("h1", h1), ("h2", h2)], |_| "").map(|f| f.text);
         let (works, no_way) = (probe(2, None), probe(0, None));
         assert_eq!(text(&works, &works), None);
         assert_eq!(text(&no_way, &no_way), None, "a stopped service");

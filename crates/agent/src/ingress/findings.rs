@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use wharfie_api::ingress::{LabelNote, RouteFinding};
 use wharfie_core::Stack;
+use wharfie_core::condition::Code;
 use wharfie_core::ingress::hosts::{Hosts, Overlap};
 use wharfie_core::ingress::{self, Table};
 
@@ -28,11 +29,13 @@ fn of_overlap(overlap: &Overlap, hosts: &Hosts) -> [RouteFinding; 2] {
     );
     [
         RouteFinding {
+            code: Some(Code::RouteClosed),
             stack: taker.clone(),
             text: format!("its route {to_taker} {host}, which belongs to {owner}"),
             fix: (!overlap.is_allowed && overlap.is_named).then_some(fix),
         },
         RouteFinding {
+            code: Some(Code::RouteClosed),
             stack: holder.clone(),
             text: format!("a route of {other} {to_holder} its host name {host}"),
             fix: None,
@@ -49,19 +52,23 @@ impl IngressManager {
                 .service
                 .split_once('/')
                 .unwrap_or(("", &ignored.service));
+            let redeploy = self.context.how_to_redeploy(stack);
             let fix = match stack {
-                "" => "correct Traefik's files, and run `wharfie ingress import DIRECTORY`",
+                "" => {
+                    "correct Traefik's files, and run `wharfie ingress import DIRECTORY`".to_owned()
+                }
                 _ if ignored.what.starts_with("x-wharfie") => {
-                    "correct the route, and run `wharfie up`"
+                    format!("correct the route, and {redeploy}")
                 }
-                _ => {
-                    "correct the label or replace it with `x-wharfie.ingress`, and run `wharfie up`"
-                }
+                _ => format!(
+                    "correct the label or replace it with `x-wharfie.ingress`, and {redeploy}"
+                ),
             };
             RouteFinding {
+                code: Some(Code::RouteClosed),
                 stack: stack.to_owned(),
                 text: format!("{service}: {}: {}", ignored.what, ignored.why),
-                fix: Some(fix.to_owned()),
+                fix: Some(fix),
             }
         });
         let hosts = self.context.route_surroundings().hosts;

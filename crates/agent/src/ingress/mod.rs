@@ -4,6 +4,7 @@ mod certificates;
 mod check;
 mod config;
 mod connect;
+mod errors;
 mod findings;
 mod lookups;
 mod old_proxy;
@@ -35,6 +36,7 @@ use certificates::Wanted;
 use lookups::Lookups;
 
 pub(crate) use certificates::{Authority, CertificateManager, maintain as maintain_certificates};
+pub(crate) use errors::watch_errors;
 pub(crate) use relayed_tasks::offer_tasks;
 pub(crate) use routes::routes as api;
 

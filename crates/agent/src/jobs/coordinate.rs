@@ -152,7 +152,7 @@ impl JobManager {
                     .iter()
                     .for_each(|notice| tracing::warn!("{}", notice.text));
                 for receiver in alarm::receivers(&stack.project, &job.service) {
-                    notify::send(&self.context, receiver, notices.clone());
+                    notify::send(&self.context, stack_of(&key), receiver, notices.clone());
                 }
             }
             state.merge(&key, &ledger);

@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tracing::warn;
 use wharfie_core::Stack;
+use wharfie_core::condition::Condition;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Grants;
 use wharfie_core::jobs::{
@@ -119,6 +120,19 @@ impl JobManager {
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The problems of all jobs.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let state = self.state();
+        let jobs = state
+            .stacks
+            .values()
+            .flat_map(|of| of.scheduler.jobs.values());
+        jobs.filter_map(|job| {
+            jobs::alarm::condition(job, Ledger::of(&state.ledgers, &job.key), now())
+        })
+        .collect()
     }
 
     /// Serves the jobs as long as the agent runs.

@@ -1,6 +1,7 @@
-//! Sends notifications to webhooks and commands.
+//! Sends the events of released versions to the webhooks and commands in compose files. The receivers of the cluster get
+//! conditions instead, from `notifications`.
 
-use std::process::Stdio;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
@@ -12,6 +13,9 @@ use http_body_util::Full;
 use serde_json::json;
 use tokio::time::Instant;
 use wharfie_compose::job::format_instant;
+use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
+use wharfie_core::data::Problem;
+use wharfie_core::hash;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::Ledger;
 use wharfie_core::jobs::alarm::{self, Notice, Problems, Receiver};
@@ -21,9 +25,9 @@ use super::JobManager;
 use crate::context::{Context, now};
 use crate::data_status;
 use crate::http_client::{self, AnyError};
+use crate::kinds::CONDITION;
+use crate::transmit::{DELIVERY_TIMEOUT, run};
 
-/// Time for one delivery.
-const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pauses before the attempts of a delivery, in seconds.
 const DELIVERY_PAUSES: [u64; 5] = [0, 1, 10, 60, 300];
 /// Interval of the search for overdue jobs, which reads every schedule.
@@ -59,6 +63,7 @@ impl ProblemWatcher {
         let mut problems = alarm::problems(&snapshot);
         problems.extend(self.overdue.clone());
         add_data_problems(&manager.context, &mut problems);
+        add_stored_events(&manager.context, &mut problems);
         let mut notices = Vec::new();
         for (key, problem) in &problems {
             if self.known.remove(key).is_none() {
@@ -66,8 +71,7 @@ impl ProblemWatcher {
             }
         }
         for (key, problem) in std::mem::take(&mut self.known) {
-            // The next run of an overdue job tells its own result.
-            if problem.event == alarm::OVERDUE {
+            if !problem.has_resolution() {
                 continue;
             }
             match alarm::resolution(&snapshot, &problem) {
@@ -77,7 +81,8 @@ impl ProblemWatcher {
         }
         for (receiver, notice) in notices {
             if alarm::is_sender(&snapshot, &notice) && !manager.context.is_closing() {
-                send(&manager.context, receiver, vec![notice]);
+                let stack = stack_with(&manager.context, &receiver);
+                send(&manager.context, &stack, receiver, vec![notice]);
             }
         }
         self.known = problems;
@@ -95,16 +100,57 @@ fn add_data_problems(context: &Context, problems: &mut Problems) {
             .iter()
             .flat_map(|service| alarm::receivers(&stack.project, service));
         let receivers: Vec<Receiver> = receivers.collect();
-        for problem in status.problems {
-            let Some(event) = problem.event else { continue };
+        let is_failure =
+            |problem: &Problem| matches!(problem.code, Code::StandbyStale | Code::BackupFailed);
+        for problem in status.problems.into_iter().filter(is_failure) {
             let notice = Notice {
-                event,
+                event: problem.code.name(),
                 subject: status.set.name().to_owned(),
                 text: problem.text,
             };
             alarm::add_problem(problems, receivers.clone(), &notice);
         }
     }
+}
+
+/// Adds the failovers and rollbacks that nobody has acknowledged.
+fn add_stored_events(context: &Context, problems: &mut Problems) {
+    let stored = context.cache.objects.of(&CONDITION);
+    for Condition {
+        subject,
+        code,
+        text,
+        ..
+    } in stored.values()
+    {
+        let (stack, service, subject) = match (code, subject) {
+            (Code::Failover, Subject::Volume(stack, name)) => (stack, "", name.clone()),
+            (Code::RolledBack, Subject::Service(stack, name)) => {
+                (stack, name.as_str(), format!("{stack}/{name}"))
+            }
+            _ => continue,
+        };
+        let notice = Notice {
+            event: code.name(),
+            subject,
+            text: text.clone(),
+        };
+        let receivers = alarm::receivers(&context.cache.desired(stack).project, service);
+        alarm::add_problem(problems, receivers, &notice);
+    }
+}
+
+/// The first stack whose file has a receiver. Empty if it was taken down.
+fn stack_with(context: &Context, receiver: &Receiver) -> String {
+    let stacks = context.cache.extended_stacks();
+    let found = stacks.iter().find(|(_, entry)| {
+        let project = &entry.stack.project;
+        let mut services = [""]
+            .into_iter()
+            .chain(project.services.keys().map(String::as_str));
+        services.any(|service| alarm::receivers(project, service).contains(receiver))
+    });
+    found.map(|(name, _)| name.clone()).unwrap_or_default()
 }
 
 impl JobManager {
@@ -126,46 +172,96 @@ impl JobManager {
 }
 
 /// Notifies the receivers of a service, or those of its stack if `service` is empty.
-pub(crate) fn notify(context: &Context, stack: &str, service: &str, notice: &Notice) {
+pub(crate) fn notify(context: &Arc<Context>, stack: &str, service: &str, notice: &Notice) {
     for receiver in alarm::receivers(&context.cache.desired(stack).project, service) {
-        send(context, receiver, vec![notice.clone()]);
+        send(context, stack, receiver, vec![notice.clone()]);
     }
 }
 
-/// Delivers notifications in their order, in the background.
-pub(super) fn send(context: &Context, receiver: Receiver, notices: Vec<Notice>) {
+/// Delivers notifications for a stack in their order, in the background.
+pub(super) fn send(context: &Arc<Context>, stack: &str, receiver: Receiver, notices: Vec<Notice>) {
     let (node, time) = (context.nodes.me().name, format_instant(now()));
+    let delivery = Delivery {
+        context: Arc::clone(context),
+        stack: stack.to_owned(),
+        condition: format!(
+            "{}/{stack}/{:x}",
+            Code::NotifyFailed,
+            hash::text(&format!("{receiver:?}"))
+        ),
+    };
     spawn(async move {
         for notice in &notices {
+            let Notice {
+                event,
+                subject,
+                text,
+            } = notice;
             if let Some(url) = &receiver.url {
-                let body = json!({"event": notice.event, "subject": notice.subject, "text": notice.text, "node": node, "time": time});
-                deliver(notice, || post(url, body.to_string())).await;
+                let body = json!({"event": event, "subject": subject, "text": text, "node": node, "time": time});
+                delivery
+                    .repeat(notice, || post(url, body.to_string()))
+                    .await;
             }
             if let Some(command) = &receiver.command {
-                deliver(notice, || run(command, notice)).await;
+                delivery
+                    .repeat(notice, || run(command, event, subject, text))
+                    .await;
             }
         }
     });
 }
 
-async fn deliver<F: Future<Output = Result<(), AnyError>>>(
-    notice: &Notice,
-    attempt: impl Fn() -> F,
-) {
-    for pause in DELIVERY_PAUSES {
-        tokio::time::sleep(Duration::from_secs(pause)).await;
-        match tokio::time::timeout(DELIVERY_TIMEOUT, attempt())
-            .await
-            .unwrap_or_else(|late| Err(late.into()))
-        {
-            Ok(()) => return,
+/// Deliveries to one receiver of a stack.
+struct Delivery {
+    context: Arc<Context>,
+    stack: String,
+    /// Name of the stored condition that says that they fail.
+    condition: String,
+}
+
+impl Delivery {
+    async fn repeat<F: Future<Output = Result<(), AnyError>>>(
+        &self,
+        notice: &Notice,
+        attempt: impl Fn() -> F,
+    ) {
+        for pause in DELIVERY_PAUSES {
+            tokio::time::sleep(Duration::from_secs(pause)).await;
+            let attempted = tokio::time::timeout(DELIVERY_TIMEOUT, attempt()).await;
+            let Err(error) = attempted.unwrap_or_else(|late| Err(late.into())) else {
+                return self.context.resolve(&self.condition).await;
+            };
             // The URL stays out of the log, since it often contains a token.
-            Err(e) => tracing::warn!(
+            tracing::warn!(
                 event = notice.event,
                 subject = notice.subject,
-                "a notification was not delivered: {e}"
-            ),
+                "a notification was not delivered: {error}"
+            );
+            // Only once: it may be acknowledged while the attempts go on.
+            if pause == DELIVERY_PAUSES[1] {
+                self.note_failure(error.to_string()).await;
+            }
         }
+    }
+
+    async fn note_failure(&self, why: String) {
+        let (cache, stack) = (&self.context.cache, &self.stack);
+        if cache.stack(stack).is_none()
+            || cache.objects.of(&CONDITION).contains_key(&self.condition)
+        {
+            return;
+        }
+        let subject = Subject::Stack(stack.clone());
+        let text = format!(
+            "stack {stack}: a notification was not delivered to a receiver in its `notify`: {why}"
+        );
+        let fix = format!(
+            "correct the receiver or the file. {}",
+            how_to_acknowledge(&subject)
+        );
+        let condition = Condition::new(subject, Code::NotifyFailed, text, fix);
+        self.context.raise(self.condition.clone(), condition).await;
     }
 }
 
@@ -184,28 +280,5 @@ async fn post(url: &str, body: String) -> Result<(), AnyError> {
     {
         status if status.is_success() => Ok(()),
         status => Err(format!("the webhook answers {status}").into()),
-    }
-}
-
-async fn run(command: &[String], notice: &Notice) -> Result<(), AnyError> {
-    let (program, arguments) = command.split_first().ok_or("the command is empty")?;
-    let mut process = tokio::process::Command::new(program);
-    process
-        .args(arguments)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .kill_on_drop(true);
-    process.envs([
-        ("WHARFIE_EVENT", notice.event),
-        ("WHARFIE_SUBJECT", &notice.subject),
-        ("WHARFIE_TEXT", &notice.text),
-    ]);
-    match process
-        .status()
-        .await
-        .map_err(|e| format!("{program}: {e}"))?
-    {
-        status if status.success() => Ok(()),
-        status => Err(format!("{program}: {status}").into()),
     }
 }

@@ -11,7 +11,7 @@ use wharfie_api::routes;
 use wharfie_compose::job::format_instant;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
-use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger, alarm};
+use wharfie_core::jobs::{self, Job, Ledger, Run, TaskId, Trigger};
 use wharfie_core::presence::Partition;
 use wharfie_spawn::{join_all, spawn};
 
@@ -258,17 +258,7 @@ async fn list(State(manager): Manager) -> Response {
 
 /// The problems of all jobs, one sentence each.
 async fn alarms(State(manager): Manager) -> Json<Vec<String>> {
-    let state = manager.state();
-    let jobs = state
-        .stacks
-        .values()
-        .flat_map(|of| of.scheduler.jobs.values().filter(|job| !job.is_stopped));
-    let alarms = jobs.filter_map(|job| {
-        let ledger =
-            Some(Ledger::of(&state.ledgers, &job.key)).filter(|ledger| !ledger.is_paused())?;
-        alarm::overdue(job, ledger, now()).or_else(|| alarm::last_failure(&job.key, ledger))
-    });
-    Json(alarms.map(|notice| notice.text).collect())
+    Json(manager.conditions().into_iter().map(|c| c.text).collect())
 }
 
 async fn history(State(manager): Manager, Path((stack, name)): JobPath) -> Response {

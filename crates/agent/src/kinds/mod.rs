@@ -8,12 +8,14 @@ use serde_json::{Map, Value};
 use wharfie_cluster::{NodeId, Record, Replica};
 use wharfie_core::assignment::{self, Assignment};
 use wharfie_core::boot::files::{self, ClusterFile};
+use wharfie_core::condition::Condition;
 use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
 use wharfie_core::git::{Deployment, PollFindings, Repository};
 use wharfie_core::ingress::sleep::{self, Sleep};
 use wharfie_core::jobs::{self, Ledger};
 use wharfie_core::network::{self, Network, Slice, Vip, slice_of_name, vip_of_name};
+use wharfie_core::notifications::{Alert, Receiver};
 use wharfie_core::rollout::Rollout;
 use wharfie_core::secrets::Kind;
 use wharfie_core::updates::UpdateState;
@@ -99,6 +101,15 @@ kinds! {
         history: Versions(1), backup: All, owner: Cluster, conflict: Warn, cache: Snapshot,
         wakes: |_| Wakes::Nobody
     };
+    /// Receivers of notifications.
+    RECEIVER: Receiver = "receiver",
+        { history: Versions(1), backup: All, owner: Node, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// Conditions that cannot be observed again, by a name that their source chooses.
+    CONDITION: Condition = "condition",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// What the receivers know of each condition, by its key.
+    ALERT: Alert = "alert",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// The last deployment of a commit, by stack.
     DEPLOYMENT: Deployment = "git-deployment", {
         history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
@@ -249,11 +260,11 @@ mod tests {
     fn kinds_keep_their_names_and_their_place_in_backups() {
         assert_eq!(
             names(|rules| !matches!(rules.backup, Nothing)),
-            "secret config secret-key recovery-key template access ingress director record network job stack git"
+            "secret config secret-key recovery-key template access ingress director record network job stack git receiver"
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
+            "condition alert git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

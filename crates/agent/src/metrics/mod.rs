@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use axum::Router;
 
+use crate::conditions::ConditionManager;
 use crate::context::Context;
 use crate::handler::Routes;
 use crate::ingress::IngressManager;
@@ -33,6 +34,7 @@ pub(crate) struct MetricsManager {
     jobs: Arc<JobManager>,
     zone: Arc<ZoneManager>,
     ingress: Arc<IngressManager>,
+    conditions: Arc<ConditionManager>,
     containers: Arc<ContainerReader>,
     history: history::History,
     /// When the agent started, in milliseconds since 1970.
@@ -45,6 +47,7 @@ impl MetricsManager {
         jobs: &Arc<JobManager>,
         zone: &Arc<ZoneManager>,
         ingress: &Arc<IngressManager>,
+        conditions: &Arc<ConditionManager>,
     ) -> Arc<Self> {
         Arc::new(Self {
             context: Arc::clone(&stacks.context),
@@ -54,6 +57,7 @@ impl MetricsManager {
             jobs: Arc::clone(jobs),
             zone: Arc::clone(zone),
             ingress: Arc::clone(ingress),
+            conditions: Arc::clone(conditions),
             started: crate::context::now(),
         })
     }

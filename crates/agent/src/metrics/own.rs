@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use wharfie_api::UpdateInfo;
 use wharfie_api::data::DataSetInfo;
 use wharfie_api::git::{FollowedStack, GitState};
+use wharfie_core::condition::Subject;
 use wharfie_core::desired::service_of;
 use wharfie_core::presence::Partition;
 use wharfie_core::report::Report;
@@ -211,6 +212,35 @@ impl MetricsManager {
         write_counters(text, "wharfie_zone", self.zone.counters());
         self.write_store(text);
         self.write_proxy(text, view).await;
+        self.write_conditions(text, view).await;
+    }
+
+    async fn write_conditions(&self, text: &mut Text, view: &View) {
+        let Some(conditions) = self.conditions.recent(PART_TIMEOUT).await else {
+            return;
+        };
+        let mut counts: BTreeMap<_, usize> = BTreeMap::new();
+        for c in conditions.iter() {
+            if c.subject
+                .stack()
+                .map_or(view.sees_all(), |stack| view.sees_stack(stack))
+                || matches!(c.subject, Subject::Node(_))
+            {
+                *counts
+                    .entry((c.code.name(), c.severity.name(), c.subject.to_string()))
+                    .or_default() += 1;
+            }
+        }
+        let mut family = text.gauge(
+            "wharfie_conditions",
+            "Problems that `wharfie status` lists.",
+        );
+        for ((code, severity, subject), count) in &counts {
+            family.add(
+                &[("code", code), ("severity", severity), ("subject", subject)],
+                *count,
+            );
+        }
     }
 
     fn write_agent(&self, text: &mut Text) {

@@ -50,6 +50,10 @@ impl View {
         !self.viewers.is_empty() && viewers.all(|who| self.owners.sees(who, object))
     }
 
+    pub(super) fn sees_all(&self) -> bool {
+        !self.viewers.is_empty() && self.viewers.iter().all(|who| who.is_admin())
+    }
+
     pub(super) fn sees_stack(&self, stack: &str) -> bool {
         self.sees(Object::Stack(stack))
     }

@@ -80,6 +80,7 @@ impl NetworkManager {
             None => (request.from.as_str(), request.to.as_str()),
         };
         let question = Question {
+            stack: &request.stack,
             from,
             to,
             port,

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use wharfie_core::condition::Condition;
 use wharfie_core::jobs::Reported;
 
 use crate::context::Context;
@@ -32,6 +33,8 @@ pub(crate) struct Observer {
     pub(crate) stacks: Arc<StackManager>,
     /// What this node has of the data sets with standby copies, by lineage.
     pub(crate) data: watch::Receiver<BTreeMap<String, wharfie_core::report::DataReport>>,
+    /// The routes whose tasks answer this node's proxy mostly with errors.
+    pub(crate) route_errors: watch::Receiver<Vec<Condition>>,
     /// Ends of runs on this node that the ledgers do not have yet, by job.
     pub(crate) ended_runs: watch::Receiver<BTreeMap<String, Vec<Reported>>>,
 }

@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
+use wharfie_core::notifications::NOTIFICATIONS_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
-use wharfie_core::site::SITES_LEVEL;
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
 
@@ -205,7 +205,14 @@ async fn observe_loop(
             .workers()
             .into_iter()
             .filter_map(|s| s.shown());
-        let troubled = shown.filter(|s| !s.troubles.is_empty());
+        let shown = Vec::from_iter(shown);
+        new.conditions = observer.route_errors.borrow().clone();
+        new.conditions.extend(
+            shown
+                .iter()
+                .filter_map(|info| observer.stacks.blockage(info)),
+        );
+        let troubled = shown.into_iter().filter(|s| !s.troubles.is_empty());
         new.unwritable = context.is_unwritable().await;
         let is_disk_short = last.disks.iter().any(|disk| disk.shortage().is_some());
         if cache.disks.is_none() || is_disk_short {
@@ -326,7 +333,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: SITES_LEVEL,
+        level: NOTIFICATIONS_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use wharfie_api::Durable;
 use wharfie_api::secrets::{
     PutReply, PutSecret, RemoveSecrets, RollBackSecret, SecretInfo, SecretVersion,
 };
 use wharfie_cluster::{Record, now_millis};
 use wharfie_compose::model::SealedContent;
 use wharfie_core::ingress::certificates;
+use wharfie_core::notifications::ADDRESS_SECRET;
 use wharfie_core::secrets::{self, Kind, MAX_CONTENT_BYTES, scope, scope_of};
 use wharfie_core::{data, git, protection};
 
@@ -25,9 +27,11 @@ pub(super) fn read_object(record: Record) -> Option<SecretObject> {
 
 /// The purpose of a secret that Wharfie itself uses.
 fn purpose(secret: &str) -> Option<&'static str> {
-    certificates::purpose(secret).or(secret
-        .starts_with(git::CREDENTIALS)
-        .then_some("a git repository"))
+    match secret {
+        _ if secret.starts_with(git::CREDENTIALS) => Some("a git repository"),
+        _ if secret.starts_with(ADDRESS_SECRET) => Some("a receiver of notifications"),
+        _ => certificates::purpose(secret),
+    }
 }
 
 fn missing(kind: Kind, name: &str) -> AgentError {
@@ -50,14 +54,28 @@ impl SecretManager {
         object: Option<&SecretObject>,
         word: String,
     ) -> Result<(), AgentError> {
+        self.write_and_count(kind, name, object, word)
+            .await
+            .map(drop)
+    }
+
+    /// The same. Returns on how many disks the change is, or `None` if there are no other nodes.
+    async fn write_and_count(
+        &self,
+        kind: Kind,
+        name: &str,
+        object: Option<&SecretObject>,
+        word: String,
+    ) -> Result<Option<Durable>, AgentError> {
         let put = of_secrets(kind).put_or_delete(name, object);
         let records = with_replica(&self.context.replica, move |r| {
             r.put_all(vec![put], (&word, now_millis()))
         })
         .await?;
         self.notify_changed();
-        self.context.nodes.replicate_to_all(records).await;
-        Ok(())
+        let on = self.context.nodes.replicate_to_all(records).await.len() + 1;
+        let nodes = self.context.nodes.count();
+        Ok((nodes > 1).then_some(Durable { on, nodes }))
     }
 
     /// Creates or changes a secret or config.
@@ -92,7 +110,10 @@ impl SecretManager {
         if let Some(before) = &before
             && self.is_same(&scope, &before.content, &plain).await
         {
-            return Ok(PutReply { changed: false });
+            return Ok(PutReply {
+                changed: false,
+                durable: None,
+            });
         }
         let readers = self.next_readers(&scope, before.as_ref().map(|b| &b.content));
         let object = SecretObject {
@@ -104,9 +125,13 @@ impl SecretManager {
         };
         let action = if request.change { "set" } else { "create" };
         let command = format!("{word} {action}");
-        self.write_object(kind, name, Some(&object), command)
+        let durable = self
+            .write_and_count(kind, name, Some(&object), command)
             .await?;
-        Ok(PutReply { changed: true })
+        Ok(PutReply {
+            changed: true,
+            durable,
+        })
     }
 
     /// Copies a secret or config to another name. Returns false if there is none to copy.
@@ -200,9 +225,14 @@ impl SecretManager {
             }
             if secrets::is_reserved(name) && !request.force {
                 let (word, user) = (kind.word(), purpose(name).unwrap_or("Wharfie"));
-                return Err(AgentError::failed(format!("{word} {name} is Wharfie's own, for {user}")).help(
-                    "--force removes it anyway. Wharfie then makes a new one, and clients that trust an old CA cannot connect",
-                ));
+                let help = match name.strip_prefix(ADDRESS_SECRET) {
+                    Some(receiver) => format!("`wharfie notify rm {receiver}` removes both"),
+                    None => "--force removes it anyway. Wharfie then makes a new one, and clients that trust an old CA cannot connect".to_owned(),
+                };
+                return Err(AgentError::failed(format!(
+                    "{word} {name} is Wharfie's own, for {user}"
+                ))
+                .help(help));
             }
             if let Some(users) = users.get(&scope(kind, name)) {
                 let word = kind.word();

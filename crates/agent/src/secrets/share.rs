@@ -15,6 +15,7 @@ use wharfie_compose::model::{SealedContent, StoredContent};
 use wharfie_core::assignment::Assignments;
 use wharfie_core::data::{self, BACKUP_ENVIRONMENT, BACKUP_PASSWORD};
 use wharfie_core::ingress::CERTIFICATE;
+use wharfie_core::notifications::ADDRESS_SECRET;
 use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
 use wharfie_core::{ClusterSnapshot, Stack, git};
 use wharfie_spawn::spawn_blocking;
@@ -55,9 +56,13 @@ impl SecretManager {
     pub(super) fn readers_of(&self, of: &str) -> BTreeSet<String> {
         let snapshot = self.context.snapshot();
         let mut readers = BTreeSet::new();
-        // Any node may serve a certificate, or come to poll a repository.
+        // Any node may serve a certificate, or come to poll a repository or to send notifications.
         let is_for_all = |prefix: &&str| of.starts_with(&scope(Kind::Secret, prefix));
-        if [CERTIFICATE, git::CREDENTIALS].iter().any(is_for_all) && !of.contains('/') {
+        if [CERTIFICATE, git::CREDENTIALS, ADDRESS_SECRET]
+            .iter()
+            .any(is_for_all)
+            && !of.contains('/')
+        {
             let members = self.context.nodes.remaining();
             readers.extend(members.into_iter().map(|m| m.id));
         }

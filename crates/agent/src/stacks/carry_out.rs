@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Node, Request, What};
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
+use wharfie_core::condition::Code;
 use wharfie_core::controller::Requested;
 use wharfie_core::{Intent, Plan, Stack, rollout};
 use wharfie_spawn::spawn;
@@ -22,6 +23,7 @@ use super::store::unfinished;
 use super::worker::{Locked, StackState, StackWorker};
 use super::{StackManager, fan_out};
 use crate::error::AgentError;
+use crate::kinds::CONDITION;
 use crate::volume_ties::untie_removed;
 
 /// Time after which a client is told that it waits for another request.
@@ -322,6 +324,12 @@ impl StackManager {
         if matches!(intent, Intent::Down { .. }) && state.controller.stack.is_none() {
             let mut gone = self.networks.release_networks(name);
             gone.extend(self.lan.release_stack_addresses(name));
+            // A failover stays listed: its volume outlives the stack.
+            let conditions = self.context.cache.objects.of(&CONDITION);
+            let ended = conditions
+                .iter()
+                .filter(|(_, c)| c.subject.stack() == Some(name) && c.code != Code::Failover);
+            gone.extend(ended.map(|(key, _)| CONDITION.delete(key)));
             let gone = self.context.put_cached(gone, accepted.word).await?;
             self.context.nodes.send_records(gone);
             self.secrets.release_files(name).await?;

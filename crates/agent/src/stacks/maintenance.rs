@@ -153,6 +153,7 @@ impl StackManager {
 fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
     let called = |id: String| names.name_of(id);
     let moves = matches!(d.verdict, Verdict::Moved { .. });
+    let waits = matches!(d.verdict, Verdict::Waits { .. });
     let (node, why) = match d.verdict {
         Verdict::Stays { on } => {
             let why = match &d.host_path {
@@ -166,13 +167,14 @@ fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
             let why = format!("moved from {}: {why}", called(from));
             (Some(called(to)), why)
         }
-        Verdict::Waits { on, why } => (on.map(&called), phrase_wait(&why)),
+        Verdict::Waits { on, why, .. } => (on.map(&called), phrase_wait(&why)),
     };
     Explained {
         task: format!("{}/{}", d.service, d.slot),
         node,
         why,
         moves,
+        waits,
     }
 }
 

@@ -71,9 +71,6 @@ pub(crate) struct StackManager {
     workers: Mutex<BTreeMap<String, Arc<StackWorker>>>,
     /// Names of the stacks that wait for room on a node.
     waiting: Mutex<BTreeSet<String>>,
-    /// Warnings about edits made on this node that a concurrent edit overwrote, by stack. A warning is removed when the
-    /// stack is edited again.
-    overwritten: Mutex<BTreeMap<String, String>>,
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
@@ -101,7 +98,6 @@ impl StackManager {
             secrets,
             workers: Mutex::default(),
             waiting: Mutex::default(),
-            overwritten: Mutex::default(),
             crashes: Mutex::default(),
             logs_were_kept: tokio::sync::Notify::new(),
             data_guard: std::sync::OnceLock::new(),
@@ -249,27 +245,6 @@ impl StackManager {
         } else if stack.is_none() {
             self.networks.sleepers.set_stack(name, None);
         }
-    }
-
-    /// Sets the warning about an overwritten edit of a stack, or removes it.
-    fn note_overwritten(&self, name: &str, text: Option<String>) {
-        let mut all = self
-            .overwritten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        match text {
-            Some(text) => drop(all.insert(name.to_owned(), text)),
-            None => drop(all.remove(name)),
-        }
-    }
-
-    /// Warnings about edits made on this node that a concurrent edit overwrote.
-    pub(crate) fn overwritten(&self) -> Vec<String> {
-        let all = self
-            .overwritten
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
-        all.values().cloned().collect()
     }
 }
 

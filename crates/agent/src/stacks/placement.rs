@@ -9,9 +9,9 @@ use tracing::{info, warn};
 use wharfie_core::controller::{Action, Event, RolloutWrite};
 use wharfie_core::heal::Millis;
 use wharfie_core::presence::Partition;
-use wharfie_core::schedule::{self, Decision, Tasks, Verdict};
+use wharfie_core::schedule::{self, Decision, Tasks, Verdict, WaitCause};
 use wharfie_core::snapshot::{Placement, StackEntry, tasks};
-use wharfie_core::{ClusterSnapshot, Stack, StackController};
+use wharfie_core::{ClusterSnapshot, Stack, StackController, rollout};
 
 use super::StackManager;
 use super::history::ROLLBACK;
@@ -158,6 +158,12 @@ impl StackManager {
         for (service, note) in &write.notes {
             info!(stack = worker.name, service, "rollout: {note}");
         }
+        let old = &state.controller.assignments;
+        for condition in rollout::automatic_rollbacks(&worker.name, old, &write.assignments) {
+            // The next rollback of the service replaces it.
+            let name = format!("{}/{}", condition.code, condition.subject);
+            self.context.raise(name, condition).await;
+        }
         let placement = Placement {
             assignments: write.assignments,
             ..Placement::default()
@@ -199,7 +205,11 @@ impl StackManager {
     }
 
     /// Why tasks of a stack wait for a node, one line for each reason.
-    pub(super) fn waiting(&self, decisions: &[Decision], running: &Tasks) -> Vec<String> {
+    pub(super) fn waiting(
+        &self,
+        decisions: &[Decision],
+        running: &Tasks,
+    ) -> Vec<(WaitCause, String)> {
         let answers = |id: &String| {
             let node = self.context.nodes.by_id(id);
             node.is_some_and(|n| n.me || n.may_answer())
@@ -208,21 +218,24 @@ impl StackManager {
             let there = running.get(&d.service).and_then(|of| of.get(&d.slot));
             on.is_some() && there == on.as_ref() && on.as_ref().is_some_and(answers)
         };
-        let mut waiting: BTreeMap<String, BTreeMap<String, usize>> = BTreeMap::new();
+        let mut waiting: BTreeMap<(String, WaitCause), BTreeMap<String, usize>> = BTreeMap::new();
         for decision in decisions {
-            if let Verdict::Waits { on, why } = &decision.verdict
+            if let Verdict::Waits { on, why, cause } = &decision.verdict
                 && !runs(decision, on)
             {
-                let of = waiting.entry(phrase_wait(why)).or_default();
+                let of = waiting.entry((phrase_wait(why), *cause)).or_default();
                 *of.entry(decision.service.clone()).or_default() += 1;
             }
         }
-        let line = |(why, services): (String, BTreeMap<String, usize>)| {
+        let line = |((why, cause), services): ((String, WaitCause), BTreeMap<String, usize>)| {
             let each = services.into_iter().map(|(service, count)| match count {
                 1 => service,
                 _ => format!("{service} ({count})"),
             });
-            format!("{} {why}", each.collect::<Vec<_>>().join(" and "))
+            (
+                cause,
+                format!("{} {why}", each.collect::<Vec<_>>().join(" and ")),
+            )
         };
         waiting.into_iter().map(line).collect()
     }
@@ -232,10 +245,11 @@ impl StackManager {
         let tied = decisions.iter().filter_map(|d| {
             let on = match &d.verdict {
                 Verdict::Stays { on } | Verdict::Chosen { on, .. } => on,
-                Verdict::Waits { on: Some(on), why }
-                    if self.context.cache.is_drained(on)
-                        || why.contains(": it does not satisfy") =>
-                {
+                Verdict::Waits {
+                    on: Some(on),
+                    why,
+                    cause,
+                } if self.context.cache.is_drained(on) || *cause == WaitCause::AnonymousVolume => {
                     let node = self.context.name_of(on);
                     return Some(format!(
                         "{} is still on {node}: it {}",

@@ -403,7 +403,10 @@ impl StackManager {
         if worker.shown().map(|i| i.revision) != info.as_ref().map(|i| i.revision) {
             self.context.notify.revision(&worker.name);
         }
-        let troubles = |info: Option<&StackInfo>| info.map_or(Vec::new(), |i| i.troubles.clone());
+        let troubles = |info: Option<&StackInfo>| {
+            info.map(|i| (i.troubles.clone(), i.trouble.clone()))
+                .unwrap_or_default()
+        };
         if troubles(worker.shown().as_ref()) != troubles(info.as_ref()) {
             // The node's report contains the troubles.
             self.context.notify.report();

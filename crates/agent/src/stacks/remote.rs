@@ -10,6 +10,7 @@ use tracing::{info, warn};
 use wharfie_cluster::{Cluster, Event, Key, Lost, Record};
 use wharfie_core::Stack;
 use wharfie_core::assignment::is_same_placement;
+use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
 use wharfie_core::controller::remove_surplus;
 use wharfie_core::secrets::Kind;
 use wharfie_spawn::spawn_blocking;
@@ -21,6 +22,11 @@ use crate::context::cache::{self};
 use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::{ASSIGNMENT, CONFIG, Cache, OnConflict, SECRET, STACK, VOLUME, rules_of};
+
+/// Name of the stored condition that an edit of an object was overwritten.
+pub(super) fn overwritten_edit(key: &Key) -> String {
+    format!("{}/{}/{}", Code::EditOverwritten, key.kind, key.name)
+}
 
 /// Follows the events of the cluster as long as the agent runs.
 pub(crate) async fn follow(
@@ -45,7 +51,7 @@ pub(crate) async fn follow(
             Ok(Event::Lost(all)) => {
                 for lost in all {
                     if stacks.is_loss(&lost).await {
-                        stacks.edit_overwritten(&cluster, &lost);
+                        stacks.edit_overwritten(&cluster, &lost).await;
                     }
                 }
             }
@@ -85,26 +91,40 @@ impl StackManager {
         warns.await.unwrap_or(true)
     }
 
-    /// Logs that a concurrent edit overwrote another one, and keeps the warning if that was made on this node.
-    fn edit_overwritten(&self, cluster: &Cluster, lost: &Lost) {
+    /// Logs that a concurrent edit overwrote another one, and stores a condition if that was made on this node.
+    async fn edit_overwritten(&self, cluster: &Cluster, lost: &Lost) {
         let own = lost.stamp.node == cluster.me();
         let history = match Kind::named(&lost.key.kind) {
             Some(kind) => format!("{} history", kind.word()),
             None => "history".to_owned(),
         };
-        let text = format!(
-            "an edit of {} {} (revision {}) made {} was overwritten by a concurrent edit on node {}; `wharfie \
+        let text = |place: &str| {
+            format!(
+                "an edit of {} {} (revision {}) made {place} was overwritten by a concurrent edit on node {}; `wharfie \
              {history} {}` lists both",
-            lost.key.kind,
-            lost.key.name,
-            lost.revision,
-            if own { "here" } else { "elsewhere" },
-            lost.winner.node.short(),
-            lost.key.name,
-        );
-        warn!("{text}");
+                lost.key.kind,
+                lost.key.name,
+                lost.revision,
+                self.context.name_of(&lost.winner.node.to_string()),
+                lost.key.name,
+            )
+        };
+        warn!("{}", text(if own { "here" } else { "elsewhere" }));
         if own {
-            self.note_overwritten(&lost.key.name, Some(text));
+            let subject = if lost.key.kind == STACK.name {
+                Subject::Stack(lost.key.name.clone())
+            } else {
+                Subject::Cluster
+            };
+            let text = text(&format!("on {}", self.context.nodes.me().name));
+            let fix = format!(
+                "check which change is the right one, and repeat it if it is the lost one. {}",
+                how_to_acknowledge(&subject)
+            );
+            let condition = Condition::new(subject, Code::EditOverwritten, text, fix);
+            self.context
+                .raise(overwritten_edit(&lost.key), condition)
+                .await;
         }
     }
 

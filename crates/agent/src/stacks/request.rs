@@ -11,6 +11,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
 use wharfie_api::{Fault, Message, Request, What};
 use wharfie_compose::model::Project;
+use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::desired::{Definition, setting_changes};
 use wharfie_core::{Intent, updates};
 
@@ -158,6 +159,8 @@ impl StackManager {
             What::Intent(intent) => intent.word(),
             What::Undo { .. } => "undo",
         };
+        let is_deployment =
+            matches!(&request.what, What::Intent(intent) if matches!(**intent, Intent::Up { .. }));
         let mut span = self.context.tracer.begin(&format!("stack {word}"));
         span.set("wharfie.stack", name.as_str());
         let done = async {
@@ -175,6 +178,18 @@ impl StackManager {
             }
             Err(faults) => Err(faults),
         };
+        if let Ok(Done {
+            stack: Some(stack),
+            revision: Some(revision),
+            ..
+        }) = &followed
+            && is_deployment
+            && before.as_ref() != Some(stack)
+        {
+            let text = format!("stack {name}: revision {revision} is deployed");
+            let event = Condition::new(Subject::Stack(name.clone()), Code::Deployed, text, "");
+            self.context.announce(event).await;
+        }
         let last = match followed {
             Ok(Done {
                 revision,

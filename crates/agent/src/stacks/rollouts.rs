@@ -99,7 +99,12 @@ impl StackManager {
                     }
                     Phase::Updating | Phase::RollingBack(_) => left = true,
                     Phase::Completed => {}
-                    Phase::RolledBack(why) if why == wharfie_core::rollout::REDEPLOYED => {}
+                    Phase::RolledBack(why) if why == wharfie_core::rollout::REDEPLOYED => {
+                        // Another user's `undo` or `up` may have brought the former revision back.
+                        if goals.get(service).is_some_and(|goal| *goal != of.revision) {
+                            faults.push(replaced(name, service));
+                        }
+                    }
                     Phase::Paused(why) => {
                         let help = format!(
                             "`wharfie -p {name} logs {service}` shows the output; continue with `wharfie -p {name} \

@@ -7,10 +7,11 @@ use axum::extract::{Path, Request as HttpRequest, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::{Node, NodeState, StackInfo};
+use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::heal::Trouble;
 use wharfie_core::rollout::Phase;
-use wharfie_core::schedule::{self, Cluster, Tasks};
+use wharfie_core::schedule::{self, Cluster, Tasks, WaitCause};
 use wharfie_core::snapshot::{self, StackEntry};
 use wharfie_core::{ClusterSnapshot, Stack, pod};
 
@@ -43,18 +44,44 @@ impl StackManager {
             _ => Coordinator::Me,
         }
     }
+
+    /// The condition of a stack that this node cannot repair.
+    pub(crate) fn blockage(&self, shown: &StackInfo) -> Option<Condition> {
+        let (name, why) = (&shown.name, shown.trouble.as_ref()?);
+        let mut text = format!("stack {name}: {why}");
+        if !self.context.is_alone() {
+            text += &format!(" (on {})", self.context.nodes.me().name);
+        }
+        let fix = format!(
+            "the agent tries again by itself. Remove the cause, or correct the file and {}",
+            self.context.how_to_redeploy(name)
+        );
+        Some(Condition::new(
+            Subject::Stack(name.clone()),
+            Code::StackBlocked,
+            text,
+            fix,
+        ))
+    }
 }
 
 /// Services with fewer running tasks than desired, because their restart policy leaves ended tasks as they are. One line
-/// each.
-fn short(entry: &StackEntry, running: &Tasks, ended: &[Trouble]) -> BTreeSet<String> {
-    let line = |t: &Trouble| {
+/// each, with one of its tasks.
+fn short<'t>(
+    entry: &StackEntry,
+    running: &Tasks,
+    ended: &'t [Trouble],
+) -> BTreeMap<String, &'t Trouble> {
+    let line = |t: &'t Trouble| {
         let service = service_of(&t.task);
         let run = running.get(service).map_or(0, BTreeMap::len);
         let wanted = replicas(entry, service);
-        format!("{service}: {run} of {wanted} running; {}", t.reason)
+        (
+            format!("{service}: {run} of {wanted} running; {}", t.reason),
+            t,
+        )
     };
-    ended.iter().map(line).collect()
+    ended.iter().rev().map(line).collect()
 }
 
 /// Number of desired tasks of a service. A global service has as many as nodes.
@@ -175,9 +202,22 @@ fn describe(
     };
     let mut reasons = manager.waiting(&decisions, &running);
     let held = wharfie_core::volumes::held_services(snapshot, &entry.stack).into_iter();
-    reasons.extend(held.map(|(service, why)| format!("{service} {why}")));
+    reasons.extend(held.map(|(service, why)| (WaitCause::Volume, format!("{service} {why}"))));
     let revision = shown.as_ref().map_or(0, |s| s.revision);
     let trouble = shown.as_ref().and_then(|s| s.trouble.clone());
+    let mut conditions = Vec::from_iter(shown.as_ref().and_then(|shown| manager.blockage(shown)));
+    let member = |id: &str| {
+        nodes
+            .iter()
+            .find(|node| node.id == id && node.state != NodeState::Removed)
+    };
+    let name_of = |id: &str| Some(member(id)?.name.clone());
+    conditions.extend(schedule::services_away(
+        &entry.stack,
+        &running,
+        name_of,
+        manager.context.how_to_redeploy(name),
+    ));
     let mut troubles = shown.map(|s| s.troubles).unwrap_or_default();
     let mut crash_loops = Vec::new();
     let volumes = entry.stack.project.volumes.values();
@@ -198,6 +238,18 @@ fn describe(
         }
         if node.me || node.may_answer() {
             crash_loops.extend(report.crash_loops.get(name).into_iter().flatten().cloned());
+            for condition in report
+                .conditions
+                .iter()
+                .filter(|c| c.subject.stack() == Some(name))
+            {
+                // This node's own blockage is more recent than its report, and several proxies may see the same errors.
+                if !(node.me && condition.code == Code::StackBlocked
+                    || conditions.contains(condition))
+                {
+                    conditions.push(condition.clone());
+                }
+            }
         }
     }
     let (ended, troubles): (Vec<_>, Vec<_>) = troubles.into_iter().partition(|t| t.attempts == 0);
@@ -206,8 +258,38 @@ fn describe(
         let has_ended = ended.iter().any(|trouble| trouble.task == found.task);
         is_desired && !has_ended && !entry.stack.halted.contains(&found.task)
     });
-    let mut whole: Vec<String> = trouble.into_iter().chain(reasons).collect();
-    whole.extend(short(&entry, &running, &ended));
+    let mut whole = Vec::from_iter(trouble);
+    for (cause, text) in reasons {
+        let (subject, fix) = (
+            Subject::Stack(name.to_owned()),
+            cause.fix(manager.context.how_to_redeploy(name)),
+        );
+        conditions.push(Condition::new(
+            subject,
+            Code::TaskUnplaced,
+            format!("stack {name}: {text}"),
+            fix,
+        ));
+        whole.push(text);
+    }
+    let mut shortfalls = BTreeMap::new();
+    for (text, Trouble { task, waits, .. }) in short(&entry, &running, &ended) {
+        if *waits {
+            let (subject, fix) = (
+                Subject::Task(name.to_owned(), task.clone()),
+                "provide what it waits for: the agent then starts it",
+            );
+            conditions.push(Condition::new(
+                subject,
+                Code::TaskWaiting,
+                format!("stack {name}: {text}"),
+                fix,
+            ));
+        } else {
+            shortfalls.insert(task.clone(), text.clone());
+        }
+        whole.push(text);
+    }
     Some(StackInfo {
         name: name.to_owned(),
         revision,
@@ -231,6 +313,8 @@ fn describe(
             .map(|t| t.task)
             .collect(),
         trouble: (!whole.is_empty()).then(|| whole.join("; ")),
+        conditions: Some(conditions),
+        shortfalls,
         stays: manager.networks.one_host_notice(&entry.stack),
         tied: manager.tied(&decisions),
         pods: pods(&entry, &nodes),

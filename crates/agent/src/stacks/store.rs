@@ -14,6 +14,7 @@ use wharfie_core::intent::Change;
 use wharfie_core::snapshot::Placement;
 use wharfie_core::{Intent, Stack};
 
+use super::remote::overwritten_edit;
 use super::worker::StackState;
 use super::{StackManager, UNFINISHED};
 use crate::context::{Puts, with_replica};
@@ -152,7 +153,9 @@ impl StackManager {
         word: &'static str,
         unfinished: Option<&Intent>,
     ) -> Result<Record, AgentError> {
-        self.note_overwritten(name, None);
+        self.context
+            .resolve(&overwritten_edit(&STACK.key(name)))
+            .await;
         let unwritable = |e: serde_json::Error| {
             AgentError::internal(format!("the desired state cannot be written: {e}"))
         };

@@ -211,7 +211,12 @@ impl Cluster {
             net.agents.lock().unwrap().insert(id, nodes);
             let listener = socket::bind(&socket, None).await.unwrap();
             let idle = accept::LOCAL_IDLE_TIMEOUT;
-            tokio::spawn(accept::serve_local(listener, router, idle, Arc::default()));
+            tokio::spawn(accept::serve_local(
+                listener.into(),
+                router,
+                idle,
+                Arc::default(),
+            ));
             members.push(Member {
                 agent,
                 engine,

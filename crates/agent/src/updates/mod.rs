@@ -12,6 +12,7 @@ use std::time::Duration;
 use axum::Router;
 use tokio::sync::Mutex;
 use tracing::{info, warn};
+use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::alarm::Notice;
 use wharfie_core::names::split_image;
@@ -227,7 +228,7 @@ impl UpdateManager {
             (state.image, state.checked) = (service.image().to_owned(), now());
             match answers[&question].clone() {
                 Ok(found) if state.observe(found.clone(), service.digest()) => {
-                    self.announce(service, &found)
+                    self.announce(service, &found).await
                 }
                 Ok(_) => {}
                 Err(RegistryError { text, not_before }) => {
@@ -287,7 +288,7 @@ impl UpdateManager {
         })
     }
 
-    fn announce(&self, service: &Watched<'_>, offer: &Offer) {
+    async fn announce(&self, service: &Watched<'_>, offer: &Offer) {
         info!(
             service = service.key(),
             image = offer.image,
@@ -295,11 +296,17 @@ impl UpdateManager {
             "its registry has a new image"
         );
         if !service.policy.is_automatic {
-            self.notify(
-                service,
-                "update-available",
-                &format!("{}@{} is available", offer.image, offer.digest),
+            let what = format!("{}@{} is available", offer.image, offer.digest);
+            self.notify(service, Code::UpdateAvailable.name(), &what);
+            let subject = Subject::Service(
+                service.stack.project.name.clone(),
+                service.service.to_owned(),
             );
+            let text = format!("service {}: {what}", service.key());
+            let fix = "`wharfie image outdated` says how to deploy it";
+            self.context
+                .announce(Condition::new(subject, Code::UpdateAvailable, text, fix))
+                .await;
         }
     }
 

@@ -15,6 +15,7 @@ use serde_json::{Map, Value};
 use wharfie_access::Principal;
 use wharfie_access::directory::Socket;
 use wharfie_core::Stack;
+use wharfie_core::condition::Condition;
 use wharfie_core::desired::Definition;
 use wharfie_core::ingress::Route as HttpRoute;
 use wharfie_core::ingress::ambassador::Ambassador;
@@ -35,6 +36,7 @@ use super::{
 };
 use crate::access::*;
 use crate::bundles::*;
+use crate::conditions::*;
 use crate::data::*;
 use crate::director::{DirectorSettings, DirectorTable, SetDirector};
 use crate::dns::*;
@@ -160,7 +162,7 @@ routes! {
         AGENT_INFO: Get "/v1/info" -> json(Info) = "agent info" .filtered(Filter::Info);
         /// Changes of nodes, stacks and containers; `Last-Event-ID` resumes
         EVENTS: Get "/v1/events" -> events(Event) = "events" .needs(Login);
-        /// Changes made on this node that a concurrent change overwrote
+        /// Changes that a concurrent change overwrote
         LOST_LS: Get "/v1/lost" -> list(String) = "lost ls" .filtered(Filter::Nothing);
         /// Reloads the settings; returns those that changed
         AGENT_RELOAD: Post "/v1/reload" -> json(Vec<String>) = "agent reload";
@@ -258,6 +260,23 @@ routes! {
             = "template put" .versioned(Versioned::Template);
         /// Removes a template
         TEMPLATE_RM: Delete "/v1/templates/{name}" -> json(()) = "template rm" .versioned(Versioned::Template);
+    }
+
+    "Conditions and notifications" {
+        /// All that is wrong; nodes connect to the tasks behind routes for it
+        STATUS: Get "/v1/status" [CheckRoutes] -> json(Summary) = "status" .needs(Login);
+        /// Ends the conditions that stay until a user has seen them; returns them
+        ACKNOWLEDGE: Post "/v1/acknowledgements" (Acknowledge) -> json(Vec<Condition>) = "ack" .needs(Operator);
+        /// Receivers of notifications: the user's own, or all for admins
+        RECEIVER_LS: Get "/v1/receivers" -> list(ReceiverInfo) = "notify ls" .needs(Operator);
+        /// Stores a receiver if it accepts a test message; returns warnings
+        RECEIVER_ADD: Put "/v1/receivers/{name}" (AddReceiver) -> json(Vec<String>) = "notify add" .needs(Operator);
+        /// Removes a receiver
+        RECEIVER_RM: Delete "/v1/receivers/{name}" -> json(()) = "notify rm" .needs(Operator);
+        /// Sends a test message
+        RECEIVER_TEST: Post "/v1/receivers/{name}/test" (()) -> json(()) = "notify test" .needs(Operator);
+        /// Keeps problems from a receiver for a while
+        RECEIVER_MUTE: Post "/v1/receivers/{name}/mute" (MuteReceiver) -> json(()) = "notify mute" .needs(Operator);
     }
 
     "Git and updates" {

@@ -11,6 +11,7 @@ use wharfie_api::{routes, time};
 use wharfie_client::failure::Failure;
 use wharfie_compose::protection::has_back_end;
 
+use super::restored::wait_until_started;
 use super::volume_copies::follow;
 use crate::context::Context;
 use crate::{input, output};
@@ -159,7 +160,9 @@ impl Restore {
                 time::show(backup.taken)
             )
         };
-        Ok(output::lines(used.iter().map(describe))?)
+        output::lines(used.iter().map(describe))?;
+        let stacks = used.iter().map(|backup| backup.stack.as_str());
+        wait_until_started(&context.agent(), &stacks.collect()).await
     }
 
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
@@ -182,9 +185,10 @@ impl Restore {
         };
         let agent = context.agent();
         let restored: secrets::Restored = agent.send(routes::RESTORE, &request).await?;
-        for (kind, names) in restored.objects {
+        for (kind, names) in &restored.objects {
             output::line(&format!("{kind}: {}", names.join(", ")))?;
         }
-        Ok(())
+        let stacks = restored.objects.get("stack").into_iter().flatten();
+        wait_until_started(&agent, &stacks.map(String::as_str).collect()).await
     }
 }

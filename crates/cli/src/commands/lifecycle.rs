@@ -41,6 +41,11 @@ async fn ask_agent(
     let seen = control.observe_name(&target.name).await?;
     let (intent, plan) = make(target, &seen, services)?;
     if seen.containers.is_empty() && !is_known(&control, &target.name).await? {
+        // With files, the name is right, and the stack is just not up yet.
+        if target.loaded.is_none() {
+            let what = format!("project {:?} has no containers", target.name);
+            return Err(Failure::failed(what).help("`wharfie ls -a` lists the projects"));
+        }
         super::pick::warn_of_unknown(&target.name);
     }
     let progress = context.progress();

@@ -1,6 +1,8 @@
 //! The commands, one file each. A command is a struct of its options with a `run` method.
 
+mod absent_nodes;
 pub(crate) mod access;
+pub(crate) mod ack;
 mod addresses;
 pub(crate) mod agent;
 pub(crate) mod ambassador;
@@ -46,6 +48,7 @@ pub(crate) mod logs;
 pub(crate) mod ls;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod notify;
 pub(crate) mod pause;
 pub(crate) mod pick;
 pub(crate) mod plan;
@@ -58,6 +61,7 @@ pub(crate) mod push;
 pub(crate) mod rebalance;
 pub(crate) mod reload;
 pub(crate) mod restart;
+mod restored;
 pub(crate) mod rm;
 pub(crate) mod rollout;
 pub(crate) mod run_once;
@@ -100,7 +104,7 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
     if !cli.command.is_local() {
         context.select_cluster()?;
     }
-    match cli.command {
+    let outcome = match cli.command {
         Command::Up(c) => apart(c.run(&context)).await,
         Command::Down(c) => apart(c.run(&context)).await,
         Command::Ps(c) => apart(c.run(&context)).await,
@@ -166,6 +170,8 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Rollout(c) => apart(c.run(&context)).await,
         Command::Rebalance(c) => apart(c.run(&context)).await,
         Command::Status(c) => apart(c.run(&context)).await,
+        Command::Ack(c) => apart(c.run(&context)).await,
+        Command::Notify(c) => apart(c.run(&context)).await,
         Command::Agent(c) => Ok(agent(c.start(&context)).await?),
         Command::Reload(c) => apart(c.run(&context)).await,
         Command::Import(c) => apart(c.run(&context)).await,
@@ -178,7 +184,11 @@ pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
         Command::Proxy(c) => apart(c.run()).await,
         Command::Version(c) => c.run(),
         Command::Completion(c) => c.run(),
+    };
+    if outcome.is_ok() {
+        absent_nodes::warn_after(&cli.name, &context).await;
     }
+    outcome
 }
 
 /// Keeps a command in a function of its own. Inlined, they all form one of 600 kB.

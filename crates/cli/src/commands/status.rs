@@ -1,9 +1,8 @@
 //! `wharfie status`.
 
-use std::time::Duration;
-
 use clap::Args;
 use serde_json::json;
+use wharfie_api::conditions::Summary;
 use wharfie_api::counted;
 use wharfie_client::failure::Failure;
 use wharfie_client::status::verdict;
@@ -28,16 +27,14 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let status =
-            wharfie_client::status::Status::fetch(&context.agent(), Duration::ZERO).await?;
-        let (nodes, stacks, up, running) = (
-            &status.nodes,
-            &status.stacks,
-            status.nodes_up(),
-            status.running(),
-        );
-        let problems = status.problems(wharfie_time::now());
-        let notes = status.notes();
+        let Summary {
+            nodes,
+            nodes_up,
+            stacks,
+            running,
+            conditions: problems,
+            notes,
+        } = context.agent().summary().await?;
         if self.quiet {
             return match problems.first() {
                 Some(first) => Err(Failure::failed(&first.text)),
@@ -46,12 +43,13 @@ impl Status {
         }
         if matches!(self.format, Listing::Json) {
             let status = json!({
-                "Nodes": nodes.len(),
-                "NodesUp": up,
-                "Stacks": stacks.len(),
+                "Nodes": nodes,
+                "NodesUp": nodes_up,
+                "Stacks": stacks,
                 "Running": running,
                 "Troubles": problems.iter().map(|p| &p.text).collect::<Vec<_>>(),
                 "Fixes": problems.iter().map(|p| &p.fix).collect::<Vec<_>>(),
+                "Conditions": problems,
                 "Notes": notes,
             });
             return output::line(&status.to_string());
@@ -64,9 +62,9 @@ impl Status {
         }
         lines.push(format!(
             "{} up of {}; {}; {} running",
-            up,
-            counted(nodes.len(), "node"),
-            counted(stacks.len(), "stack"),
+            nodes_up,
+            counted(nodes, "node"),
+            counted(stacks, "stack"),
             counted(running, "container"),
         ));
         Ok(output::lines(lines.into_iter().chain(notes))?)

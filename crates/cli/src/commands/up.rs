@@ -300,8 +300,10 @@ async fn bring_up(
     }
     if control.several() {
         let placed = control.placement(&loaded.project, options, &ready.seen);
-        let mut waiting = placed.await?;
-        waiting.retain(|task| task.node.is_none());
+        let (waiting, assigned): (Vec<_>, Vec<_>) = placed
+            .await?
+            .into_iter()
+            .partition(|task| task.node.is_none());
         for task in &waiting {
             let why = task.why.strip_prefix("waits").unwrap_or(&task.why);
             let colon = if why.len() == task.why.len() {
@@ -319,6 +321,10 @@ async fn bring_up(
         if let Some(task) = fits_nowhere.filter(|_| options.wait) {
             let message = format!("task {} fits on no node", task.task);
             return Err(Failure::failed(message).help("`wharfie status` shows how to fix that"));
+        }
+        // A commit that has failed is never deployed again.
+        if options.wait && options.commit.is_none() {
+            check_nodes_answer(&control, &loaded.project, waiting.iter().chain(&assigned)).await?;
         }
     } else {
         for (name, service) in &loaded.project.services {
@@ -390,5 +396,42 @@ pub(super) async fn within<T>(
             "the services were not all running or healthy within {seconds} s"
         )))
         .help("`wharfie ps` shows their state, `wharfie logs` their output")),
+    }
+}
+
+/// Fails if a task waits, and runs on no node that answers. A global service is complete without the nodes that are down.
+async fn check_nodes_answer(
+    control: &Control,
+    project: &wharfie_compose::Project,
+    tasks: impl Iterator<Item = &wharfie_api::Explained>,
+) -> Result<(), Failure> {
+    let is_global = |task: &str| {
+        let service = project
+            .services
+            .get(wharfie_core::desired::service_of(task));
+        service
+            .and_then(|s| s.deploy.as_ref())
+            .is_some_and(|deploy| deploy.mode == "global")
+    };
+    let waiting = Vec::from_iter(tasks.filter(|task| task.waits && !is_global(&task.task)));
+    if waiting.is_empty() {
+        return Ok(());
+    }
+    let nodes = control.agent().call(routes::NODE_LS).await?;
+    let answers = |name: &String| {
+        nodes
+            .iter()
+            .any(|node| node.name == *name && node.may_answer())
+    };
+    match waiting
+        .iter()
+        .find(|task| !task.node.as_ref().is_some_and(answers))
+    {
+        Some(task) => Err(Failure::failed(format!(
+            "task {} runs nowhere: it {}",
+            task.task, task.why
+        ))
+        .help("the change stays in effect; `wharfie status` shows how to end the wait")),
+        None => Ok(()),
     }
 }

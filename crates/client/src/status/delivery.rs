@@ -1,29 +1,32 @@
 //! The problems and notes of followed repositories and of image updates.
 
 use wharfie_api::git::GitState;
+use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
 
-use super::{Problem, Status, Subject};
-
-fn problem(stack: &str, text: &str, fix: String) -> Problem {
-    Problem {
-        subject: Subject::Stack(stack.to_owned()),
-        text: format!("stack {stack}: {text}"),
-        fix,
-    }
-}
+use super::Status;
 
 impl Status {
-    pub(super) fn delivery_problems(&self) -> Vec<Problem> {
+    pub(super) fn delivery_conditions(&self) -> Vec<Condition> {
         let mut all = Vec::new();
         for followed in &self.followed {
             let (name, repository) = (&followed.name, &followed.repository);
-            if let Some(why) = followed.poll_error.as_ref().filter(|_| !followed.is_paused) {
+            let condition = |code, what: String, fix: String| {
+                Condition::new(
+                    Subject::Stack(name.clone()),
+                    code,
+                    format!("stack {name}: {what}"),
+                    fix,
+                )
+            };
+            if let Some(why) = &followed.poll_error
+                && !followed.is_paused
+            {
                 let fix = format!(
                     "fix the cause, then `wharfie git sync {name}` polls at once. `wharfie git add` changes the settings"
                 );
-                all.push(problem(
-                    name,
-                    &format!("its repository cannot be polled: {why}"),
+                all.push(condition(
+                    Code::GitPollFailed,
+                    format!("its repository cannot be polled: {why}"),
                     fix,
                 ));
             }
@@ -33,37 +36,41 @@ impl Status {
                 let fix = format!(
                     "`wharfie git logs {name}` shows the output. Push a fix, or try again with `wharfie git sync --force {repository}`"
                 );
-                all.push(problem(
-                    name,
-                    &format!("commit {commit} has failed: {why}"),
+                let failed = condition(
+                    Code::DeployFailed,
+                    format!("commit {commit} has failed: {why}"),
                     fix,
-                ));
+                );
+                all.push(failed.since(followed.since.unwrap_or(0)));
             }
         }
         for update in &self.updates {
             let (stack, service) = (&update.stack, &update.service);
+            let subject = Subject::Service(stack.clone(), service.clone());
             if let Some(why) = &update.error {
+                let text =
+                    format!("stack {stack}: the image of {service} is not kept current: {why}");
                 let fix =
-                    "fix the cause, then `wharfie image outdated --check` asks the registry again"
-                        .to_owned();
-                all.push(problem(
-                    stack,
-                    &format!("the image of {service} is not kept current: {why}"),
+                    "fix the cause, then `wharfie image outdated --check` asks the registry again";
+                all.push(Condition::new(
+                    subject.clone(),
+                    Code::UpdateCheckFailed,
+                    text,
                     fix,
                 ));
             }
-            if let Some(why) = update.failure.as_ref().filter(|_| !update.is_acknowledged) {
+            if let Some(why) = &update.failure
+                && !update.is_acknowledged
+            {
+                let image = update.short_available();
+                let text =
+                    format!("stack {stack}: the update of {service} to {image} has failed: {why}");
                 let fix = format!(
-                    "`wharfie -p {stack} logs --previous {service}` shows its output. That image is not tried again; `wharfie image outdated --check` ends this alarm"
+                    "`wharfie -p {stack} logs --previous {service}` shows its output. That image is not tried again; {}",
+                    how_to_acknowledge(&subject)
                 );
-                all.push(problem(
-                    stack,
-                    &format!(
-                        "the update of {service} to {} has failed: {why}",
-                        update.short_available()
-                    ),
-                    fix,
-                ));
+                let failed = Condition::new(subject, Code::UpdateFailed, text, fix);
+                all.push(failed.since(update.seen.unwrap_or(0)));
             }
         }
         all

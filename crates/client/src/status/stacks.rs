@@ -3,61 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::StackInfo;
+use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::desired::{service_of, task};
+use wharfie_core::heal::Trouble;
+use wharfie_core::origin::how_to_redeploy;
 use wharfie_core::outcome::{ContainerOutcome, OUT_OF_MEMORY};
 use wharfie_core::rollout::USER_PAUSE;
 
-use super::{Problem, Status, Subject};
-
-/// Parts of the reasons why a task waits or a stack cannot be repaired, each with the fix.
-const FIXES: [(&str, &str); 7] = [
-    (
-        "`x-wharfie.move-after`",
-        "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait",
-    ),
-    (
-        "its volume",
-        "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good and it has no standby, `wharfie volume rm --force NAME` gives it up: the service starts empty, or waits for `wharfie volume restore --backup NAME`",
-    ),
-    (
-        "no node satisfies",
-        "correct its placement and run `wharfie up -d`, or label a node with `wharfie node label NODE KEY=VALUE`",
-    ),
-    (
-        "is drained",
-        "`wharfie node undrain NODE` lets a node run tasks again",
-    ),
-    (
-        "has port",
-        "publish another port or run fewer replicas, and run `wharfie up -d`",
-    ),
-    (
-        "no node has",
-        "lower its `reservations` and run `wharfie up -d`, or add a node",
-    ),
-    (
-        "is taken by",
-        "stop what uses the port, or publish another one and run `wharfie up -d`",
-    ),
-];
-
-fn known_fix(reason: &str) -> Option<String> {
-    let (_, fix) = FIXES.iter().find(|(part, _)| reason.contains(part))?;
-    Some((*fix).to_owned())
-}
-
-/// The fix for a task that fails, given the clue to its cause.
-fn fix_of_task(stack: &str, task: &str, clue: Option<&str>, or_undo: &str) -> String {
-    let service = service_of(task);
-    match clue {
-        Some(OUT_OF_MEMORY) => format!(
-            "raise the memory limit of {service} and run `wharfie up -d`. Without a limit, its node needs more memory"
-        ),
-        _ => format!(
-            "`wharfie -p {stack} logs {service}` shows its output. Fix the cause and run `wharfie up -d`{or_undo}"
-        ),
-    }
-}
+use super::Status;
 
 impl Status {
     /// Tasks that their Engine restarts or that are unhealthy, with a description, by stack and task.
@@ -116,84 +69,102 @@ impl Status {
         outcome.clue()
     }
 
-    fn problem_of_task(
-        &self,
-        stack: &str,
-        task: &str,
-        text: &str,
-        clue: Option<String>,
-    ) -> Problem {
+    fn redeploy(&self, stack: &str) -> &'static str {
+        how_to_redeploy(self.followed.iter().any(|followed| followed.name == stack))
+    }
+
+    fn failing_task(&self, stack: &str, task: &str, text: &str, clue: Option<String>) -> Condition {
         let clue = clue.or_else(|| self.clue(stack, task, text));
-        Problem {
-            subject: Subject::Task(stack.to_owned(), task.to_owned()),
-            fix: known_fix(text)
-                .unwrap_or_else(|| fix_of_task(stack, task, clue.as_deref(), &self.or_undo(stack))),
-            text: match clue {
-                Some(clue) => format!("stack {stack}: {text}; {clue}"),
-                None => format!("stack {stack}: {text}"),
-            },
-        }
+        let (service, redeploy) = (service_of(task), self.redeploy(stack));
+        let fix = match clue.as_deref() {
+            Some(OUT_OF_MEMORY) => format!(
+                "raise the memory limit of {service} and {redeploy}. Without a limit, its node needs more memory"
+            ),
+            _ => format!(
+                "`wharfie -p {stack} logs {service}` shows its output. Fix the cause and {redeploy}{}",
+                self.or_undo(stack)
+            ),
+        };
+        let text = match clue {
+            Some(clue) => format!("stack {stack}: {text}; {clue}"),
+            None => format!("stack {stack}: {text}"),
+        };
+        let subject = Subject::Task(stack.to_owned(), task.to_owned());
+        Condition::new(subject, Code::TaskFailing, text, fix)
     }
 
-    fn problem_of_stack(&self, stack: &StackInfo, trouble: &str) -> Problem {
+    fn troubled_task(&self, stack: &str, trouble: &Trouble, now: i64) -> Condition {
+        let failing = self.failing_task(stack, &trouble.task, &trouble.told(now), None);
+        let (code, fix) = match trouble {
+            Trouble { waits: true, .. } => (
+                Code::TaskWaiting,
+                "provide what it waits for: the agent then starts it".to_owned(),
+            ),
+            // The container has not started, so it has no output.
+            Trouble { failed: true, .. } => (
+                Code::TaskFailing,
+                format!(
+                    "the agent tries again by itself. Remove the cause, or correct the file and {}{}",
+                    self.redeploy(stack),
+                    self.or_undo(stack)
+                ),
+            ),
+            _ => return failing,
+        };
+        Condition::new(failing.subject, code, failing.text, fix)
+    }
+
+    /// The conditions that the agent has listed with a stack. An older one has joined them to one text.
+    fn listed_conditions(&self, stack: &StackInfo) -> Vec<Condition> {
         let name = &stack.name;
-        let subject = Subject::Stack(name.clone());
-        match stack.ended.first() {
-            Some(task) => Problem {
-                subject,
-                ..self.problem_of_task(name, task, trouble, None)
-            },
-            None => Problem {
-                subject,
-                text: format!("stack {name}: {trouble}"),
-                fix: known_fix(trouble).unwrap_or_else(|| {
-                    format!(
-                        "`wharfie -p {name} ps -a` lists its tasks. Fix the cause{}",
-                        self.or_undo(name)
-                    )
-                }),
-            },
-        }
+        let Some(listed) = &stack.conditions else {
+            return Vec::from_iter(stack.trouble.iter().map(|trouble| {
+                let fix = format!(
+                    "`wharfie -p {name} ps -a` lists its tasks. Fix the cause{}",
+                    self.or_undo(name)
+                );
+                Condition::new(
+                    Subject::Stack(name.clone()),
+                    Code::Unknown,
+                    format!("stack {name}: {trouble}"),
+                    fix,
+                )
+            }));
+        };
+        listed.clone()
     }
 
-    /// The problems of all stacks, at a time in milliseconds since 1970.
-    pub(super) fn stack_problems(&self, now: i64) -> Vec<Problem> {
+    /// The conditions of all stacks, at a time in milliseconds since 1970.
+    pub(super) fn stack_conditions(&self, now: i64) -> Vec<Condition> {
         let mut whole = Vec::new();
         // Of several descriptions of a task, the last one is the most precise.
         let mut tasks = BTreeMap::new();
         for ((stack, task), text) in self.unwell_tasks() {
-            let problem = self.problem_of_task(stack, &task, &text, None);
-            tasks.insert((stack, task), problem);
+            let condition = self.failing_task(stack, &task, &text, None);
+            tasks.insert((stack, task), condition);
         }
         for stack in &self.stacks {
             let name = stack.name.as_str();
-            whole.extend(
-                stack
-                    .trouble
-                    .iter()
-                    .map(|t| self.problem_of_stack(stack, t)),
-            );
+            whole.extend(self.listed_conditions(stack));
             let paused = stack.paused_rollouts.iter();
-            whole.extend(paused.filter(|(_, why)| *why != USER_PAUSE).map(|(service, why)| Problem {
-                subject: Subject::Stack(name.to_owned()),
-                text: format!("stack {name}: the rollout of {service} is paused: {why}"),
-                fix: match stack.rolled_back.contains(service) {
-                    true => format!("fix the cause, then `wharfie -p {name} rollout resume {service}` continues the rollback"),
-                    false => format!("`wharfie -p {name} rollout undo {service}` rolls it back, and `wharfie -p {name} rollout resume {service}` continues it"),
-                },
-            }));
+            let paused = paused.filter(|(_, why)| *why != USER_PAUSE);
+            whole.extend(paused.map(|(service, why)| paused_rollout(stack, service, why)));
+            for (task, text) in &stack.shortfalls {
+                tasks.insert(
+                    (name, task.clone()),
+                    self.failing_task(name, task, text, None),
+                );
+            }
             for trouble in &stack.troubles {
-                let mut problem =
-                    self.problem_of_task(name, &trouble.task, &trouble.told(now), None);
-                if trouble.waits {
-                    problem.fix = "provide what it waits for: the agent then starts it".to_owned();
-                }
-                tasks.insert((name, trouble.task.clone()), problem);
+                tasks.insert(
+                    (name, trouble.task.clone()),
+                    self.troubled_task(name, trouble, now),
+                );
             }
             for found in &stack.crash_loops {
                 let clue = found.out_of_memory.then(|| OUT_OF_MEMORY.to_owned());
-                let problem = self.problem_of_task(name, &found.task, &found.to_string(), clue);
-                tasks.insert((name, found.task.clone()), problem);
+                let condition = self.failing_task(name, &found.task, &found.to_string(), clue);
+                tasks.insert((name, found.task.clone()), condition);
             }
         }
         whole.extend(tasks.into_values());
@@ -210,6 +181,26 @@ impl Status {
             })
         })
     }
+}
+
+fn paused_rollout(stack: &StackInfo, service: &String, why: &str) -> Condition {
+    let name = &stack.name;
+    let fix = if stack.rolled_back.contains(service) {
+        format!(
+            "fix the cause, then `wharfie -p {name} rollout resume {service}` continues the rollback"
+        )
+    } else {
+        format!(
+            "`wharfie -p {name} rollout undo {service}` rolls it back, and `wharfie -p {name} rollout resume {service}` continues it"
+        )
+    };
+    let text = format!("stack {name}: the rollout of {service} is paused: {why}");
+    Condition::new(
+        Subject::Service(name.clone(), service.clone()),
+        Code::RolloutPaused,
+        text,
+        fix,
+    )
 }
 
 #[cfg(test)]
@@ -243,20 +234,16 @@ mod tests {
     }
 
     #[test]
-    fn a_fix_suits_its_cause() {
-        let fix = |reason| known_fix(reason).unwrap_or_default();
-        assert!(fix("no node has port 80 free").starts_with("publish another port"));
-        assert!(fix("no node has 2 GiB of memory free").contains("`reservations`"));
-        assert_eq!(fix("there is no free subnet"), "");
-        let first_revision = status(
-            &json!([]),
-            &json!([{"task": "web/2", "exit_code": 1, "crashes": 3, "seconds": 1}]),
-        );
-        assert!(
-            first_revision.problems(0)[0]
-                .fix
-                .ends_with("run `wharfie up -d`")
-        );
+    fn a_stack_that_follows_a_repository_is_fixed_by_a_commit() {
+        let looping = json!([{"task": "web/2", "exit_code": 1, "crashes": 3, "seconds": 1}]);
+        let mut status = status(&json!([]), &looping);
+        let fix = |status: &Status| status.stack_conditions(0).remove(0).fix;
+        assert!(fix(&status).ends_with("and run `wharfie up -d`"));
+        status.followed.push(wharfie_api::git::FollowedStack {
+            name: "shop".to_owned(),
+            ..Default::default()
+        });
+        assert!(fix(&status).ends_with("and push a commit"));
     }
 
     #[test]
@@ -270,7 +257,7 @@ mod tests {
         let texts = |loops| {
             Vec::from_iter(
                 status(&containers, &loops)
-                    .problems(0)
+                    .stack_conditions(0)
                     .into_iter()
                     .map(|p| p.text),
             )

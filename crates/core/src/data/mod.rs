@@ -15,7 +15,9 @@ mod term;
 pub use check::check;
 pub use sets::{DataSet, members_of, sets};
 pub use standbys::{CopyAge, copies, eligible_nodes, may_take_over, standbys};
-pub use status::{BackupState, Problem, backup_problem, describe_age, standby_problems};
+pub use status::{
+    BackupState, Problem, backup_problem, describe_age, failover_condition, standby_problems,
+};
 pub use term::{Term, Terms};
 
 /// [`crate::report::Report::level`] of agents that make snapshots, standby copies and backups.

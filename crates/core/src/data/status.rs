@@ -1,13 +1,14 @@
 //! What is wrong with the copies and backups of a data set.
 
 use serde::{Deserialize, Serialize};
+use wharfie_compose::job::format_instant;
 use wharfie_compose::units::counted;
 use wharfie_time::Millis;
 
 use super::lease::MIN_VOTERS;
 use super::standbys::{copies, reported, standbys};
 use super::{DataSet, Term};
-use crate::jobs::alarm::{BACKUP_FAILED, STANDBY_STALE};
+use crate::condition::{Code, Condition, Subject, how_to_acknowledge};
 use crate::protection::Backup;
 use crate::snapshot::ClusterSnapshot;
 
@@ -19,8 +20,8 @@ const START_MS: Millis = 10 * 60_000;
 /// Something that is wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
-    /// The event of its notification. `None` if it needs none, or not yet.
-    pub event: Option<&'static str>,
+    /// Its kind.
+    pub code: Code,
     /// Description in one line.
     pub text: String,
     /// The next step.
@@ -78,6 +79,23 @@ pub fn describe_age(age: Millis) -> String {
     counted((seconds / length) as usize, unit)
 }
 
+/// The condition for a term that begins with a copy of the instant `taken`, between the nodes with these names.
+#[must_use]
+pub fn failover_condition(term: &Term, from: &str, to: &str, taken: Millis) -> Condition {
+    let (stack, name) = (&term.stack, term.members.first().map_or("", String::as_str));
+    let subject = Subject::Volume(stack.clone(), name.to_owned());
+    let text = format!(
+        "stack {stack}: {name} has failed over from {from} to {to}. Writes after {} are lost: up to {}",
+        format_instant(taken - taken.rem_euclid(1_000)),
+        describe_age(term.since - taken + 999)
+    );
+    let fix = format!(
+        "when {from} is back, it keeps them in a snapshot, which `wharfie volume snapshots {name}` lists as unreplicated. {}",
+        how_to_acknowledge(&subject)
+    );
+    Condition::new(subject, Code::Failover, text, fix).since(term.since)
+}
+
 /// The problem of a set's backups, if there is one.
 #[must_use]
 pub fn backup_problem(
@@ -88,18 +106,18 @@ pub fn backup_problem(
 ) -> Option<Problem> {
     let name = set.name();
     let again = format!("fix the cause, then `wharfie volume backup {name}`");
-    let problem = |event, text, fix| Some(Problem { event, text, fix });
+    let problem = |code, text, fix| Some(Problem { code, text, fix });
     let Some(state) = state.filter(|state| state.succeeded.is_some() || !state.error.is_empty())
     else {
         return problem(
-            None,
+            Code::BackupMissing,
             format!("{name} has no backup yet"),
             "wait for the first one, which begins when the service runs".to_owned(),
         );
     };
     if !state.error.is_empty() {
         return problem(
-            Some(BACKUP_FAILED),
+            Code::BackupFailed,
             format!("the backup of {name} has failed: {}", state.error),
             again,
         );
@@ -110,7 +128,7 @@ pub fn backup_problem(
             state.check_error
         );
         return problem(
-            Some(BACKUP_FAILED),
+            Code::BackupFailed,
             text,
             format!("repair it with restic, then `wharfie volume backup {name}`"),
         );
@@ -127,7 +145,7 @@ pub fn backup_problem(
         "the backup of {name} is overdue: the last one is {} old",
         describe_age(now - last)
     );
-    problem(Some(BACKUP_FAILED), text, again).filter(|_| now > limit.saturating_add(START_MS))
+    problem(Code::BackupFailed, text, again).filter(|_| now > limit.saturating_add(START_MS))
 }
 
 /// The problems of a set's standby copies.
@@ -145,7 +163,7 @@ pub fn standby_problems(
             "wait until its service has started".to_owned(),
         );
         return vec![Problem {
-            event: None,
+            code: Code::StandbyIncomplete,
             text,
             fix,
         }];
@@ -173,7 +191,7 @@ pub fn standby_problems(
             ),
         };
         return vec![Problem {
-            event: Some(STANDBY_STALE),
+            code: Code::StandbyStale,
             text: format!("{name} is on a node that is down, and {copy}"),
             fix,
         }];
@@ -183,12 +201,16 @@ pub fn standby_problems(
         .iter()
         .filter(|copy| copy.age <= protection.stale_after())
         .count();
-    let event = Some(STANDBY_STALE).filter(|_| is_overdue && fresh < protection.standby());
+    let code = if is_overdue && fresh < protection.standby() {
+        Code::StandbyStale
+    } else {
+        Code::StandbyIncomplete
+    };
     let chosen = standbys(snapshot, set, term, now);
     let mut problems = Vec::new();
     let mut add = |text: String, fix: &str| {
         problems.push(Problem {
-            event,
+            code,
             text,
             fix: fix.to_owned(),
         })
@@ -245,7 +267,7 @@ pub fn standby_problems(
     if protection.is_automatic() && snapshot.nodes.len() < MIN_VOTERS {
         let text = format!("{name} does not fail over by itself: that needs {MIN_VOTERS} nodes");
         problems.push(Problem {
-            event: None,
+            code: Code::StandbyIncomplete,
             text,
             fix: "add a node, or set `failover: manual`".to_owned(),
         });
@@ -282,19 +304,19 @@ mod tests {
         for failed in [state(Some(0), "S3 is down"), state(None, "")] {
             assert_eq!(failed.next(&backup, 2 * HOUR), HOUR + RETRY_MS);
         }
-        let event = |state: &BackupState, now| {
+        let code = |state: &BackupState, now| {
             backup_problem(&DataSet::default(), &backup, Some(state), now)
-                .map(|problem| problem.event)
+                .map(|problem| problem.code)
         };
-        assert_eq!(event(&state(Some(HOUR), ""), 24 * HOUR), None);
+        assert_eq!(code(&state(Some(HOUR), ""), 24 * HOUR), None);
         assert_eq!(
-            event(&state(Some(HOUR), ""), 25 * HOUR),
-            Some(Some(BACKUP_FAILED))
+            code(&state(Some(HOUR), ""), 25 * HOUR),
+            Some(Code::BackupFailed)
         );
         assert_eq!(
-            event(&state(Some(0), "S3 is down"), HOUR),
-            Some(Some(BACKUP_FAILED))
+            code(&state(Some(0), "S3 is down"), HOUR),
+            Some(Code::BackupFailed)
         );
-        assert_eq!(event(&state(None, ""), HOUR), Some(None));
+        assert_eq!(code(&state(None, ""), HOUR), Some(Code::BackupMissing));
     }
 }

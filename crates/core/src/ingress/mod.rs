@@ -9,6 +9,7 @@ pub mod ambassador;
 mod caddy;
 pub mod certificates;
 pub mod definition;
+pub mod errors;
 pub mod explain;
 pub mod expression;
 pub mod filter;

@@ -1,4 +1,4 @@
-//! Alarms: the problems that `status` shows and `x-wharfie.notify` sends.
+//! Alarms: the problems of jobs, and the events that the webhooks and commands in `x-wharfie.notify` get.
 
 use std::collections::BTreeMap;
 
@@ -8,6 +8,7 @@ use wharfie_compose::model::Project;
 use wharfie_time::Millis;
 
 use super::{Job, Ledger, Trigger};
+use crate::condition::{Code, Condition, Subject};
 use crate::desired::{service_of, task};
 use crate::job_task::{Outcome, RunState};
 use crate::presence::{MAX_CLOCK_SKEW_MS, Partition};
@@ -16,11 +17,11 @@ use crate::schedule::Readiness;
 use crate::{ClusterSnapshot, Health, State, extension};
 
 /// The event of a job that should have started a run.
-pub const OVERDUE: &str = "job-overdue";
+const OVERDUE: &str = "job-overdue";
 /// The event of a data set with too few recent copies.
-pub const STANDBY_STALE: &str = "standby-stale";
+const STANDBY_STALE: &str = "standby-stale";
 /// The event of a backup or a check that has failed or is overdue.
-pub const BACKUP_FAILED: &str = "backup-failed";
+const BACKUP_FAILED: &str = "backup-failed";
 /// The event of a service that cannot be healed.
 const SERVICE_FAILED: &str = "service-failed";
 /// A shorter crash loop is often a service that waits for its database.
@@ -38,6 +39,8 @@ pub struct Receiver {
     pub url: Option<String>,
     /// A command on the host.
     pub command: Option<Vec<String>>,
+    /// The name of a receiver of the cluster, which gets conditions instead of these events.
+    pub receiver: Option<String>,
 }
 
 /// The receivers for a service, or for the whole stack if there is no such service.
@@ -67,6 +70,13 @@ pub struct Notice {
 }
 
 impl Notice {
+    /// Whether another notification follows when the problem ends. The next run of an overdue job tells its own result,
+    /// and an event that is acknowledged has not recovered.
+    #[must_use]
+    pub fn has_resolution(&self) -> bool {
+        ![OVERDUE, Code::Failover.name(), Code::RolledBack.name()].contains(&self.event)
+    }
+
     /// The notification for the end of a problem.
     #[must_use]
     pub fn recovery(&self) -> Self {
@@ -174,6 +184,44 @@ pub fn overdue(job: &Job, ledger: &Ledger, now: Millis) -> Option<Notice> {
         subject: job.key.clone(),
         text,
     })
+}
+
+/// The problem of a job, if it has one.
+#[must_use]
+pub fn condition(job: &Job, ledger: &Ledger, now: Millis) -> Option<Condition> {
+    let (code, notice, since) = match overdue(job, ledger, now) {
+        _ if job.is_stopped || ledger.is_paused() => return None,
+        Some(notice) => (Code::JobOverdue, notice, 0),
+        None => {
+            let (at, end) = verdicts(ledger).next_back()?;
+            let code = if end.state == RunState::Missed {
+                Code::JobMissed
+            } else {
+                Code::JobFailed
+            };
+            (code, failure(&job.key, (at, end))?, at)
+        }
+    };
+    let key = &job.key;
+    let (stack, name) = key.split_once('/')?;
+    let fix = match code {
+        Code::JobFailed => format!(
+            "`wharfie job logs {key}` shows the output of its last run. Fix the cause, then `wharfie job run {key}`"
+        ),
+        Code::JobMissed => format!(
+            "`wharfie job history {key}` lists its runs. Fix the cause, then `wharfie job run {key}`"
+        ),
+        _ => format!("remove that cause. `wharfie job cancel {key}` ends a run that hangs"),
+    };
+    Some(
+        Condition::new(
+            Subject::Job(stack.into(), name.into()),
+            code,
+            notice.text,
+            fix,
+        )
+        .since(since),
+    )
 }
 
 /// Lasting problems, by receiver, event and subject.

@@ -23,7 +23,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use begin::begin;
 pub use observe::{Memory, ObservedTask};
-pub use status::{Refused, Status, USER_PAUSE, USER_REQUEST, pause, resume, status, undo};
+pub use status::{
+    Refused, Status, USER_PAUSE, USER_REQUEST, automatic_rollbacks, pause, resume, status, undo,
+};
 pub use step::{Step, step};
 
 use wharfie_time::Millis;

@@ -8,7 +8,8 @@ use wharfie_time::Millis;
 use super::observe::NO_CONTAINER;
 use super::rollback::roll_back;
 use super::{ObservedTask, Step};
-use crate::assignment::Assignment;
+use crate::assignment::{Assignment, Assignments};
+use crate::condition::{Code, Condition, Subject, how_to_acknowledge};
 use crate::desired::{Stack, task};
 use crate::rollout_state::{Phase, Rollout};
 use crate::versions::revision;
@@ -190,6 +191,33 @@ pub fn undo(
         restore: Some(restore),
         ..change_phase(assignment, &next, phase, note)
     })
+}
+
+/// The conditions for the rollbacks that begin with new assignments of a stack, and that no user has asked for.
+#[must_use]
+pub fn automatic_rollbacks(stack: &str, old: &Assignments, new: &Assignments) -> Vec<Condition> {
+    fn reason(assignment: &Assignment) -> Option<&String> {
+        let rollout = assignment.rollout.as_ref()?;
+        match &rollout.phase {
+            Phase::RolledBack(why) => Some(why),
+            _ => rollout.back.as_ref(),
+        }
+    }
+    let begun = new
+        .iter()
+        .filter(|(service, _)| old.get(*service).and_then(reason).is_none());
+    let conditions = begun.filter_map(|(service, assignment)| {
+        let why =
+            reason(assignment).filter(|why| *why != USER_REQUEST && *why != super::REDEPLOYED)?;
+        let subject = Subject::Service(stack.to_owned(), service.clone());
+        let text = format!("stack {stack}: the update of {service} was rolled back: {why}");
+        let fix = format!(
+            "`wharfie -p {stack} logs --previous {service}` shows its output. {}",
+            how_to_acknowledge(&subject)
+        );
+        Some(Condition::new(subject, Code::RolledBack, text, fix))
+    });
+    conditions.collect()
 }
 
 /// The status of a service's rollout; `None` if it has none.

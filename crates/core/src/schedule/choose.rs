@@ -9,6 +9,7 @@ use super::capacity::Capacity;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE};
 use super::reasons;
 use super::spec::ServiceSpec;
+use super::wait::WaitCause;
 use crate::hash;
 use crate::hash::Map;
 
@@ -281,7 +282,8 @@ impl Placer<'_> {
                         "{name} {}",
                         reasons::describe_refusal(&refusal, &spec.needs)
                     );
-                    reasons.uncovered.push((index, why));
+                    let wait = WaitCause::of_refusal(&refusal).because(why);
+                    reasons.uncovered.push((index, wait));
                 }
                 continue;
             }
@@ -318,9 +320,8 @@ impl Placer<'_> {
                 && fits
                 && !self.assigned[index].contains(&n)
             {
-                reasons
-                    .uncovered
-                    .push((index, format!("{} {why}", node.name)));
+                let wait = WaitCause::NodeAway.because(format!("{} {why}", node.name));
+                reasons.uncovered.push((index, wait));
             }
         }
         self.reasons = Some(reasons);

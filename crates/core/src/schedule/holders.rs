@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::placer::{Placer, REMOVED_NODE};
+use super::wait::{Wait, WaitCause};
 use super::{Cluster, Readiness};
 use crate::assignment::Tasks;
 use crate::desired::Stack;
@@ -110,7 +111,7 @@ impl<'p> Placer<'p> {
     }
 
     /// Why a task that has written to an anonymous volume waits, if its node is not ready or no longer fits.
-    pub(super) fn awaited_anchor(&self, index: usize, slot: usize) -> Option<String> {
+    pub(super) fn awaited_anchor(&self, index: usize, slot: usize) -> Option<Wait> {
         let node = self
             .is_anchored(index, slot)
             .then(|| self.cluster.node(self.previous[index][slot]))?;
@@ -119,9 +120,13 @@ impl<'p> Placer<'p> {
             .violated_constraint(self.previous[index][slot], &self.specs[index]);
         let violation = rule.map(|rule| format!("does not satisfy {rule}"));
         let why = node.readiness.why_not().or(violation.as_deref())?;
-        Some(format!(
+        let cause = match &node.readiness {
+            Readiness::Ready => WaitCause::AnonymousVolume,
+            unready => WaitCause::of_unready(unready),
+        };
+        Some(cause.because(format!(
             "waits for node {}, which has {ANONYMOUS_DATA}: it {why}",
             node.name
-        ))
+        )))
     }
 }

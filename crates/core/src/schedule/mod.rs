@@ -16,6 +16,7 @@
 //! ```
 
 mod allowed;
+mod away;
 mod capacity;
 mod choose;
 mod cluster;
@@ -29,16 +30,19 @@ mod placer;
 mod reasons;
 mod rebalance;
 mod spec;
+mod wait;
 
 use std::collections::BTreeMap;
 
 pub use allowed::allowed_nodes;
+pub use away::services_away;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
 pub use holders::volume_holders;
 pub use local_data::{GIVEN_UP, LocalData, is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
+pub use wait::WaitCause;
 
 pub use crate::assignment::Tasks;
 use crate::desired::Stack;
@@ -100,6 +104,8 @@ pub enum Verdict {
         on: Option<String>,
         /// What it waits for.
         why: String,
+        /// The kind of that reason.
+        cause: WaitCause,
     },
 }
 

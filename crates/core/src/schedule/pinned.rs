@@ -8,6 +8,7 @@ use wharfie_compose::model::MountKind;
 
 use super::holders::ANONYMOUS_DATA;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE, Reasons};
+use super::wait::WaitCause;
 use super::{Readiness, reasons};
 use crate::protection::tie_name;
 
@@ -152,9 +153,13 @@ impl Placer<'_> {
                 if has.readiness == Readiness::Drained && !self.groups[group].volumes.is_empty() {
                     text += "; `wharfie volume move` moves it to another node";
                 }
-                text
+                if self.groups[group].volumes.is_empty() {
+                    WaitCause::of_unready(&has.readiness).because(text)
+                } else {
+                    WaitCause::Volume.because(text)
+                }
             }
-            RequiredNode::Unavailable(why) => why,
+            RequiredNode::Unavailable(why) => WaitCause::Volume.because(why),
             RequiredNode::Any => {
                 let Some((index, slot)) = self.first_assigned(group) else {
                     return;
@@ -167,7 +172,9 @@ impl Placer<'_> {
                 match &has.readiness {
                     Readiness::Unsure(why) | Readiness::Closed(why) => {
                         let task = format!("{}/{}", self.specs[index].name, slot + 1);
-                        format!("waits for node {}, which has {task}: it {why}", has.name)
+                        let why =
+                            format!("waits for node {}, which has {task}: it {why}", has.name);
+                        WaitCause::NodeAway.because(why)
                     }
                     Readiness::Ready if self.all_fit(group, node) => {
                         for (index, slot) in tasks {

@@ -7,6 +7,7 @@ use wharfie_compose::units::format_duration;
 use super::capacity::Capacity;
 use super::pinned::RequiredNode;
 use super::spec::{Group, ServiceSpec};
+use super::wait::{Wait, WaitCause};
 use super::{Cluster, Placement, Readiness};
 use crate::assignment::Tasks;
 use crate::desired::Stack;
@@ -32,7 +33,7 @@ pub(super) struct Placer<'p> {
     pub(super) assigned: Vec<Vec<u32>>,
     /// Why the tasks of a group wait for a certain node, if they do. No other node is chosen for
     /// them.
-    pub(super) blocked: Vec<Option<String>>,
+    pub(super) blocked: Vec<Option<Wait>>,
     /// Reasons for the decisions, if requested.
     pub(super) reasons: Option<Reasons>,
     /// Whether the current assignments are outdated: they contain tasks that should not exist, or
@@ -46,9 +47,9 @@ pub(super) struct Placer<'p> {
 #[derive(Debug, Default)]
 pub(super) struct Reasons {
     pub(super) chosen: BTreeMap<(usize, u32), String>,
-    pub(super) waits: BTreeMap<usize, String>,
+    pub(super) waits: BTreeMap<usize, Wait>,
     /// Nodes that lack a task of a global service: service index and reason.
-    pub(super) uncovered: Vec<(usize, String)>,
+    pub(super) uncovered: Vec<(usize, Wait)>,
 }
 
 impl<'p> Placer<'p> {
@@ -127,7 +128,7 @@ impl<'p> Placer<'p> {
                     .any(|i| self.assigned[*i] != self.previous[*i])
             })
         };
-        let lacks = |(index, (group, blocked)): (usize, (&Group, &Option<String>))| {
+        let lacks = |(index, (group, blocked)): (usize, (&Group, &Option<Wait>))| {
             let i = group.members[0];
             if self.specs[i].global {
                 return self.missing(i).next().is_some();
@@ -174,7 +175,7 @@ impl<'p> Placer<'p> {
         for group in 0..self.groups.len() {
             let index = self.groups[group].members[0];
             if let Some(why) = self.awaited_node(group) {
-                self.block(group, why);
+                self.block(group, WaitCause::SilentNode.because(why));
             } else if self.groups[group].is_pinned() {
                 self.keep_pinned(group);
             } else if self.specs[index].malformed.is_some() {
@@ -222,14 +223,14 @@ impl<'p> Placer<'p> {
     }
 
     /// Leaves the tasks of a group on their nodes, and gives it no others.
-    pub(super) fn block(&mut self, group: usize, why: String) {
+    pub(super) fn block(&mut self, group: usize, wait: Wait) {
         for (index, slot) in self.tasks_of(group) {
             let node = self.previous[index][slot];
             if node != NO_NODE {
                 self.assign(index, slot, node);
             }
         }
-        self.blocked[group] = Some(why);
+        self.blocked[group] = Some(wait);
     }
 
     /// The nodes that run tasks of a service.

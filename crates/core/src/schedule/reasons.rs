@@ -8,6 +8,7 @@ use super::needs::{ALL, Needs};
 use super::pinned::RequiredNode;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE};
 use super::spec::ServiceSpec;
+use super::wait::{Wait, WaitCause};
 use super::{Decision, Readiness, Verdict};
 
 /// Maximum number of nodes that a text lists by name.
@@ -153,6 +154,10 @@ pub(super) fn compare_ranks(best: Rank, next: Rank, service: &str) -> String {
     }
 }
 
+fn waiting(on: Option<String>, Wait { cause, why }: Wait) -> Verdict {
+    Verdict::Waits { on, why, cause }
+}
+
 impl Placer<'_> {
     /// Records why the tasks of a group wait. `on` is the node that they must run on, if there is
     /// one, and the reason for it.
@@ -164,14 +169,15 @@ impl Placer<'_> {
         for index in g.members.iter().copied() {
             let spec = &self.specs[index];
             let why = match (&spec.malformed, &on) {
-                (Some(wrong), _) => wrong.clone(),
+                (Some(wrong), _) => WaitCause::Constraint.because(wrong.clone()),
                 (None, Some((node, what))) => {
                     let own = self.assigned[index].iter().filter(|n| *n == node).count() as u32;
                     let name = &self.cluster.node(*node).name;
                     match self.capacity.refusal(*node, spec, own) {
                         Some(r) => {
                             let refused = describe_refusal(&r, &spec.needs);
-                            format!("node {name}, which {what}, {refused}")
+                            WaitCause::of_refusal(&r)
+                                .because(format!("node {name}, which {what}, {refused}"))
                         }
                         None => continue,
                     }
@@ -185,9 +191,9 @@ impl Placer<'_> {
     }
 
     /// Why no node can run one more task.
-    fn explain_no_node(&self, spec: &ServiceSpec<'_>, assigned: &[u32]) -> String {
+    fn explain_no_node(&self, spec: &ServiceSpec<'_>, assigned: &[u32]) -> Wait {
         if let Some(wrong) = &spec.malformed {
-            return wrong.clone();
+            return WaitCause::Constraint.because(wrong.clone());
         }
         let mut own = vec![0; self.cluster.nodes.len()];
         for node in assigned.iter().filter(|n| **n < REMOVED_NODE) {
@@ -200,11 +206,30 @@ impl Placer<'_> {
             })
             .collect();
         if refusals.is_empty() {
-            return "there is no node".to_owned();
+            return WaitCause::NodeAway.because("there is no node".to_owned());
         }
         // Nodes that are ready but lack something come first, then the others.
         refusals.sort_by_key(|(name, r)| (matches!(r, Refusal::Readiness(_)), *name));
-        match headline(&refusals, spec) {
+        let is_any_drained = self
+            .cluster
+            .nodes
+            .iter()
+            .any(|n| n.readiness == Readiness::Drained);
+        let cause = match WaitCause::of_refusal(&refusals[0].1) {
+            WaitCause::NodeAway if is_any_drained => WaitCause::Drained,
+            WaitCause::Constraint => {
+                let mut nodes = (0..).zip(&self.cluster.nodes);
+                let allowed = nodes.find(|(n, node)| {
+                    node.readiness != Readiness::Ready
+                        && self.capacity.violated_constraint(*n, spec).is_none()
+                });
+                allowed.map_or(WaitCause::Constraint, |(_, node)| {
+                    WaitCause::of_unready(&node.readiness)
+                })
+            }
+            cause => cause,
+        };
+        cause.because(match headline(&refusals, spec) {
             Some(headline) => {
                 let said = refusals
                     .iter()
@@ -217,7 +242,7 @@ impl Placer<'_> {
                     .map(|(name, r)| (*name, describe_refusal(r, &spec.needs)));
                 format!("no node fits: {}", list(&said.collect::<Vec<_>>()))
             }
-        }
+        })
     }
 
     /// Why a task leaves a node.
@@ -293,8 +318,9 @@ impl Placer<'_> {
                 };
                 let gone = |on: &String| {
                     let node = self.cluster.index(on).map(|n| self.cluster.node(n));
-                    let readiness = node.and_then(|n| n.readiness.why_not());
-                    readiness.map(|why| format!("waits for its node, which {why}"))
+                    let readiness = &node?.readiness;
+                    let why = format!("waits for its node, which {}", readiness.why_not()?);
+                    Some(WaitCause::of_unready(readiness).because(why))
                 };
                 // A task that cannot run elsewhere continues on its node when the node is back.
                 let away = |on: &String| {
@@ -308,20 +334,14 @@ impl Placer<'_> {
                         .or_else(|| gone(on).filter(|_| is_gone))
                 };
                 let verdict = match (on, was) {
-                    (None, _) => Verdict::Waits {
-                        on: None,
-                        why: waits().unwrap_or_default(),
-                    },
+                    (None, _) => waiting(None, waits().unwrap_or_default()),
                     (Some(on), Some(was)) if on == *was => match blocked {
-                        Some(why) => Verdict::Waits {
-                            on: Some(on),
-                            why: why.clone(),
-                        },
+                        Some(wait) => waiting(Some(on), wait.clone()),
                         None => match (self.awaited_anchor(index, slot as usize - 1))
                             .or_else(|| gone(&on).filter(|_| spec.global))
                             .or_else(|| away(&on))
                         {
-                            Some(why) => Verdict::Waits { on: Some(on), why },
+                            Some(wait) => waiting(Some(on), wait),
                             None => Verdict::Stays { on },
                         },
                     },
@@ -345,15 +365,13 @@ impl Placer<'_> {
                 let at = self.assigned[index].get(*slot as usize - 1);
                 at.is_none_or(|n| *n == NO_NODE)
             });
-            for ((_, why), slot) in uncovered.zip(free) {
-                let (on, why) = (None, why.clone());
-                decide(slot, Verdict::Waits { on, why });
+            for ((_, wait), slot) in uncovered.zip(free) {
+                decide(slot, waiting(None, wait.clone()));
             }
             if spec.global
-                && let Some(why) = reasons.waits.get(&index)
+                && let Some(wait) = reasons.waits.get(&index)
             {
-                let (on, why) = (None, why.clone());
-                decide(1, Verdict::Waits { on, why });
+                decide(1, waiting(None, wait.clone()));
             }
         }
         decisions

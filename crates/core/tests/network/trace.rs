@@ -49,6 +49,7 @@ fn trace_with(
     let outside = [ip("192.0.2.7")];
     let known = to == "example.org";
     let question = Question {
+        stack: "",
         from,
         to,
         port: Some((Protocol::Tcp, port)),

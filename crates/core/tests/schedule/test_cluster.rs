@@ -223,8 +223,10 @@ impl TestCluster {
                 Verdict::Moved { from, to, why } => {
                     format!("{task} from {} to {}: {why}", name(from), name(to))
                 }
-                Verdict::Waits { on: Some(on), why } => format!("{task} on {}: {why}", name(on)),
-                Verdict::Waits { on: None, why } => format!("{task}: {why}"),
+                Verdict::Waits {
+                    on: Some(on), why, ..
+                } => format!("{task} on {}: {why}", name(on)),
+                Verdict::Waits { on: None, why, .. } => format!("{task}: {why}"),
             }
         });
         lines.collect()

@@ -82,6 +82,7 @@ pub(super) async fn trace(view: &View) -> Result<Update, Failure> {
         .transpose()
         .map_err(|_| Failure::usage("a port is a number from 1 to 65535"))?;
     let question = TraceNetwork {
+        stack: String::new(),
         from: field("from"),
         to: field("to"),
         protocol: field("protocol"),

@@ -14,6 +14,7 @@ use axum::response::{IntoResponse, Response};
 use maud::{Markup, html};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use wharfie_api::conditions::Acknowledge;
 use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 
@@ -44,6 +45,7 @@ pub(crate) async fn perform(name: &str, view: View) -> Result<Response, Failure>
         "undrain" => drain::undrain(&view).await?,
         "rollout" => change_rollout(&view).await?,
         "job" => change_job(&view).await?,
+        "ack" => acknowledge(&view).await?,
         "git" => git::perform(&view).await?,
         "job-output" => inspect::job_output(&view).await?,
         "inspect" => inspect::container(&view).await?,
@@ -101,6 +103,18 @@ async fn change_rollout(view: &View) -> Result<Update, Failure> {
         } else {
             "the rollout is resumed."
         },
+    ))
+}
+
+async fn acknowledge(view: &View) -> Result<Update, Failure> {
+    let stack = view.params.get("stack");
+    let request = Acknowledge {
+        stack: Some(stack.to_owned()),
+    };
+    view.api.send(routes::ACKNOWLEDGE, &request).await?;
+    Ok(done(
+        &format!("Stack {stack}"),
+        "its events are acknowledged.",
     ))
 }
 

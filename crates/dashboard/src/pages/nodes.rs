@@ -4,8 +4,8 @@ use maud::{Markup, html};
 use wharfie_api::counted;
 use wharfie_api::nodes::NodePath;
 use wharfie_api::{Node, NodeState, bytes};
-use wharfie_client::status::{Status, Subject};
-use wharfie_time::now;
+use wharfie_client::status::Status;
+use wharfie_core::condition::Subject;
 
 use super::{Rendered, overview, tasks};
 use crate::html::layout::Page;
@@ -91,7 +91,7 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
 pub(super) async fn node(view: &View, status: &Status) -> Rendered {
     let node = wharfie_api::nodes::find(&status.nodes, view.params.get("node"))?;
     let scope = Scope::of_node(&node.name);
-    let mut problems = status.problems(now());
+    let mut problems = status.conditions.clone();
     problems
         .retain(|problem| matches!(&problem.subject, Subject::Node(name) if *name == node.name));
     let reported = |value: fn(&wharfie_core::report::Report) -> String| {

@@ -3,9 +3,9 @@
 use maud::{Markup, html};
 use wharfie_api::access::Event;
 use wharfie_api::counted;
-use wharfie_client::status::{Problem, Status, Subject, verdict};
+use wharfie_client::status::{Status, verdict};
+use wharfie_core::condition::{Condition, Lifetime, Subject};
 use wharfie_core::desired::service_of;
-use wharfie_time::now;
 
 use super::{Rendered, nodes, stacks, tasks};
 use crate::html::layout::Page;
@@ -19,7 +19,7 @@ const MAX_EVENTS: usize = 12;
 const MAX_NOTES: usize = 20;
 
 pub(super) async fn page(view: &View, status: &Status) -> Rendered {
-    let (problems, notes) = (status.problems(now()), status.notes());
+    let (problems, notes) = (&status.conditions, &status.notes);
     let members = nodes::members(status);
     let facts = format!(
         "{} of {} up, {}, {} running.",
@@ -35,9 +35,9 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     };
     let events = view.app.agent.recent_events(&view.who, MAX_EVENTS);
     let body = html! {
-        p #health .health.(tone) role="status" { strong { (verdict(&problems)) ":" } " " (facts) }
+        p #health .health.(tone) role="status" { strong { (verdict(problems)) ":" } " " (facts) }
         div {
-            @if !problems.is_empty() { (section("Problems", &list_problems(view, status, &problems))) }
+            @if !problems.is_empty() { (section("Problems", &list_problems(view, status, problems))) }
         }
         section {
             h2 { "Nodes" }
@@ -56,7 +56,7 @@ pub(super) async fn page(view: &View, status: &Status) -> Rendered {
     Ok(Page::new("Overview", body))
 }
 
-pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) -> Markup {
+pub(super) fn list_problems(view: &View, status: &Status, problems: &[Condition]) -> Markup {
     html! {
         ul.card.problems {
             @for problem in problems.iter().take(MAX_PROBLEMS) {
@@ -69,19 +69,31 @@ pub(super) fn list_problems(view: &View, status: &Status, problems: &[Problem]) 
 }
 
 /// Buttons that help, and the advice of `wharfie status` where they cannot.
-fn remedy(view: &View, status: &Status, problem: &Problem) -> (Markup, Markup) {
+fn remedy(view: &View, status: &Status, problem: &Condition) -> (Markup, Markup) {
     let open = |href: String, label: &str| html! { a.button href=(href) { (label) } };
     let roll_back = |name: &str| {
         let stack = status.stacks.iter().find(|stack| stack.name == name);
         stack.map(stacks::roll_back_button).unwrap_or_default()
     };
     let advice = html! { p.muted { (sentence(&problem.fix)) } };
+    if problem.code.lifetime() == Lifetime::UntilAcknowledged {
+        let own = problem
+            .subject
+            .stack()
+            .filter(|stack| view.may_change(stack));
+        let acknowledge =
+            own.map(|stack| button("Acknowledge", "ack", Scope::of_stack(stack).fields()));
+        return (advice, acknowledge.unwrap_or_default());
+    }
     match &problem.subject {
         Subject::Node(name) => (
             advice,
             html! { @if view.params.get("node") != name { (open(Scope::of_node(name).href("node"), "Open node")) } },
         ),
-        Subject::Stack(stack) | Subject::Routes(stack) => {
+        Subject::Stack(stack)
+        | Subject::Service(stack, _)
+        | Subject::Routes(stack)
+        | Subject::Volume(stack, _) => {
             let scope = Scope::of_stack(stack);
             let buttons = html! {
                 (open(scope.href("logs"), "Logs"))
@@ -101,7 +113,7 @@ fn remedy(view: &View, status: &Status, problem: &Problem) -> (Markup, Markup) {
             html! {},
             open(Scope::of_service(stack, job).href("job"), "Open job"),
         ),
-        Subject::Cluster => (advice, html! {}),
+        Subject::Cluster | Subject::Receiver(_) => (advice, html! {}),
     }
 }
 

@@ -7,11 +7,11 @@ use wharfie_api::jobs::JobInfo;
 use wharfie_api::routes;
 use wharfie_api::{Node, Rollout, StackInfo};
 use wharfie_client::failure::Failure;
-use wharfie_client::status::{Problem, Status, Subject};
+use wharfie_client::status::Status;
+use wharfie_core::condition::{Condition, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::report::ReportedContainer;
 use wharfie_core::rollout::Phase;
-use wharfie_time::now;
 
 use super::{Rendered, jobs, names, overview, tasks};
 use crate::html::layout::Page;
@@ -106,7 +106,7 @@ impl Tally {
     }
 }
 
-fn troubled_stacks(problems: &[Problem]) -> BTreeSet<&str> {
+fn troubled_stacks(problems: &[Condition]) -> BTreeSet<&str> {
     let subjects = problems.iter().map(|problem| &problem.subject);
     subjects.filter_map(Subject::stack).collect()
 }
@@ -136,8 +136,7 @@ pub(super) async fn list(view: &View, status: &Status) -> Rendered {
         .stacks
         .iter()
         .filter(|stack| matches(&[&stack.name, &stack.services.join(" ")]));
-    let problems = status.problems(now());
-    let troubled = troubled_stacks(&problems);
+    let troubled = troubled_stacks(&status.conditions);
     let mut stacks = Vec::from_iter(found.map(|stack| {
         let tasks = by_stack.get(stack.name.as_str()).copied();
         (
@@ -201,7 +200,7 @@ pub(crate) fn framed(view: &View, status: &Status, current: &str, body: Markup) 
     } else {
         let (stack, tasks) = (view.stack(status)?, scope.select(&status.nodes));
         let state = match scope.service {
-            "" => Tally::of_stack(stack, &tasks, &troubled_stacks(&status.problems(now()))),
+            "" => Tally::of_stack(stack, &tasks, &troubled_stacks(&status.conditions)),
             service => Tally::of(stack, service, &tasks),
         };
         let state = state.badge();
@@ -249,7 +248,7 @@ pub(crate) fn framed(view: &View, status: &Status, current: &str, body: Markup) 
 async fn alerts(view: &View, status: &Status) -> Result<Markup, Failure> {
     let scope = view.params.scope();
     let is_meant = |service: &str| scope.service.is_empty() || scope.service == service;
-    let mut problems: Vec<Problem> = status.problems(now());
+    let mut problems = status.conditions.clone();
     problems.retain(|problem| match &problem.subject {
         Subject::Task(stack, task) => stack == scope.stack && is_meant(service_of(task)),
         Subject::Job(stack, _) => stack == scope.stack && scope.service.is_empty(),

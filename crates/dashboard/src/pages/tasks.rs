@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use maud::{Markup, html};
 use wharfie_api::Node;
 use wharfie_api::nodes::NODE_RESPONSE_TIMEOUT;
-use wharfie_client::status::{Status, Subject};
+use wharfie_client::status::Status;
 use wharfie_core::Health;
+use wharfie_core::condition::Subject;
 use wharfie_core::report::ReportedContainer;
-use wharfie_time::now;
 
 use super::{Rendered, overview, stacks};
 use crate::html::layout::Page;
@@ -92,7 +92,7 @@ async fn condition(view: &View, status: &Status, node: &Node, c: &ReportedContai
         return html! {};
     };
     let subject = Subject::Task(c.project.clone(), outcome.task());
-    let mut problems = status.problems(now());
+    let mut problems = status.conditions.clone();
     problems.retain(|problem| problem.subject == subject);
     let health = match (outcome.failed_check(), c.health) {
         (Some(output), _) => html! { pre.output tabindex="0" { (text(output.trim_end())) } },

@@ -58,8 +58,7 @@ fn api_commands_work_over_a_real_sshd() {
 }
 
 /// Operations that end the test's own access, never end, or send packets to the addresses in their requests.
-const NOT_FUZZED: &str =
-    "^(agent-stop|user-rm|user-set|token-revoke|node-rm|events|firewall-follow|join|dns-check)$";
+const NOT_FUZZED: &str = "^(agent-stop|user-rm|user-set|token-revoke|node-rm|events|firewall-follow|join|dns-check|notify-add)$";
 
 #[test]
 #[ignore = "make test-api"]

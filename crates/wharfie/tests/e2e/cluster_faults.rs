@@ -186,8 +186,10 @@ fn both_sides_of_a_partition_go_on() {
     runs("left", &["db-1"]);
     runs("right", &["db-1"]);
     wait_until(|| {
-        let status = h1.ok("status").stdout;
-        ensure!(status.contains("made here was overwritten"), "{status}");
+        for node in [h1, h3] {
+            let status = node.ok("status").stdout;
+            ensure!(status.contains("made on h1 was overwritten"), "{status}");
+        }
         Ok(())
     });
     h3.ok("start db");

@@ -612,12 +612,13 @@ fn containers_are_stopped_started_and_removed() {
     stack.ok("kill db");
     assert_eq!(stack.inspect("db-1")["State"]["ExitCode"], 137);
     assert_eq!(stack.ids(), ids);
-    for command in ["-p vrebs stop", "-p vrebs ps"] {
+    for (command, code) in [("-p vrebs stop", 1), ("-p vrebs ps", 0)] {
         stack
             .program(
                 crate::stack::wharfie(),
                 format!("--project-directory / {command}").as_str(),
             )
+            .has_code(code)
             .says(["project \"vrebs\" has no containers"]);
     }
     stack.ok("rm -f");

@@ -80,6 +80,7 @@ mod network_commands;
 mod network_faults;
 mod node_proxy;
 mod nodes_over_ssh;
+mod notifications;
 mod packages;
 mod podman;
 mod prometheus;

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::{Cluster, Node};
 use crate::cluster_spread::running_tasks;
+use crate::notifications::{follow_fix, wait_for_condition};
 use crate::stack::{agent_env, text, wait_until, wharfie};
 
 /// Writes each number to one volume and then to another, as fast as it can. At no instant is the second one ahead, or the
@@ -393,6 +394,14 @@ fn a_standby_takes_over_once_the_old_writer_is_cut_off() {
     });
     assert_eq!([&kept["Cause"], &kept["Node"]], ["unreplicated", "h1"]);
     assert!(count(&Path::new(&text(&kept["Path"])).join("spare_more")).unwrap() >= unreplicated);
+
+    let failover = wait_for_condition(h1, "failover");
+    assert!(text(&failover["text"]).contains(&format!(
+        "spare_data has failed over from h1 to {}",
+        next.name()
+    )));
+    follow_fix(h1, &failover, "ack");
+    next.ok("status").never_says("failed over");
 
     // Planned moves lose nothing.
     standby(&cluster, next);

@@ -8,7 +8,7 @@ use tracing::{info, warn};
 use wharfie_core::data::lease::{Ask, Ballot, Holder, Request, Tally};
 use wharfie_core::data::{self, DataSet, Term, describe_age};
 use wharfie_mirror::Cursor;
-use wharfie_time::millis;
+use wharfie_time::{Millis, millis};
 
 use super::lease::{boot, monotonic};
 use super::{Duty, Replica};
@@ -16,6 +16,7 @@ use crate::context::now;
 use crate::data::link::{Priority, on_thread};
 use crate::data::{DataManager, Progress};
 use crate::error::AgentError;
+use crate::kinds::CONDITION;
 
 /// Interval of a standby's checks.
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
@@ -85,21 +86,26 @@ impl DataManager {
         ballot: Ballot,
     ) -> Result<(), AgentError> {
         let _copies = replica.lock_urgently().await;
-        let age = self.check_copy(replica).await?;
+        let taken = self.check_copy(replica).await?;
         if !self.ask_for(term, Ask::TakeOver, ballot).await.is_granted() {
             return Err(AgentError::failed("no majority of the nodes agrees"));
         }
         let former = self.context.name_of(&term.node);
+        let age = describe_age(now() - taken);
         warn!(data = ?term.members, "taking over from node {former}, with a copy that is {age} old");
-        self.write_term(
-            &term.next(ballot.epoch, &self.context.nodes.id(), now()),
+        let me = self.context.nodes.me();
+        let next = term.next(ballot.epoch, &me.id, now());
+        let condition = data::failover_condition(&next, &former, &me.name, taken);
+        self.write_term_with(
+            &next,
             "failover",
+            vec![CONDITION.put(condition.key(), &condition)],
         )
         .await
     }
 
-    /// Fails unless this node has a whole copy. Returns its age. The caller holds `copies`.
-    async fn check_copy(&self, replica: &Replica) -> Result<String, AgentError> {
+    /// Fails unless this node has a whole copy. Returns the instant that it shows. The caller holds `copies`.
+    async fn check_copy(&self, replica: &Replica) -> Result<Millis, AgentError> {
         let node = self.context.nodes.me().name;
         let none = || {
             AgentError::failed(format!("node {node} has no complete copy"))
@@ -108,8 +114,7 @@ impl DataManager {
         replica.shown().label.as_ref().ok_or_else(none)?;
         self.verify(replica, Cursor::default(), VERIFY_TIME, Priority::Normal)
             .await?;
-        let taken = replica.shown().label.as_ref().ok_or_else(none)?.taken;
-        Ok(describe_age(now() - taken))
+        Ok(replica.shown().label.as_ref().ok_or_else(none)?.taken)
     }
 
     /// Compares a part of the copy with its hashes. Returns where to go on, unless the end was reached. A damaged copy no

@@ -42,7 +42,17 @@ impl DataManager {
         term: &Term,
         note: &'static str,
     ) -> Result<(), AgentError> {
-        let mut puts = ties(term);
+        self.write_term_with(term, note, Puts::new()).await
+    }
+
+    /// The same, with further objects in its transaction.
+    pub(super) async fn write_term_with(
+        &self,
+        term: &Term,
+        note: &'static str,
+        mut puts: Puts,
+    ) -> Result<(), AgentError> {
+        puts.extend(ties(term));
         puts.push(TERM.put(term.key(), term));
         let records = self.context.put_cached(puts, note).await?;
         self.context.notify.place_stacks();

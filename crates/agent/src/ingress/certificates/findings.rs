@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_api::ingress::RouteFinding;
+use wharfie_core::condition::Code;
 use wharfie_core::ingress::certificates::{FROM_FILES, Issuer, Quota, names, order_at, renewal};
 use wharfie_core::ingress::{Acme, Route, Settings};
 
@@ -33,6 +34,7 @@ impl CertificateManager {
                 .and_then(|acme| failed(&stored, &name).or_else(|| held_back(&stored, &name, acme)))
                 .or_else(|| expired(&stored, &name, wanted))?;
             Some(RouteFinding {
+                code: Some(Code::CertificateFailed),
                 stack: stack.to_owned(),
                 text,
                 fix: Some(fix),

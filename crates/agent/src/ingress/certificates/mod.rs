@@ -22,6 +22,7 @@ use tokio::sync::watch;
 use tracing::info;
 use wharfie_api::ingress::ImportedCertificate;
 use wharfie_api::time::show as date;
+use wharfie_core::condition::Code;
 use wharfie_core::ingress::certificates::{
     Challenge, Issuer, Order, file_position, issuer, order_name, secret_name,
 };
@@ -282,6 +283,7 @@ impl CertificateManager {
         let fault = |what| NetworkFault {
             what,
             fix: fix.to_owned(),
+            code: Some(Code::CertificateFailed),
             ..NetworkFault::default()
         };
         let faults = faults.into_iter().map(fault).collect();

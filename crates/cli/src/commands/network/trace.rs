@@ -46,6 +46,8 @@ impl Trace {
             to: self.to.clone(),
             protocol: self.protocol.clone(),
             port: self.port,
+            // The command also works outside of a project.
+            stack: context.stack(None).unwrap_or_default(),
         };
         let traced: Traced = agent.send(routes::NETWORK_TRACE, &wanted).await?;
         match self.format {

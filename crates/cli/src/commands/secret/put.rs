@@ -5,6 +5,7 @@ use std::io::Read;
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use clap::Args;
+use wharfie_api::Durable;
 use wharfie_api::routes;
 use wharfie_api::secrets::{PutReply, PutSecret};
 use wharfie_client::Client;
@@ -105,6 +106,16 @@ impl Source {
     }
 }
 
+fn warn_if_incomplete(reply: &PutReply) {
+    if let Some(Durable { on, nodes }) = reply.durable
+        && on < nodes
+    {
+        output::warn(&format!(
+            "the change is on {on} of {nodes} nodes; the others get it when they can be reached"
+        ));
+    }
+}
+
 /// Reads `KEY=VALUE`.
 fn label(text: &str) -> (String, String) {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
@@ -135,9 +146,10 @@ impl Create {
             // Secrets come before the first `up`, which would start the agent.
             Control::acting(context).await?;
         }
-        agent
+        let reply = agent
             .send(routes::SECRET_PUT.at([kind.word()]), &request)
             .await?;
+        warn_if_incomplete(&reply);
         // Like docker, which prints the id.
         output::line(&self.name)
     }
@@ -166,6 +178,7 @@ impl Set {
         let reply: PutReply = agent
             .send(routes::SECRET_PUT.at([kind.word()]), &request)
             .await?;
+        warn_if_incomplete(&reply);
         match reply.changed {
             true => output::line(&self.name),
             false => {

@@ -26,12 +26,13 @@ pub(super) enum Endpoint<'a> {
 
 /// Finds the endpoint for a word. `peer` is the other endpoint, if it is known: its stack takes
 /// precedence, and names are resolved from there. `outside` are the addresses to which the hosts
-/// resolve the word.
+/// resolve the word. Without a peer, a service of `usual_stack` takes precedence.
 pub(super) fn find_endpoint<'a>(
     snapshot: &NetworkSnapshot<'a>,
     word: &str,
     peer: Option<&Endpoint<'a>>,
     outside: &[IpAddr],
+    usual_stack: &str,
 ) -> Option<Endpoint<'a>> {
     let peer_container = match peer {
         Some(Endpoint::Container(location, _)) => Some(*location),
@@ -49,7 +50,7 @@ pub(super) fn find_endpoint<'a>(
     if let Ok(address) = word.parse() {
         return Some(find_by_address(snapshot, address, peer_container));
     }
-    let stack = peer_container.map_or("", |(_, c)| c.stack.as_str());
+    let stack = peer_container.map_or(usual_stack, |(_, c)| c.stack.as_str());
     if let Some((location, of_service)) = find_container(snapshot, word, stack) {
         return Some(Endpoint::Container(location, of_service));
     }

@@ -39,6 +39,8 @@ pub struct Question<'a> {
     /// Addresses to which the resolvers of the hosts resolve `to`, in case it is outside the
     /// cluster.
     pub outside: &'a [IpAddr],
+    /// The stack that a bare service name means, unless the other end names one. Empty if there is none.
+    pub stack: &'a str,
 }
 
 /// State that is not in the snapshot.
@@ -183,10 +185,15 @@ impl<'a> Tracer<'a> {
     fn run(&mut self) -> Step {
         let (snapshot, question) = (self.snapshot, self.question);
         let unknown = |word: &str| format!("`{word}` is not a container, service, node or address");
-        let Some(from) = find_endpoint(snapshot, question.from, None, &[]) else {
+        let stack = question
+            .to
+            .split_once('/')
+            .map_or(question.stack, |(stack, _)| stack);
+        let Some(from) = find_endpoint(snapshot, question.from, None, &[], stack) else {
             return self.stop("from", unknown(question.from));
         };
-        let Some(to) = find_endpoint(snapshot, question.to, Some(&from), question.outside) else {
+        let Some(to) = find_endpoint(snapshot, question.to, Some(&from), question.outside, stack)
+        else {
             return self.stop("to", unknown(question.to));
         };
         match (from, to) {

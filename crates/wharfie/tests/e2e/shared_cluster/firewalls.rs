@@ -86,7 +86,9 @@ fn network_drops_shows_what_firewalls_drop() {
     h1.ok("up -d");
     wait_until(|| check_reachable(h2, "web", "vault"));
     let packets = |rule: &str| {
-        let rows = h1.ok("network drops vault --format json").json_lines();
+        let rows = h1
+            .ok("network drops walled/vault --format json")
+            .json_lines();
         let row = rows
             .iter()
             .find(|r| r["rule"] == rule && r["direction"] == "ingress");

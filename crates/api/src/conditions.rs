@@ -1,0 +1,73 @@
+//! Messages about conditions, and about the receivers of notifications.
+
+use serde::{Deserialize, Serialize};
+use wharfie_core::condition::{Code, Condition};
+use wharfie_core::notifications::{Address, Filter, Receiver};
+
+/// `GET /v1/status`: the state of the cluster, as far as the user sees it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Summary {
+    /// Number of nodes.
+    pub nodes: usize,
+    /// Number of nodes that are up.
+    pub nodes_up: usize,
+    /// Number of stacks.
+    pub stacks: usize,
+    /// Number of running containers.
+    pub running: usize,
+    /// All that is wrong, the problems of nodes first.
+    pub conditions: Vec<Condition>,
+    /// Facts that users should know, and that are no problems.
+    pub notes: Vec<String>,
+}
+
+/// `POST /v1/acknowledgements`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Acknowledge {
+    /// The stack whose events are meant. Unset for all that the user may change.
+    pub stack: Option<String>,
+}
+
+/// `PUT /v1/receivers/{name}`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct AddReceiver {
+    /// Where it is.
+    pub address: Address,
+    /// The conditions that it hears of.
+    #[serde(default)]
+    pub filter: Filter,
+    /// If set, it gets only a sign of life, with this many milliseconds between two.
+    pub heartbeat_ms: Option<u32>,
+}
+
+/// One receiver in `GET /v1/receivers`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct ReceiverInfo {
+    /// Its name.
+    pub name: String,
+    /// Its settings. Mutes that have ended are left out.
+    #[serde(flatten)]
+    pub receiver: Receiver,
+    /// The problem, while it refuses messages.
+    pub refusal: Option<String>,
+}
+
+/// `POST /v1/receivers/{name}/mute`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct MuteReceiver {
+    /// For how many seconds. 0 ends all mutes.
+    pub seconds: u32,
+    /// Only the problems of this stack.
+    pub stack: Option<String>,
+    /// Only those of this node.
+    pub node: Option<String>,
+    /// Only those with this code.
+    #[cfg_attr(test, schemars(with = "Option<String>"))]
+    pub code: Option<Code>,
+}

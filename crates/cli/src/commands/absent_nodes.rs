@@ -1,0 +1,53 @@
+//! The warning that a change has not reached all nodes.
+
+use wharfie_api::NodeState;
+
+use super::node::nodes;
+use crate::context::Context;
+use crate::output;
+
+/// The commands that store something for all nodes. Those that change a stack, and `create` and `set` of secrets and
+/// configs, count the disks themselves.
+const CHANGING: &str = "ack, ambassador add, ambassador retarget, ambassador rm, config rm, config rollback, \
+    director import, director init, director release, dns add, dns import, dns rm, git add, git pause, git resume, git rm, \
+    ingress add, ingress allow, ingress import, ingress init, ingress release, ingress rm, job pause, job resume, \
+    network create, network rm, node drain, node label, node rm, node undrain, notify add, notify mute, notify rm, \
+    notify unmute, owner set, restore, rollout pause, rollout resume, secret rm, secret rollback, socket create, socket rm, \
+    team add, team rm, template put, template rm, token create, token revoke, user add, user password, user rm, user set";
+
+/// Names the nodes that are out of reach, if a command that has succeeded changes the cluster.
+pub(super) async fn warn_after(command: &str, context: &Context) {
+    if context.dry_run() || !CHANGING.split(", ").any(|name| name == command) {
+        return;
+    }
+    // The change is made, so a failure here must not fail the command.
+    let nodes = nodes(&context.agent()).await.unwrap_or_default();
+    let absent = nodes
+        .iter()
+        .filter(|node| node.state != NodeState::Removed && !node.may_answer());
+    let names = Vec::from_iter(absent.map(|node| node.name.as_str()));
+    if !names.is_empty() {
+        output::warn(&format!(
+            "the change has not reached {}; a node gets it when it is back",
+            names.join(", ")
+        ));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::CommandFactory;
+
+    use crate::cli::Cli;
+
+    #[test]
+    fn the_changing_commands_exist() {
+        let all = Cli::command();
+        for name in super::CHANGING.split(", ") {
+            let found = name
+                .split(' ')
+                .try_fold(&all, |command, word| command.find_subcommand(word));
+            assert!(found.is_some(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,196 @@
+//! The requests and answers of the services that take messages by HTTP. Texts come from users' programs, so each format
+//! switches off markup and mentions.
+
+use serde_json::{Value, json};
+use wharfie_compose::job::format_instant;
+use wharfie_time::Millis;
+
+use super::destination::Endpoint;
+use super::message::{Item, Message, one_line};
+use crate::condition::Severity;
+
+/// Discord takes 2,000 characters. The rest is room for the code block.
+const DISCORD_BYTES: usize = 1_900;
+/// ntfy takes 4,096 bytes, and Telegram as many characters. Slack and Mattermost take more, but split or fold it.
+const CHAT_BYTES: usize = 3_800;
+const WEBHOOK_BYTES: usize = 60_000;
+/// Alertmanager resolves an alert that is not sent again within this time, such as one that was acknowledged.
+const ALERT_LIFETIME_MS: Millis = 5 * 60_000;
+const MAX_REASON_BYTES: usize = 200;
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Format {
+    Webhook,
+    Heartbeat,
+    /// With the channel, for a bot.
+    Slack(Option<String>),
+    Mattermost {
+        user: Option<String>,
+        channel: Option<String>,
+    },
+    Discord,
+    /// With the chats.
+    Telegram(Vec<String>),
+    /// With the topic.
+    Ntfy(String),
+    Gotify,
+    Alertmanager,
+}
+
+/// A request to a receiver.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HttpCall {
+    /// The URL, without a login.
+    pub url: String,
+    /// The header with the credentials.
+    pub login: Option<(&'static str, String)>,
+    /// The body of a `POST`. Without one, the request is a `GET`.
+    pub body: Option<Value>,
+}
+
+/// Why a receiver has not accepted a message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Refusal {
+    /// The reason, without credentials.
+    pub why: String,
+    /// The time before which the receiver wants no further request.
+    pub retry_at: Option<Millis>,
+}
+
+impl Refusal {
+    /// A refusal that names no time.
+    pub fn new(why: impl std::fmt::Display) -> Self {
+        Self {
+            why: why.to_string(),
+            retry_at: None,
+        }
+    }
+}
+
+/// A Markdown block that the text cannot end.
+fn code_block(text: &str) -> String {
+    format!("```\n{}\n```", text.replace("``", "`'"))
+}
+
+fn alert(item: &Item, now: Millis) -> Value {
+    let condition = &item.condition;
+    let mut labels = json!({
+        "alertname": condition.code.name(),
+        "job": "wharfie",
+        "severity": condition.severity.name(),
+        "subject": condition.subject,
+    });
+    if let Some(stack) = condition.subject.stack() {
+        labels["stack"] = stack.into();
+    }
+    // Alertmanager passes on no alert that has never been active.
+    let ends = item.ended.filter(|_| item.is_resolved());
+    let ends = ends.unwrap_or(now + ALERT_LIFETIME_MS);
+    json!({
+        "labels": labels,
+        "annotations": {"summary": condition.text, "description": condition.fix},
+        "startsAt": format_instant(condition.since.min(ends)),
+        "endsAt": format_instant(ends),
+    })
+}
+
+/// A chat is `ID`, `@NAME`, or either with `:TOPIC`.
+fn telegram(chat: &str, text: &str) -> Value {
+    let (id, topic) = chat.split_once(':').unwrap_or((chat, ""));
+    let whole = json!({"type": "pre", "offset": 0, "length": text.encode_utf16().count()});
+    let mut body = json!({"chat_id": id, "text": text, "entities": [whole]});
+    if let Ok(topic) = topic.parse::<i64>() {
+        body["message_thread_id"] = topic.into();
+    }
+    body
+}
+
+fn without_nulls(mut body: Value) -> Value {
+    if let Some(fields) = body.as_object_mut() {
+        fields.retain(|_, value| !value.is_null());
+    }
+    body
+}
+
+impl Endpoint {
+    /// The requests that deliver a message from the node with a name.
+    #[must_use]
+    pub fn calls(&self, message: &Message, node: &str, now: Millis) -> Vec<HttpCall> {
+        let call = |body: Option<Value>| HttpCall {
+            url: self.url.clone(),
+            login: self.login.clone(),
+            body: body.map(without_nulls),
+        };
+        let (title, text) = (message.title(), message.text(CHAT_BYTES));
+        let (ntfy_priority, gotify_priority) = match message.severity() {
+            Severity::Info => (3, 2),
+            Severity::Warning => (3, 5),
+            Severity::Critical => (4, 8),
+        };
+        let body = match &self.format {
+            Format::Heartbeat => return vec![call(None)],
+            Format::Telegram(chats) => {
+                return Vec::from_iter(chats.iter().map(|chat| call(Some(telegram(chat, &text)))));
+            }
+            Format::Webhook => {
+                let (event, subject) = message.event();
+                json!({
+                    "event": event, "subject": subject, "text": message.text(WEBHOOK_BYTES), "node": node,
+                    "time": format_instant(now), "conditions": message.items,
+                })
+            }
+            Format::Slack(channel) => {
+                let text = text
+                    .replace('&', "&amp;")
+                    .replace('<', "&lt;")
+                    .replace('>', "&gt;");
+                json!({"channel": channel, "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false})
+            }
+            Format::Mattermost { user, channel } => {
+                json!({"username": user, "channel": channel, "text": code_block(&text)})
+            }
+            Format::Discord => {
+                json!({"content": code_block(&message.text(DISCORD_BYTES)), "allowed_mentions": {"parse": []}})
+            }
+            Format::Ntfy(topic) => {
+                json!({"topic": topic, "title": title, "message": text, "priority": ntfy_priority})
+            }
+            Format::Gotify => json!({"title": title, "message": text, "priority": gotify_priority}),
+            Format::Alertmanager => message.items.iter().map(|item| alert(item, now)).collect(),
+        };
+        vec![call(Some(body))]
+    }
+
+    /// Judges an answer.
+    ///
+    /// # Errors
+    /// The receiver has refused the request.
+    pub fn judge(&self, status: u16, body: &[u8], now: Millis) -> Result<(), Refusal> {
+        let json: Value = serde_json::from_slice(body).unwrap_or_default();
+        // Slack's API for bots refuses with status 200.
+        let is_refused = matches!(self.format, Format::Slack(_)) && json["ok"] == false;
+        if (200..300).contains(&status) && !is_refused {
+            return Ok(());
+        }
+        // An error page may repeat the URL with its token, so only errors of APIs are shown.
+        let is_word = |text: &&str| text.chars().all(|c| c.is_ascii_lowercase() || c == '_');
+        let word = std::str::from_utf8(body).ok().filter(is_word);
+        let fields = ["errorDescription", "description", "error", "message", "msg"];
+        let reason = fields
+            .iter()
+            .find_map(|field| json[field].as_str())
+            .or(word);
+        let why = match reason.filter(|reason| !reason.is_empty() && !reason.contains('/')) {
+            Some(reason) => format!(
+                "it answers {status}: {}",
+                one_line(reason, MAX_REASON_BYTES)
+            ),
+            None => format!("it answers {status}"),
+        };
+        // Of Discord, and of Telegram.
+        let seconds = json["retry_after"].as_f64();
+        let seconds = seconds.or(json["parameters"]["retry_after"].as_f64());
+        let retry_at = seconds.map(|seconds| now.saturating_add((seconds * 1e3) as Millis));
+        Err(Refusal { why, retry_at })
+    }
+}

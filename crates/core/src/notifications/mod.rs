@@ -1,0 +1,71 @@
+//! Notifications for the whole cluster. A notification is a [`Condition`] that appears or
+//! clears. One node, the [`sender`], runs the [`Notifier`] for all receivers.
+
+mod controller;
+mod destination;
+mod formats;
+mod message;
+mod receiver;
+
+pub use controller::{Absence, Action, Alert, Alerts, Facts, Notifier, Outcome, Step};
+pub use destination::{Address, Destination, Encryption, Endpoint, Mail, Resolved};
+pub use formats::{HttpCall, Refusal};
+pub use message::{Change, Item, Message};
+pub use receiver::{Audience, Filter, Mode, Mute, Receiver, named_receivers};
+
+use std::collections::BTreeSet;
+
+use wharfie_time::Millis;
+
+use crate::ClusterSnapshot;
+use crate::condition::{Code, Condition, Subject};
+use crate::schedule::Readiness;
+
+/// [`crate::report::Report::level`] of agents that list conditions and send notifications.
+pub const NOTIFICATIONS_LEVEL: u32 = 13;
+/// Beginning of the name of the secret with a receiver's [`Address`].
+pub const ADDRESS_SECRET: &str = "notify:";
+
+/// Id of the node that sends notifications. Unlike other duties, this one is done in a minority too: the last node that
+/// is up has the most to report.
+#[must_use]
+pub fn sender(snapshot: &ClusterSnapshot) -> &str {
+    let mut ranked = crate::duty::ranked(snapshot, "notifications").into_iter();
+    let able = ranked.find(|node| {
+        let report = node.report.as_ref();
+        report.is_some_and(|report| report.level >= NOTIFICATIONS_LEVEL)
+    });
+    // A node that has never reached its Engine reports no level.
+    able.map_or(snapshot.me(), |node| &node.id)
+}
+
+/// The nodes that are down. `since` returns for an id when that node went down.
+pub fn absences(snapshot: &ClusterSnapshot, since: impl Fn(&str) -> Millis) -> Vec<Absence> {
+    let nodes = snapshot.nodes.iter().zip(&snapshot.places);
+    let down = nodes.filter(|(node, _)| !node.reachable);
+    let absences = down.map(|(node, place)| Absence {
+        node: node.name.clone(),
+        since: since(&node.id),
+        is_expected_back: !matches!(place.readiness, Readiness::Gone(_)),
+    });
+    absences.collect()
+}
+
+/// Adds to the condition of each lost node the services that it ran last.
+pub fn add_affected_services(snapshot: &ClusterSnapshot, conditions: &mut [Condition]) {
+    for condition in conditions.iter_mut().filter(|c| c.code == Code::NodeDown) {
+        let nodes = snapshot.nodes.iter();
+        let lost = nodes
+            .filter(|node| matches!(&condition.subject, Subject::Node(name) if *name == node.name));
+        let containers = lost
+            .flat_map(|node| &node.report)
+            .flat_map(|report| &report.containers);
+        let tasks = containers.filter(|c| {
+            c.is_task() && c.is_running() && snapshot.stored.stacks.contains_key(&c.project)
+        });
+        let services = BTreeSet::from_iter(tasks.map(|c| format!("{}/{}", c.project, c.service)));
+        if !services.is_empty() {
+            condition.text += &format!("; it ran {}", Vec::from_iter(services).join(", "));
+        }
+    }
+}

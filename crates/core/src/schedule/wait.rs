@@ -1,0 +1,69 @@
+//! Why a task has no node to run on, and what helps.
+
+use super::Readiness;
+use super::capacity::Refusal;
+
+/// The kind of reason for which a task waits.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum WaitCause {
+    /// The nodes that could run it are not ready.
+    #[default]
+    NodeAway,
+    /// Its node fell silent a moment ago.
+    SilentNode,
+    /// Its node is drained, or all are.
+    Drained,
+    /// Its volumes are not on one node that is ready.
+    Volume,
+    /// No node meets its constraints.
+    Constraint,
+    /// It stays with its anonymous volume, on a node that no longer meets its constraints.
+    AnonymousVolume,
+    /// Its port on the host is taken.
+    Port,
+    /// No node has the resources that it reserves.
+    Resources,
+}
+
+impl WaitCause {
+    pub(super) fn of_refusal(refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::Readiness(_) => Self::NodeAway,
+            Refusal::Constraint(_) | Refusal::MaxReplicas(_) => Self::Constraint,
+            Refusal::Port(_) => Self::Port,
+            Refusal::Generic(..) | Refusal::Cpus(_) | Refusal::Memory(_) => Self::Resources,
+        }
+    }
+
+    pub(super) fn of_unready(readiness: &Readiness) -> Self {
+        match readiness {
+            Readiness::Drained => Self::Drained,
+            _ => Self::NodeAway,
+        }
+    }
+
+    /// What to do about it. `redeploy` says how a change of the stack's file takes effect.
+    #[must_use]
+    pub fn fix(self, redeploy: &str) -> String {
+        match self {
+            Self::NodeAway => "bring the node back. If it is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
+            Self::SilentNode => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
+            Self::Drained => "`wharfie node undrain NODE` lets a node run tasks again".to_owned(),
+            Self::Volume => "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good and it has no standby, `wharfie volume rm --force NAME` gives it up: the service starts empty, or waits for `wharfie volume restore --backup NAME`".to_owned(),
+            Self::Constraint | Self::AnonymousVolume => format!("correct its placement and {redeploy}, or label a node with `wharfie node label NODE KEY=VALUE`"),
+            Self::Port => format!("publish another port or run fewer replicas, and {redeploy}"),
+            Self::Resources => format!("lower its `reservations` and {redeploy}, or add a node"),
+        }
+    }
+
+    pub(super) fn because(self, why: String) -> Wait {
+        Wait { cause: self, why }
+    }
+}
+
+/// A cause with its description.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Wait {
+    pub(super) cause: WaitCause,
+    pub(super) why: String,
+}

@@ -1,0 +1,514 @@
+"""The table of fixes. Each function has the name of a code, provokes it, and does what its fix says.
+
+All must be well afterwards. A test of `wharfie-core` fails if a code has no function here.
+"""
+
+import json
+import os
+import sys
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from tests.lab import Lab, LabHost, eventually, expect, name_of, run
+from tests.lab.inbox import Inbox
+from tests.lab.repository import Repository, client_address, serve
+from tests.notify.case import Case
+
+STEPS: dict[str, Callable[[Lab], None]] = {}
+CRASH = {"command": ["sh", "-c", "echo no config; exit 3"]}
+SERVER = {"command": ["sh", "-c", "mkdir -p /w; echo ok >/w/index.html; exec httpd -f -h /w"]}
+DATA = {"volumes": ["data:/data"], "network_mode": "none"}
+IMAGE = "127.0.0.1:5000/app:1"
+UPDATED = {
+    "image": IMAGE,
+    "healthcheck": {"test": "! grep -q bad /version", "interval": "1s", "retries": 1},
+    "x-wharfie": {"updates": {"schedule": "@every 2s", "mode": "auto"}},
+}
+
+
+def row(provoke_and_fix: Callable[[Case], None]) -> Callable[[Case], None]:
+    code = name_of(provoke_and_fix)
+
+    def step(lab: Lab) -> None:
+        case = Case(lab, code)
+        provoke_and_fix(case)
+        expect(case.fix, f"{code} has not appeared")
+        case.wait_until_well()
+
+    STEPS[code] = step
+    return provoke_and_fix
+
+
+def route(**settings: object) -> dict[str, Any]:
+    return {"x-wharfie": {"ingress": {"host": "shop.lan", "port": 80, **settings}}}
+
+
+def volume(**settings: object) -> dict[str, Any]:
+    return {"volumes": {"data": {"x-wharfie": settings}}}
+
+
+def drop(host: LabHost, packets: str) -> None:
+    chain = f"type filter hook input priority -300; {packets} drop;"
+    host.run("nft", "-f", "-", stdin=f"table ip cut {{ chain input {{ {chain} }}; }}")
+
+
+def heal(host: LabHost) -> None:
+    host.run("nft", "delete", "table", "ip", "cut")
+
+
+def wait_for_task(host: LabHost) -> None:
+    eventually(lambda: expect(host.containers(), f"{host.name} runs no task"))
+
+
+def fill_state_disk(case: Case, free: int) -> Path:
+    case.lab.limit_state_disk("h1", "64m")
+    (host,) = case.start()
+    case.up({})
+    filler, disk = host.disk / "state/filler", os.statvfs(host.disk / "state")
+    blocks = (disk.f_bavail * disk.f_frsize - free) // 4096
+    # The agent may take some of the space meanwhile.
+    run(["dd", "if=/dev/zero", f"of={filler}", "bs=4096", f"count={blocks}"], code=None)
+    return filler
+
+
+def prepare_backup(case: Case) -> LabHost:
+    (host,) = case.start()
+    host.wharfie("secret", "recovery-key")
+    host.wharfie("secret", "create", "shop/backup-password", "--random", "32")
+    case.write(DATA, volume(backup={"to": str(case.lab.directory / "storage")}))
+    return host
+
+
+def follow_repository(case: Case) -> Repository:
+    (host,) = case.start()
+    repository = Repository(case.lab, case.lab.directory / "shop")
+    repository.commit("First", {"compose.yaml": case.compose({})})
+    host.wharfie("git", "add", "shop", repository.serve(), "--every", "24h")
+    return repository
+
+
+def start_registry(case: Case) -> Callable[[], None]:
+    """Returns a function that ends it."""
+    storage = {"filesystem": {"rootdirectory": str(case.lab.directory / "registry")}}
+    file = case.lab.directory / "registry.yaml"
+    file.write_text(json.dumps({"version": 0.1, "http": {"addr": "127.0.0.1:5000"}, "storage": storage}))
+    return serve(case.lab, "h1", 5000, "docker-registry", "serve", str(file)).terminate
+
+
+def publish(host: LabHost, version: str) -> None:
+    host.run("docker", "build", "--tag", IMAGE + version, "-", stdin=f"FROM busybox\nRUN echo {version} >/version\n")
+    host.run("docker", "tag", IMAGE + version, IMAGE)
+    host.run("docker", "push", IMAGE)
+    host.run("docker", "rmi", IMAGE, IMAGE + version)
+
+
+@row
+def node_down(case: Case) -> None:
+    _, h2, _ = case.start(3)
+    h2.power_off()
+    case.appears()
+    case.follow("node rm")
+
+
+@row
+def engine_down(case: Case) -> None:
+    case.start(2)
+    run(case.lab.command("stop-engine", "h2"))
+    case.appears()
+    case.advises("`systemctl start docker` on h2")
+    run(case.lab.command("start-engine", "h2"))
+
+
+@row
+def store_unwritable(case: Case) -> None:
+    filler = fill_state_disk(case, free=0)
+    case.up({"environment": {"LARGE": "x" * 100_000}}, code=1)
+    case.appears()
+    case.advises("free some space")
+    filler.unlink()
+
+
+@row
+def disk_nearly_full(case: Case) -> None:
+    filler = fill_state_disk(case, free=2 << 20)
+    case.appears()
+    case.follow("image prune")
+    (command,) = (part for part in case.fix.split("`") if part.startswith("du "))
+    expect(str(filler.parent) in case.lab.hosts["h1"].run(*command.split()), f"`{command}` misses the cause")
+    filler.unlink()
+
+
+@row
+def clock_skew(case: Case) -> None:
+    _, h2 = case.start(2)
+    (library,) = Path("/usr/lib").glob("*/faketime/libfaketime.so.1")
+    h2.kill_agent()
+    h2.agent_variables = (f"LD_PRELOAD={library}", "FAKETIME=+30s", "FAKETIME_DONT_FAKE_MONOTONIC=1")
+    h2.start_agent()
+    case.appears()
+    case.advises("timedatectl set-ntp true")
+    h2.kill_agent()
+    h2.agent_variables = ()
+    h2.start_agent()
+
+
+@row
+def network_fault(case: Case) -> None:
+    (host,) = case.start()
+    case.up(SERVER | route())
+    host.power_off()
+    run(case.lab.command("power-on", "h1"))
+    other = serve(case.lab, "h1", 80, sys.executable, "-m", "http.server", "80")
+    host.start_agent()
+    case.appears()
+    case.advises("remove that cause")
+    other.terminate()
+
+
+@row
+def path_broken(case: Case) -> None:
+    h1, h2 = case.start(2)
+    case.up({"deploy": {"mode": "global"}})
+    drop(h2, f"ip saddr {h1.address} udp dport 4790")
+    case.appears()
+    case.advises("allow 4790/udp")
+    heal(h2)
+
+
+@row
+def boot_failed(case: Case) -> None:
+    case.lab.create([], 1)
+    host, file = case.lab.hosts["h1"], case.lab.directory / "stacks/shop.yaml"
+    file.parent.mkdir()
+    file.write_text("services: [")
+    host.agent_options = ("--stacks-dir", str(file.parent))
+    host.start_agent()
+    case.appears()
+    case.advises("correct the file")
+    file.write_text(case.compose({}))
+    wait_for_task(host)
+
+
+@row
+def edit_overwritten(case: Case) -> None:
+    h1, h2 = case.start(2)
+    case.up({"network_mode": "none"})
+    drop(h1, f"ip saddr {h2.address}")
+    drop(h2, f"ip saddr {h1.address}")
+    for host, replicas in (h1, 2), (h2, 3):
+        eventually(lambda host=host: expect("down" in host.wharfie("node", "ls"), "the other node is up"))
+        host.wharfie("scale", f"app={replicas}", code=None)
+    heal(h1)
+    heal(h2)
+    case.appears()
+    case.follow("ack")
+
+
+@row
+def failover(case: Case) -> None:
+    h1, h2, _ = case.start(3)
+    case.up(DATA, volume(standby=1, every="5s", failover="auto"))
+    case.wait_until_well()
+    h1.wharfie("exec", "-T", "app", "touch", "/data/order")
+    h1.power_off()
+    case.appears()
+    h1.power_on()
+    eventually(lambda: expect("unreplicated" in (listed := case.follow("volume snapshots", h2)), listed))
+    case.follow("ack", h2)
+
+
+@row
+def stack_blocked(case: Case) -> None:
+    (host,) = case.start()
+    host.run("docker", "network", "create", "outside")
+    case.up({"networks": ["outside"]}, {"networks": {"outside": {"external": True}}})
+    host.kill_agent()
+    host.run("sh", "-c", "docker rm -f shop-app-1 && docker network rm outside")
+    host.start_agent()
+    case.appears()
+    case.write({})
+    case.follow("up")
+
+
+@row
+def task_unplaced(case: Case) -> None:
+    _, h2 = case.start(2)
+    case.up({"deploy": {"placement": {"constraints": ["node.labels.disk == ssd"]}}})
+    case.appears()
+    case.follow("node label", NODE="h2", KEY="disk", VALUE="ssd")
+    wait_for_task(h2)
+    h2.power_off()
+    eventually(lambda: (case.appears(), case.advises("bring the node back")))
+    h2.power_on()
+
+
+@row
+def task_waiting(case: Case) -> None:
+    (host,) = case.start()
+    ready = case.lab.directory / "ready"
+    ready.touch()
+    case.up({"x-wharfie": {"wait-for": {"path": str(ready)}}})
+    ready.unlink()
+    host.run("docker", "rm", "-f", "shop-app-1")
+    case.appears()
+    case.advises("provide what it waits for")
+    ready.touch()
+    wait_for_task(host)
+
+
+@row
+def task_failing(case: Case) -> None:
+    case.start()
+    case.up({})
+    case.up(CRASH | {"restart": "always"}, code=None)
+    case.appears()
+    expect("no config" in case.follow("logs"), "the output is missing")
+    case.follow("undo")
+
+
+@row
+def service_away(case: Case) -> None:
+    h1, _ = case.start(2)
+    service = SERVER | {"ports": ["127.0.0.1:4000:80"]}
+    case.up(service)
+    h1.wharfie("node", "drain", "h1")
+    case.appears()
+    h1.wharfie("node", "undrain", "h1")
+    case.write(service | {"deploy": {"placement": {"constraints": [case.fix.split("`")[1]]}}})
+    case.follow("up")
+    eventually(lambda: h1.run("curl", "-fsS", "--noproxy", "*", "http://127.0.0.1:4000/"))
+
+
+@row
+def rollout_paused(case: Case) -> None:
+    case.start()
+    deploy = {"deploy": {"replicas": 2, "update_config": {"monitor": "3s", "failure_action": "pause"}}}
+    case.up(deploy)
+    case.up(deploy | CRASH, code=1)
+    case.appears()
+    case.follow("rollout undo")
+
+
+@row
+def rolled_back(case: Case) -> None:
+    case.start()
+    deploy = {"deploy": {"update_config": {"monitor": "3s", "failure_action": "rollback"}}}
+    case.up(deploy)
+    case.up(deploy | CRASH, code=1)
+    case.appears()
+    expect("no config" in case.follow("logs"), "the output is missing")
+    case.follow("ack")
+
+
+@row
+def job_failed(case: Case) -> None:
+    (host,) = case.start()
+    job = {"x-wharfie": {"schedule": "@yearly"}}
+    case.up(job | CRASH)
+    host.wharfie("job", "run", "app", code=None)
+    case.appears()
+    expect("no config" in case.follow("job logs"), "the output is missing")
+    case.up(job | {"command": "true"})
+    case.follow("job run")
+
+
+@row
+def job_missed(case: Case) -> None:
+    h1, _ = case.start(2)
+    job = {"command": "true", "x-wharfie": {"schedule": {"cron": "@every 20s", "deadline": "2s"}}}
+    case.up(job | {"deploy": {"placement": {"constraints": ["node.labels.disk == ssd"]}}})
+    case.appears()
+    expect("ssd" in case.follow("job history"), "the history lacks the cause")
+    h1.wharfie("node", "label", "h1", "disk=ssd")
+    case.follow("job run")
+
+
+@row
+def job_overdue(case: Case) -> None:
+    case.start()
+    case.up({"x-wharfie": {"schedule": "@every 2s"}})
+    case.appears()
+    case.up({"command": "true", "x-wharfie": {"schedule": "@every 2s"}})
+    case.follow("job cancel")
+
+
+@row
+def standby_stale(case: Case) -> None:
+    h1, h2, _ = case.start(3)
+    case.up(DATA, volume(standby=1, every="5s"))
+    case.wait_until_well()
+    h1.power_off()
+    case.appears()
+    case.follow("volume promote", h2, "--yes")
+    h1.power_on()
+
+
+@row
+def standby_incomplete(case: Case) -> None:
+    case.start(2)
+    case.up(DATA, volume(standby=1, every="5s", failover="auto"))
+    eventually(lambda: (case.appears(), case.advises("set `failover: manual`")))
+    case.up(DATA, volume(standby=1, every="5s", failover="manual"))
+
+
+@row
+def backup_failed(case: Case) -> None:
+    storage, host = case.lab.directory / "storage", prepare_backup(case)
+    host.wharfie("up", "-d")
+    case.wait_until_well()
+    away = storage.rename(storage.with_name("away"))
+    storage.touch()
+    host.wharfie("volume", "backup", "data", code=1)
+    case.appears()
+    storage.unlink()
+    away.rename(storage)
+    case.follow("volume backup")
+
+
+@row
+def backup_missing(case: Case) -> None:
+    host = prepare_backup(case)
+    host.wharfie("create")
+    case.appears()
+    case.advises("begins when the service runs")
+    host.wharfie("start")
+
+
+@row
+def route_failing(case: Case) -> None:
+    case.start()
+    case.up(SERVER | route(port=81))
+    eventually(lambda: (case.appears(), case.advises("set the route's port to 80")))
+    case.write(SERVER | route())
+    case.follow("up")
+
+
+@row
+def route_closed(case: Case) -> None:
+    (host,) = case.start()
+    host.wharfie("ingress", "init", "--labels", "traefik")
+    labels = {
+        "traefik.enable": "true",
+        "traefik.http.routers.app.rule": "Host(`shop.lan`)",
+        "traefik.http.services.app.loadbalancer.server.port": "80",
+    }
+    case.up(SERVER | {"labels": labels | {"traefik.http.routers.app.middlewares": "nowhere"}})
+    case.appears()
+    case.write(SERVER | {"labels": labels})
+    case.follow("up")
+
+
+@row
+def route_errors(case: Case) -> None:
+    (host,) = case.start()
+    case.up(SERVER | route())
+    fail = "mkdir -p /w/cgi-bin; cd /w/cgi-bin; printf '#!/bin/sh\\necho Status: 500 No; echo' >index.cgi; chmod +x *"
+    case.up({"command": ["sh", "-c", f"{fail}; exec httpd -f -h /w"]} | route())
+
+    def visit_until(words: str) -> None:
+        host.run("curl", "-s", "--noproxy", "*", "-H", "Host: shop.lan", "http://127.0.0.1/?[1-5]")
+        expect(words in (status := host.wharfie("status")), status)
+
+    eventually(lambda: visit_until("5xx"))
+    case.appears()
+    case.follow("logs")
+    case.follow("undo")
+    eventually(lambda: visit_until("All is well"))
+
+
+@row
+def certificate_failed(case: Case) -> None:
+    """`make test-ingress` follows the fix of an order that fails."""
+    (host,) = case.start()
+
+    def certify(date: str) -> None:
+        request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-noenc"]
+        names = ["-subj", "/CN=shop", "-addext", "subjectAltName=DNS:shop.example.org"]
+        (case.lab.project / "both.pem").write_text(run(["faketime", "-f", date, *request, *names, "-keyout", "-"]))
+
+    # It is valid for 30 days.
+    certify(f"-{30 * 86400 - 10}")
+    host.wharfie("secret", "create", "certificate.shop.example.org", "both.pem")
+    case.up(SERVER | route(host="shop.example.org", tls="only"))
+    case.appears()
+    certify("+0")
+    case.follow("secret set", FILE="both.pem")
+
+
+@row
+def git_poll_failed(case: Case) -> None:
+    repository = follow_repository(case)
+    repository.git("branch", "--move", "other")
+    case.lab.hosts["h1"].wharfie("git", "sync", "shop", code=1)
+    case.appears()
+    repository.git("branch", "--move", "main")
+    case.follow("git sync")
+
+
+@row
+def deploy_failed(case: Case) -> None:
+    repository, host = follow_repository(case), case.lab.hosts["h1"]
+    outside = {"networks": {"outside": {"external": True}}}
+    repository.commit("Second", {"compose.yaml": case.compose({"networks": ["outside"]}, outside)})
+    host.wharfie("git", "sync", "shop", code=1)
+    case.appears()
+    expect("outside" in case.follow("git logs"), "the log lacks the cause")
+    host.run("docker", "network", "create", "outside")
+    case.follow("git sync")
+
+
+@row
+def update_check_failed(case: Case) -> None:
+    (host,) = case.start()
+    end_registry = start_registry(case)
+    publish(host, "good")
+    case.up(UPDATED)
+    end_registry()
+    case.appears()
+    start_registry(case)
+    case.follow("image outdated")
+
+
+@row
+def update_failed(case: Case) -> None:
+    (host,) = case.start()
+    start_registry(case)
+    publish(host, "good")
+    case.up(UPDATED)
+    publish(host, "bad")
+    case.appears()
+    case.follow("logs")
+    case.follow("ack")
+
+
+@row
+def receiver_refuses(case: Case) -> None:
+    (host,) = case.start()
+    closed = case.lab.directory / "closed"
+    host.wharfie("notify", "add", "ops", "--severity", "info", "--", "test", "!", "-e", str(closed))
+    closed.touch()
+    case.up({})
+    case.appears()
+    closed.unlink()
+    case.follow("notify test")
+
+
+@row
+def receiver_missing(case: Case) -> None:
+    case.start()
+    case.up({}, {"x-wharfie": {"notify": "ops"}})
+    case.appears()
+    case.follow("notify add", URL=Inbox(case.lab, 9000).url)
+
+
+@row
+def notify_failed(case: Case) -> None:
+    (host,) = case.start()
+    hook = {"x-wharfie": {"notify": f"http://{client_address(case.lab)}:9000/"}}
+    deploy = {"deploy": {"update_config": {"monitor": "3s", "failure_action": "rollback"}}}
+    case.up(deploy, hook)
+    case.up(deploy | CRASH, hook, code=1)
+    case.appears()
+    Inbox(case.lab, 9000)
+    case.follow("ack", host)

@@ -12,7 +12,7 @@ PEERS := $(TARGET)/peers
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-notify test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -73,6 +73,10 @@ test-boot: ## run the slow tests of booting: systemd, dom0, the agent as a conta
 test-nodes: ## add and upgrade nodes over a real sshd, on hosts with systemd
 	@scripts/prerequisites nodes
 	$(TEST_CARGO) test --locked --workspace --test e2e -- --ignored nodes_over_ssh::
+
+test-notify: $(BUILD) ## send notifications to a mail server, Alertmanager and mocks of the chats, and follow the fix of each problem (NOTIFY="--help" for options)
+	@scripts/prerequisites notify
+	$(PYTHON) -m tests.notify $(NOTIFY)
 
 test-packages: ARCHS ?= amd64 arm64
 test-packages: package ## install the packages on bare Debian 12 systems, and time a first installation

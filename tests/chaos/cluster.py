@@ -12,6 +12,7 @@ from tests.chaos.steps import HOSTS, Fault
 from tests.chaos.traffic import CLIENT, Request
 from tests.lab import Lab, LabHost, eventually, run
 from tests.lab.checks import complete
+from tests.lab.inbox import Inbox
 from tests.lab.repository import Repository
 from tests.lab.traffic import Traffic
 
@@ -42,6 +43,8 @@ class Cluster:
         self.repository.commit("c0", {"compose.yaml": stacks.pushed("c0")})
         h1, h2, h3 = self.lab.hosts.values()
         eventually(lambda: h1.wharfie("status", "--quiet"))
+        self.inbox = Inbox(self.lab, 9100)
+        h1.wharfie("notify", "add", "ops", self.inbox.url)
         complete(h1.wharfie_command("secret", "create", "front/token", "-"), stdin="s0")
         h1.wharfie("-f", self.write(h1, "front", stacks.front("r0")), "up", "-d", "--wait")
         (h2.srv / "store/files").mkdir(parents=True)

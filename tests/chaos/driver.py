@@ -22,6 +22,8 @@ SHORT_FAULT_SECONDS = 4
 LONG_FAULT_SECONDS = 25
 # Wharfie waits for minutes in places, such as after a boot, so this only ends a run that hangs.
 SETTLE_TIMEOUT_SECONDS = 180
+# The end of a problem that keeps returning is announced up to half an hour late.
+RECOVERY_TIMEOUT_SECONDS = 32 * 60
 
 
 @dataclass(frozen=True)
@@ -48,7 +50,7 @@ class Driver:
         return next(task for task in self.tasks if task.service == "db")
 
     def perform(self, step: Step) -> Report:
-        cluster = self.cluster
+        cluster, began = self.cluster, time.time()
         members = {host.name: host for host in cluster.members}
         fault = step.fault if step.fault and step.fault.host in members else None
         usable = [
@@ -85,6 +87,7 @@ class Driver:
         ]
         cluster.worlds = model.after(cluster.worlds, outcomes, has_fault=bool(fault))
         requests, lost = self.check(fault, fault_began, interrupted)
+        oracle.acknowledge_events(cluster, began, {"failover"} if lost else set())
         in_order = iter(codes)
         failed = sum(request.failed for request in requests)
         return Report([next(in_order) if action else None for action in actions], len(requests), failed, len(lost))
@@ -103,6 +106,7 @@ class Driver:
                 start_commands()
             if fault.is_long:
                 oracle.wait_until_reported(self.cluster, fault.host)
+                oracle.wait_until_notified(self.cluster, fault.host)
             length = LONG_FAULT_SECONDS if fault.is_long else SHORT_FAULT_SECONDS
             time.sleep(max(0, began + length - time.monotonic()))
         logging.info("%s has ended", fault)
@@ -139,7 +143,9 @@ class Driver:
         return requests, lost
 
     def finish(self) -> None:
-        """The job has survived all steps."""
+        """The job has survived all steps, and the receiver knows that each problem has ended."""
+        if len(self.cluster.members) == len(self.cluster.lab.hosts):
+            self.cluster.inbox.wait_until_resolved(RECOVERY_TIMEOUT_SECONDS)
         oracle.wait_for_job(self.database())
 
 

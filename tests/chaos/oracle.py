@@ -4,6 +4,7 @@ import time
 from collections import Counter
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from tests.chaos.cluster import Cluster
 from tests.chaos.model import Phase, World
@@ -19,6 +20,9 @@ NOTICE_SECONDS = 20
 # Until then `status` is not polled, since it takes processor time from the cluster.
 USUAL_SETTLING_SECONDS = 5
 JOB = "tick"
+EVENTS = ("rolled-back", "failover")
+# A problem that lasts this long is notified.
+NOTIFY_SECONDS = 60
 NO_FAILOVER = "stack store: store_data does not fail over by itself: that needs 3 nodes"
 
 
@@ -137,7 +141,12 @@ def matching_worlds(cluster: Cluster, since: float) -> tuple[set[World], list[Ta
 
 
 def troubles(host: LabHost) -> list[str]:
-    return list(host.listing("status")[0]["Troubles"])
+    return lasting(host.listing("status")[0])
+
+
+def lasting(status: Any) -> list[str]:
+    """The problems in `status` that end by themselves. `acknowledge_events` checks the others."""
+    return [condition["text"] for condition in status["Conditions"] if condition["code"] not in EVENTS]
 
 
 def check_status(cluster: Cluster, tasks: list[Task]) -> None:
@@ -147,7 +156,7 @@ def check_status(cluster: Cluster, tasks: list[Task]) -> None:
     for host in cluster.members:
         (status,) = host.listing("status")
         expected = [NO_FAILOVER] if members < 3 else []
-        expect(status["Troubles"] == expected, f"`status` on {host.name} reports {status['Troubles']}")
+        expect(lasting(status) == expected, f"`status` on {host.name} reports {status['Troubles']}")
         # The job comes and goes.
         is_right = status["Nodes"] == status["NodesUp"] == members and status["Running"] in (running, running + 1)
         expect(is_right, f"{running} containers run, but {host.name} says {status}")
@@ -207,6 +216,31 @@ def wait_until_reported(cluster: Cluster, faulty: str) -> None:
                 expect(any(faulty in text for text in found), f"`status` on {host.name} omits {faulty}: {found}")
 
     eventually(check, pause=1)
+
+
+def wait_until_notified(cluster: Cluster, faulty: str) -> None:
+    def check() -> None:
+        unresolved = cluster.inbox.unresolved()
+        expect(any(subject == f"node/{faulty}" for _, subject in unresolved), f"the receiver knows of {unresolved}")
+
+    eventually(check, NOTIFY_SECONDS)
+
+
+def acknowledge_events(cluster: Cluster, began: float, expected: set[str]) -> None:
+    """Every node lists the same events, and the receiver was told of them."""
+
+    def check() -> set[str]:
+        listed = [
+            [c for c in host.listing("status")[0]["Conditions"] if c["code"] in EVENTS] for host in cluster.members
+        ]
+        codes = {event["code"] for event in listed[0]}
+        expect(all(one == listed[0] for one in listed) and expected <= codes, f"{expected} and {listed} differ")
+        return codes
+
+    if codes := eventually(check):
+        for code in codes:
+            cluster.inbox.wait_for(code, began)
+        cluster.members[0].wharfie("ack", "--all")
 
 
 def check_requests(requests: list[Request], interrupted: set[str]) -> None:

@@ -2,11 +2,11 @@
 
 import json
 import os
-import sys
 from pathlib import Path
 from typing import Any
 
 from tests.lab import Lab, LabHost, run
+from tests.lab.inbox import Inbox
 from tests.lab.repository import Repository, client_address, serve
 
 PASSWORD = "password-of-the-test"
@@ -49,10 +49,8 @@ class Forge:
         run([*gitea, "admin", "user", "create", *user, "--must-change-password=false"])
         self.token_file = lab.directory / "token"
         self.token_file.write_text(self.post("users/ann/tokens", name="wharfie", scopes=["read:repository"])["sha1"])
-        self.notices = lab.directory / "notices"
-        self.notices.touch()
-        serve(lab, "c1", 9000, sys.executable, str(Path(__file__).with_name("receiver.py")), str(self.notices))
-        self.receiver = f"http://{self.address}:9000/"
+        inbox = Inbox(lab, 9000)
+        self.notices, self.receiver = inbox.file, inbox.url
 
     def post(self, path: str, **body: object) -> Any:
         options = ("-sS", "--fail-with-body", "--noproxy", "*", "-u", f"ann:{PASSWORD}", "--json", json.dumps(body))

@@ -91,6 +91,7 @@ def follow(shop: Shop) -> None:
     forge.create("shop", shop.lab.project)
     push(shop, "1")
     h1.wharfie("node", "label", "h3", "dumps=true")
+    h1.wharfie("notify", "add", "ops", shop.inbox.url)
     h1.wharfie("secret", "create", "shop/db_password", "--random", "32")
     add = ("git", "add", "shop", forge.url("shop"), "--webhook", "--every", "24h")
     expect("--token-file" in h1.wharfie(*add, code=1), "without a token, the error names no way out")
@@ -133,6 +134,7 @@ def bad_commits(shop: Shop) -> None:
         expect(versions == {shop.version}, f"the shop answers with version {versions}")
         shop.edit(file, bad, good)
     wait_for(host, push(shop, "3"), "deployed")
+    shop.acknowledge("rolled-back")
     expect(forge.notified("deploy-failed", "shop") == 2, f"the notifications are {forge.notices.read_text()}")
     shop.version = "3"
 
@@ -250,6 +252,7 @@ def wait_for_page(host: LabHost, name: str, expected: str) -> None:
 @step
 def previews_and_limits(shop: Shop) -> None:
     """A second repository, by SSH with a deploy key."""
+    shop.has_fault = True
     forge, (h1, h2, _) = forge_of(shop.lab), shop.hosts()
     site = forge.create("site", shop.lab.directory / "site")
     (site.directory / "www").mkdir()

@@ -1,6 +1,7 @@
 """The shop on the lab's cluster: what steps do to it, and what must hold after each of them."""
 
 import contextlib
+import functools
 import math
 import shutil
 import time
@@ -10,11 +11,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.lab import Container, Lab, LabHost, eventually, expect, run
+from tests.lab.inbox import Inbox
 from tests.shop.traffic import Customers, Request
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples/shop"
 REPLICAS = {"web": 3, "db": 1, "cache": 1}
 NO_DATABASE = "the database is unavailable"
+# The end of a problem that keeps returning is announced late.
+RECOVERY_TIMEOUT_SECONDS = 300
 
 
 @dataclass
@@ -71,8 +75,32 @@ class Shop:
         self.may_lose: list[Exemption] = []
         self.tallied = 0
         self.lost: set[str] = set()
+        # When the step began, in seconds since 1970, and whether it has caused a problem on purpose.
+        self.step_began = time.time()
+        self.has_fault = False
         shutil.copytree(EXAMPLE, lab.project, ignore=shutil.ignore_patterns("packed", ".env", "__pycache__"))
         run([str(lab.project / "prepare")])
+
+    @functools.cached_property
+    def inbox(self) -> Inbox:
+        return Inbox(self.lab, 9100)
+
+    def acknowledge(self, code: str) -> None:
+        """Waits until the receiver and `status` on every node have an event, and acknowledges it."""
+        self.has_fault = True
+        self.inbox.wait_for(code, self.step_began)
+        for host in self.hosts():
+            listed = [condition["code"] for condition in host.listing("status")[0]["Conditions"]]
+            expect(code in listed, f"`status` on {host.name} has no {code}, only {listed}")
+        self.hosts()[-1].wharfie("ack", "--all")
+
+    def check_messages(self) -> None:
+        """A step without a fault causes no message, and the receiver learns the end of each problem."""
+        told = self.inbox.conditions(self.step_began)
+        expect(self.has_fault or not told, f"a step without a fault has caused messages: {told}")
+        if len(self.hosts()) == len(self.lab.hosts):
+            self.inbox.wait_until_resolved(RECOVERY_TIMEOUT_SECONDS)
+        self.step_began, self.has_fault = time.time(), False
 
     def edit(self, file: str, old: str, new: str) -> None:
         path = self.lab.project / file
@@ -139,6 +167,7 @@ class Shop:
         """Requests may fail from now on, until the block has ended and the shop has recovered."""
         exemption = Exemption(reason, answer=answer, per_node=per_node)
         self.may_fail.append(exemption)
+        self.has_fault = True
         yield
         self.wait_until_recovered()
         exemption.ended = time.monotonic()
@@ -154,6 +183,7 @@ class Shop:
 
     def wait_until_reported(self, *words: str, but: LabHost | None = None) -> None:
         """Waits until `status` on every node has a problem with all of these words, and fails for monitoring."""
+        self.has_fault = True
 
         def check() -> None:
             for host in self.hosts(but):
@@ -197,6 +227,7 @@ class Shop:
         versions = {request.order["version"] for request in self.traffic.next_requests(6) if request.order}
         expect(versions <= {self.version}, f"the shop answers with version {versions}, not {self.version}")
         self.check_status()
+        self.check_messages()
         for host in self.lab.hosts.values():
             expect("panicked" not in host.log.read_text(), f"the agent of {host.name} has panicked")
 

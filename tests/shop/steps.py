@@ -6,7 +6,8 @@ After every step the test checks that
 
 - every request was answered, and none failed except within `shop.outage(reason)`;
 - every order that was ever acknowledged is in the database, except within `shop.losing_orders(reason)`;
-- every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines.
+- every task runs once, every node reaches every replica, and `status` on every node agrees with the Engines;
+- the receiver gets no message unless the step has a fault, and hears of the end of each problem.
 """
 
 import json
@@ -118,6 +119,7 @@ def deploy(shop: Shop) -> None:
     h1.wharfie("up", "-d", "--wait")
     h1.wharfie("image", "push", "shop/postgres")
     h1.wharfie("image", "push", "shop/redis")
+    h1.wharfie("notify", "add", "ops", shop.inbox.url)
     shop.traffic.root_certificate.write_text(h1.wharfie("ingress", "ca"))
     for host in shop.hosts():
         shop.traffic.start(host)
@@ -203,7 +205,7 @@ def undo_during_a_rollout(shop: Shop) -> None:
         expect(len(old - shop.ids("web")) == 1, "the rollout has not replaced one replica")
 
     with shop.untouched("db", "cache"), ThreadPoolExecutor() as pool:
-        deployed = pool.submit(h1.wharfie, "up", "-d", "web", code=None)
+        deployed = pool.submit(h1.wharfie, "up", "-d", "web", code=1)
         eventually(first_is_replaced)
         output = h2.wharfie("undo")
         expect("was restored" in output, f"`undo` does not report its end:\n{output}")
@@ -227,6 +229,7 @@ def bad_deploy(shop: Shop) -> None:
         expect("No module named 'reddis'" in output, f"`up` does not show the cause:\n{output}")
         previous = shop.lab.hosts["h3"].wharfie("logs", "--previous", "web")
         expect("No module named 'reddis'" in previous, f"the output of the removed container is gone:\n{previous}")
+        shop.acknowledge("rolled-back")
     shop.edit("web/app.py", "import reddis\n", "import redis\n")
 
 
@@ -260,6 +263,7 @@ def wrong_port(shop: Shop) -> None:
         shop.edit("compose.yaml", "port: 8000, tls", "port: 8001, tls")
         host.wharfie("up", "-d", "web")
         shop.wait_until_reported("refuses connections on port 8001", "it listens on port 8000")
+        shop.inbox.wait_for("route-failing", shop.step_began)
         shop.edit("compose.yaml", "port: 8001, tls", "port: 8000, tls")
         host.wharfie("up", "-d", "--wait", "web")
 
@@ -430,9 +434,15 @@ def busy_processors(shop: Shop) -> None:
 def host_loss(shop: Shop) -> None:
     host = host_without_database(shop)
     shop.traffic.stop(host)
+    earlier = len(shop.inbox.messages())
     with shop.untouched("db"), shop.outage(OPEN_REQUEST, per_node=1):
         host.power_off()
+        cut = time.monotonic()
+        shop.inbox.wait_for("node-down", shop.step_began)
+        print(f"  the receiver was told {time.monotonic() - cut:.1f} s after the power cut")
         shop.wait_until_reported(f"node {host.name} ")
+    texts = [message["text"] for message in shop.inbox.messages()[earlier:]]
+    expect(len(texts) == 1 and f"node {host.name} " in texts[0] and "shop/web" in texts[0], f"the messages are {texts}")
 
 
 @step
@@ -440,9 +450,12 @@ def host_loss(shop: Shop) -> None:
 def host_return(shop: Shop) -> None:
     """Tasks that were started elsewhere stay there, until `rebalance`."""
     (host,) = set(shop.lab.hosts.values()) - set(shop.hosts())
+    earlier = len(shop.inbox.messages())
     with shop.untouched():
         host.power_on()
         eventually(shop.check_status)
+    shop.inbox.wait_until_resolved()
+    expect(len(shop.inbox.messages()) == earlier + 1, f"the messages are {shop.inbox.messages()[earlier:]}")
     shop.traffic.start(host)
     spread_replicas(shop)
 
@@ -456,6 +469,7 @@ def power_cut_of_the_database(shop: Shop) -> None:
         host.power_off()
         shop.wait_until_reported(f"node {host.name} ")
         shop.wait_until_reported("db waits", host.name, "shop_data")
+        shop.inbox.wait_for("task-unplaced", shop.step_began)
         expect(all(request.failed for request in shop.traffic.next_requests(1)), "orders succeed without a database")
         expect(not shop.containers("db"), "the database runs without its volume")
         host.power_on()
@@ -518,6 +532,7 @@ def failover(shop: Shop) -> None:
     ):
         old.power_off()
         cut = time.monotonic()
+        shop.acknowledge("failover")
     first = min(request.ended for request in shop.traffic.since(cut) if not request.failed)
     print(f"  the shop took orders again {first - cut:.1f} s after the power cut")
     with shop.untouched("db"):
@@ -568,6 +583,7 @@ def data_path_cut(shop: Shop) -> None:
     with shop.untouched(), shop.outage("one replica cannot reach the database"):
         one.run("nft", "-f", "-", stdin=NO_CONTAINER_TRAFFIC % other.address)
         shop.wait_until_reported(one.name, other.name, "4790")
+        shop.inbox.wait_for("path-broken", shop.step_began)
         problems = third.listing("status")[0]["Troubles"]
         expect(third.name not in " ".join(problems), f"`status` also blames {third.name}: {problems}")
         third.wharfie(*trace, code=1)
@@ -626,9 +642,11 @@ def disaster(shop: Shop) -> None:
             error = first.wharfie("volume", "backup", "shop_data", code=1)
             expect(storage.repository in error, f"the error is {error}")
             shop.wait_until_reported("the backup of shop_data has failed")
+            shop.inbox.wait_for("backup-failed", shop.step_began)
             storage.start()
         with shop.losing_orders("orders after the backup are not in it"):
             first.wharfie("volume", "backup", "shop_data")
+            shop.inbox.wait_until_resolved()
             for host in shop.hosts():
                 shop.traffic.stop(host)
             for host in shop.hosts():

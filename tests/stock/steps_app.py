@@ -188,6 +188,7 @@ def rollback(bed: Bed) -> None:
         version.write_text("broken\n")
         check_contains(bed.wharfie("up -d --build", code=1), "rolled back")
         wait_until(partial(check_web, bed, "1"))
+        bed.wharfie("ack --all")
 
         version.write_text("2\n")
         bed.wharfie("up -d --build")

@@ -61,6 +61,7 @@ def failover(bed: Bed) -> None:
             wait_until(lambda: running_on(standby))
             check_equal("the old container", running_on(primary), container)
             primary.sh(f"! {ping}")
+        wait_until(lambda: check_contains(bed.wharfie("ack counter"), "counter_data"))
         wait_until_well(bed, nodes=3)
         check_equal("the container of the old primary", primary.container("counter", "db"), "")
         check_contains(bed.wharfie("volume snapshots counter_data"), "unreplicated")

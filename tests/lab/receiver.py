@@ -1,4 +1,4 @@
-"""receiver.py FILE: appends the body of each POST on port 9000 to a file."""
+"""receiver.py FILE PORT: appends the body of each POST to a file."""
 
 import http.server
 import sys
@@ -13,4 +13,4 @@ class Receiver(http.server.BaseHTTPRequestHandler):
         self.end_headers()
 
 
-http.server.HTTPServer(("", 9000), Receiver).serve_forever()
+http.server.HTTPServer(("", int(sys.argv[2])), Receiver).serve_forever()

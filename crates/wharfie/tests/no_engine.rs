@@ -213,3 +213,22 @@ fn input_above_its_limit_is_refused() {
         assert!(words.join(" ").contains(&expected), "{args:?}: {text}");
     }
 }
+
+#[test]
+fn a_command_that_has_no_dry_run_does_not_run_in_its_place() {
+    let folder = Folder::new("dry");
+    for command in [
+        "secret recovery-key --replace",
+        "node drain h2",
+        "rollout undo",
+        "join TOKEN",
+    ] {
+        let args = Vec::from_iter(["--dry-run"].into_iter().chain(command.split(' ')));
+        let output = folder.wharfie(&args);
+        assert_eq!(output.status.code(), Some(2), "{command}");
+        assert!(
+            stderr(&output).contains("does not support --dry-run"),
+            "{command}"
+        );
+    }
+}

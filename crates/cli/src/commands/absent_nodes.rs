@@ -43,7 +43,8 @@ mod tests {
     #[test]
     fn the_changing_commands_exist() {
         let all = Cli::command();
-        for name in super::CHANGING.split(", ") {
+        let lists = [super::CHANGING, crate::commands::WITHOUT_DRY_RUN];
+        for name in lists.iter().flat_map(|list| list.split(", ")) {
             let found = name
                 .split(' ')
                 .try_fold(&all, |command, word| command.find_subcommand(word));

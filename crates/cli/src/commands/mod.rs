@@ -98,9 +98,17 @@ use crate::RunAgent;
 use crate::cli::{Cli, Command};
 use crate::context::Context;
 
+/// The commands that change something, and cannot say beforehand what.
+const WITHOUT_DRY_RUN: &str = "join, node drain, node label, node undrain, reload, rollout pause, rollout resume, \
+    rollout undo, secret recover, secret recovery-key, secret rotate-keys, token";
+
 /// Runs a command.
 pub(crate) async fn run(cli: Cli, agent: RunAgent) -> Result<(), Failure> {
     let mut context = Context::new(cli.global);
+    if context.dry_run() && WITHOUT_DRY_RUN.split(", ").any(|name| name == cli.name) {
+        let what = format!("`wharfie {}` does not support --dry-run", cli.name);
+        return Err(Failure::usage(what).help("nothing was changed"));
+    }
     if !cli.command.is_local() {
         context.select_cluster()?;
     }

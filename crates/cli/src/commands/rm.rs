@@ -52,11 +52,21 @@ impl Rm {
             };
             Ok((intent, plan))
         });
-        let mut named = ask.await?;
+        let named = ask.await?;
         if named.containers.is_empty() {
             return Ok(());
         }
-        named.containers.retain(|c| self.stop || !c.is_running());
+        if let Some(running) = named
+            .containers
+            .iter()
+            .find(|c| !self.stop && c.is_running())
+        {
+            let what = format!(
+                "container {} is running, so no named container was removed",
+                running.name
+            );
+            return Err(Failure::failed(what).help("add --stop"));
+        }
         let names: Vec<&str> = named.containers.iter().map(|c| c.name.as_str()).collect();
         self.confirm(context, &names)?;
         let (stop, volumes) = (self.stop, self.volumes);

@@ -621,6 +621,7 @@ fn containers_are_stopped_started_and_removed() {
             .has_code(code)
             .says(["project \"vrebs\" has no containers"]);
     }
+    stack.fails(1, "rm -f verbs-web-1").says(["is running"]);
     stack.ok("rm -f");
     assert_eq!(stack.names(), ["verbs-web-1"]);
     stack.ok("top").says(["sleep 1000"]);

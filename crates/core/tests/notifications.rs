@@ -281,6 +281,47 @@ fn the_last_node_reports_the_others_but_one_that_is_cut_off_leaves_no_trace() {
 }
 
 #[test]
+fn the_new_sender_ends_what_a_cut_off_node_has_delivered_at_the_last_moment() {
+    let mut scene = Scene {
+        is_minority: true,
+        ..Scene::default()
+    };
+    scene.lose("h2");
+    while scene.outcomes.is_empty() {
+        let facts = Facts {
+            conditions: &scene.conditions,
+            stored: &scene.store,
+            audiences: std::slice::from_ref(&scene.audience),
+            absences: &scene.absences,
+            is_minority: true,
+        };
+        let step = scene.notifier.step(&facts, Vec::new(), scene.now);
+        for action in step.actions {
+            if let Action::Send(receiver, message) = action {
+                scene.outcomes.push(Outcome {
+                    receiver,
+                    message,
+                    result: Ok(()),
+                });
+            }
+        }
+        scene.now = step.wake_at;
+    }
+    let (former, outcomes) = (
+        std::mem::take(&mut scene.notifier),
+        std::mem::take(&mut scene.outcomes),
+    );
+    for action in former.hand_over(&Alerts::new(), outcomes, scene.now) {
+        if let Action::Store(key, Some(alert)) = action {
+            scene.store.insert(key, alert);
+        }
+    }
+    scene.end(Code::NodeDown);
+    scene.is_minority = false;
+    assert_eq!(scene.pass(MINUTE), ["ended node-down"]);
+}
+
+#[test]
 fn a_muted_problem_is_sent_only_if_it_outlasts_the_mute() {
     let mut scene = Scene::with(&[Code::TaskFailing, Code::JobFailed]);
     scene.conditions.push(of_stack("blog", Code::RouteFailing));

@@ -63,7 +63,7 @@ impl NotificationManager {
         while self.is_sender() {
             let wake_at = match self.conditions.whole().await {
                 // A closing agent takes the other nodes for absent.
-                Ok(_) if !self.is_sender() => return,
+                Ok(_) if !self.is_sender() => break,
                 Ok(status) => {
                     self.step(
                         &mut notifier,
@@ -81,6 +81,30 @@ impl NotificationManager {
             let pause = Duration::from_millis((wake_at - now()).max(0).unsigned_abs());
             let _ = tokio::time::timeout(pause, ended.recv_many(&mut outcomes, usize::MAX)).await;
         }
+        drop(report);
+        while ended.recv_many(&mut outcomes, usize::MAX).await > 0 {}
+        let alerts = self.context.cache.objects.of(&ALERT);
+        if !self.context.cache.objects.of(&RECEIVER).is_empty() {
+            self.store(notifier.hand_over(&alerts, outcomes, now()))
+                .await;
+        }
+    }
+
+    /// Performs the actions that write, and returns the messages of the others with their receivers.
+    async fn store(&self, actions: Vec<Action>) -> Vec<(String, Message)> {
+        let (mut puts, mut messages) = (Puts::new(), Vec::new());
+        for action in actions {
+            match action {
+                Action::Store(key, alert) => puts.push(ALERT.put_or_delete(key, alert.as_ref())),
+                Action::NoteRefusal(receiver, why) => self.note_refusal(&receiver, why).await,
+                Action::Send(receiver, message) => messages.push((receiver, message)),
+            }
+        }
+        match self.context.put_cached(puts, "notify").await {
+            Ok(records) => self.context.nodes.send_records(records),
+            Err(failure) => warn!("alerts cannot be stored: {}", failure.text()),
+        }
+        messages
     }
 
     /// Takes one step, and returns the time of the next.
@@ -103,19 +127,7 @@ impl NotificationManager {
             is_minority: snapshot.partition == Partition::Minority,
         };
         let step = notifier.step(&facts, outcomes, now());
-        let (mut puts, mut messages) = (Puts::new(), Vec::new());
-        for action in step.actions {
-            match action {
-                Action::Store(key, alert) => puts.push(ALERT.put_or_delete(key, alert.as_ref())),
-                Action::NoteRefusal(receiver, why) => self.note_refusal(&receiver, why).await,
-                Action::Send(receiver, message) => messages.push((receiver, message)),
-            }
-        }
-        match context.put_cached(puts, "notify").await {
-            Ok(records) => context.nodes.send_records(records),
-            Err(failure) => warn!("alerts cannot be stored: {}", failure.text()),
-        }
-        for (receiver, message) in messages {
+        for (receiver, message) in self.store(step.actions).await {
             spawn(Arc::clone(self).send_and_report(receiver, message, report.clone()));
         }
         step.wake_at
@@ -141,7 +153,7 @@ impl NotificationManager {
                 "a notification was not delivered: {}", refusal.why
             ),
         }
-        // This node may no longer be the sender.
+        // The loop has ended if the agent stops.
         let _ = report.send(Outcome {
             receiver: name,
             message,

@@ -270,6 +270,22 @@ impl Notifier {
         Step { actions, wake_at }
     }
 
+    /// The last actions of a node that is no longer the sender. Its deliveries may have ended only when a partition did, and
+    /// the new sender has to know of them to tell the recovery.
+    #[must_use]
+    pub fn hand_over(
+        mut self,
+        stored: &Alerts,
+        outcomes: Vec<Outcome>,
+        now: Millis,
+    ) -> Vec<Action> {
+        self.take_over_changes(stored);
+        for outcome in outcomes {
+            self.note_outcome(outcome, true, now);
+        }
+        self.writes().collect()
+    }
+
     /// Adopts what has changed in the store, by this node's writes or by those of others.
     fn take_over_changes(&mut self, stored: &Alerts) {
         let before = std::mem::replace(&mut self.stored, stored.clone());

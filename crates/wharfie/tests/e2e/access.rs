@@ -24,7 +24,7 @@ secrets: {key: {file: key.txt}}
 /// All that a user who owns no stack may call on the stack of another user, by operation.
 const OPEN_TO_ALL: &str = "agent-info api-describe director-status discover events git-ls identity-configuration identity-keys image-outdated \
     ingress-ca ingress-check ingress-ls job-alarms job-ls lost-ls metrics network-ls node-connect node-ls owner-ls secret-ls \
-    stack-ls template-ls token-ls usage usage-history volume-ls volume-snapshots volume-status whoami";
+    stack-ls status template-ls token-ls usage usage-history volume-ls volume-snapshots volume-status whoami";
 
 #[test]
 fn users_do_what_their_roles_allow_and_no_more() {
@@ -267,7 +267,8 @@ fn every_route_checks_the_role(viewer: &User, operator: &User) {
     assert_eq!(
         passed[2],
         set(&format!(
-            "{OPEN_TO_ALL} image-claim image-fetch image-refresh secret-prepare"
+            "{OPEN_TO_ALL} ack image-claim image-fetch image-refresh notify-add notify-ls notify-mute notify-rm notify-test \
+             secret-prepare"
         ))
     );
 }

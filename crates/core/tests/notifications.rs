@@ -24,6 +24,7 @@ struct Scene {
     refusal: Option<Refusal>,
     shown_refusal: Option<String>,
     attempts: Vec<Millis>,
+    last_title: String,
     outcomes: Vec<Outcome>,
     now: Millis,
 }
@@ -90,6 +91,7 @@ impl Scene {
                     Action::NoteRefusal(_, why) => self.shown_refusal = why,
                     Action::Send(receiver, message) => {
                         self.attempts.push(self.now);
+                        self.last_title = message.title();
                         accepted.extend(self.refusal.is_none().then(|| describe(&message)));
                         let result = self.refusal.clone().map_or(Ok(()), Err);
                         self.outcomes.push(Outcome {
@@ -361,6 +363,7 @@ fn a_receiver_that_was_away_learns_of_an_event_that_was_acknowledged_meanwhile()
     scene.pass(MINUTE);
     scene.refusal = None;
     assert_eq!(scene.pass(HOUR), ["passed rolled-back"]);
+    assert_eq!(scene.last_title, "Wharfie: rolled-back");
     assert_eq!(scene.store, Alerts::new());
 }
 

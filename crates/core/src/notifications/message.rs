@@ -64,7 +64,7 @@ pub(super) fn one_line(text: &str, max_bytes: usize) -> String {
 
 impl Item {
     pub(super) fn is_resolved(&self) -> bool {
-        self.ended.is_some() && self.condition.code.lifetime() != Lifetime::Moment
+        self.ended.is_some() && self.condition.code.lifetime() == Lifetime::WhileTrue
     }
 
     fn headline(&self) -> String {

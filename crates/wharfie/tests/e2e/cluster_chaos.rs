@@ -30,11 +30,11 @@ fn tasks_by_node(cluster: &Cluster, stack: &str) -> Result<Vec<(String, String)>
     Ok(all)
 }
 
-/// The number of tasks that were moved, according to the agents' logs.
-fn count_moves(cluster: &Cluster) -> usize {
-    let logs = cluster.nodes().iter().map(Node::log);
-    logs.map(|log| log.lines().filter(|l| l.contains(" moved ")).count())
-        .sum()
+/// The lines of the agents' logs that tell of a moved task.
+fn moves(cluster: &Cluster) -> Vec<String> {
+    let logs: String = cluster.nodes().iter().map(Node::log).collect();
+    let lines = logs.lines().filter(|line| line.contains(" moved "));
+    lines.map(str::to_owned).collect()
 }
 
 #[test]
@@ -45,6 +45,7 @@ fn a_flapping_host_causes_no_wave_of_moves() {
     };
     cluster.node(1).ok("up -d");
     let first = wait_until(|| tasks_by_node(&cluster, "flaps"));
+    let ids_before = cluster.node(3).ids();
     let machine = cluster.node(3).host.machine();
     let until = Instant::now() + Duration::from_secs(20);
     while Instant::now() < until {
@@ -55,10 +56,24 @@ fn a_flapping_host_causes_no_wave_of_moves() {
     }
     cluster.wait_until_all_up();
     let after = wait_until(|| tasks_by_node(&cluster, "flaps"));
-    // At most the tasks of the flapping host have moved, and only once.
+    // At most the tasks of the flapping host have moved, and only once. One whose successor was not running yet when the
+    // host came back has kept its container there, and that move does not count.
     let own = first.iter().filter(|(_, node)| node == "h3").count();
-    let moves = count_moves(&cluster);
-    assert!(moves <= own, "{moves} moves: {first:?}, {after:?}");
+    let moves = moves(&cluster);
+    let count = |field: &str| {
+        moves
+            .iter()
+            .filter(|line| line.replace('"', "").contains(field))
+            .count()
+    };
+    let (left, returned) = (count("from=h3"), count("to=h3"));
+    assert_eq!(left + returned, moves.len(), "{moves:#?}");
+    assert!(left <= own + returned, "{moves:#?}: {first:?}, {after:?}");
+    let ids = cluster.node(3).ids();
+    assert!(
+        ids.iter().all(|id| ids_before.contains(id)),
+        "{ids:?}, {ids_before:?}"
+    );
 }
 
 #[test]

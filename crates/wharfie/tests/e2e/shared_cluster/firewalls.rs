@@ -115,8 +115,8 @@ fn network_drops_shows_what_firewalls_drop() {
     assert!(packets("default") > before);
     h1.ok("network drops")
         .says(["DIRECTION", "walled-vault-1", "ingress[0]", "accept"]);
-    h1.fails(1, "network drops db")
-        .says(["no container of db runs with a firewall"]);
+    h1.fails(1, "network drops walled/db")
+        .says(["no container of walled/db runs with a firewall"]);
     assert!(
         h2.log().contains("ingress default dropped tcp"),
         "{}",

@@ -34,8 +34,9 @@ class Exemption:
 
     def covers(self, request: Request) -> bool:
         overlaps = request.ended >= self.began and request.began <= self.ended
-        # Whatever happens to the tasks, the proxy answers.
-        return overlaps and request.status != 0 and self.answer in request.text
+        # Whatever happens to the tasks, the proxy answers. It cannot complete a response whose task has died.
+        is_answered = request.status != 0 or request.text.startswith("IncompleteRead")
+        return overlaps and is_answered and self.answer in request.text
 
 
 @dataclass

@@ -117,7 +117,16 @@ async fn join(State(agent): State<Arc<Agent>>, Json(request): Json<JoinRequest>)
             nodes: agent.context.nodes.with_reports(),
             stays: stored
                 .iter()
-                .filter_map(|(_, s)| agent.networks.one_host_notice(s))
+                .flat_map(|(_, stack)| {
+                    let unplaced = stacks.unplaced_after_up(stack).into_iter();
+                    let unplaced =
+                        unplaced.map(|text| format!("stack {}: {text}", stack.project.name));
+                    agent
+                        .networks
+                        .one_host_notice(stack)
+                        .into_iter()
+                        .chain(unplaced)
+                })
                 .collect(),
         };
         Ok(Json(joined).into_response())

@@ -109,6 +109,9 @@ pub struct StackInfo {
     /// Ids of imported containers and networks, each with the hash of the definition that it stands for.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub adopted: BTreeMap<String, String>,
+    /// The services whose revision changed when they moved from a single host to the networks of the cluster.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub renewed: Vec<String>,
     /// The builds that the stack runs, by image name. Empty from older versions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[cfg_attr(test, schemars(with = "BTreeMap<String, schema::Object>"))]
@@ -276,6 +279,9 @@ pub struct Explained {
     /// Whether the task cannot be placed now. With a node, it stays assigned to that.
     #[serde(default)]
     pub waits: bool,
+    /// The path, port, device or namespace of its host that keeps it there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tie: Option<String>,
 }
 
 /// One task in `GET /v1/nodes/{node}/drain`: what happens to it if its node is drained.

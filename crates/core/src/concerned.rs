@@ -34,6 +34,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         engine_away,
         containers: _,
         volumes,
+        empty_paths,
         troubles,
         routes,
         taken,
@@ -73,6 +74,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         && (engine_labels, generic) == (&old.engine_labels, &old.generic)
         && (leaving, going, unwritable) == (&old.leaving, &old.going, &old.unwritable)
         && *engine_away == old.engine_away
+        && *empty_paths == old.empty_paths
         && site.name == old.site.name;
     let is_same_lan =
         (routes, taken, vacant, devices) == (&old.routes, &old.taken, &old.vacant, &old.devices);

@@ -367,7 +367,14 @@ impl StackController {
             let of = (&part.stack, Some(&part.share));
             match heal::heal(of, seen, &self.history, &events, now) {
                 Ok(healing) if healing.plan.is_empty() => {}
-                Ok(healing) => repairs.push(Repair { part, healing }),
+                Ok(healing) => {
+                    // The next parts would take the carried containers for ones on a replaced network.
+                    let is_last = healing.plan.carries_containers();
+                    repairs.push(Repair { part, healing });
+                    if is_last {
+                        break;
+                    }
+                }
                 Err(refusal) => return Action::Refuse(refusal),
             }
         }

@@ -69,6 +69,7 @@ pub mod shared;
 pub mod shared_list;
 pub mod site;
 pub mod snapshot;
+pub mod transit;
 pub mod unused_resources;
 mod up_options;
 pub mod updates;

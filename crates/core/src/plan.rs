@@ -59,6 +59,14 @@ impl Plan {
         services.collect()
     }
 
+    /// Whether the plan moves running containers to another network.
+    #[must_use]
+    pub fn carries_containers(&self) -> bool {
+        let mut operations = self.steps.iter().map(|step| &step.operation);
+        operations
+            .any(|o| matches!(o, Operation::CreateNetwork { carried, .. } if !carried.is_empty()))
+    }
+
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {
@@ -142,6 +150,9 @@ pub enum Operation {
         network: String,
         /// Name on the Engine.
         name: String,
+        /// Ids of containers that join it from its [transit network](crate::transit).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        carried: Vec<String>,
     },
     /// Remove a network.
     RemoveNetwork {
@@ -149,6 +160,9 @@ pub enum Operation {
         name: String,
         /// Why.
         reason: String,
+        /// Ids of containers that keep running, and first move to its [transit network](crate::transit).
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        carried: Vec<String>,
     },
     /// Create a volume of the project.
     CreateVolume {
@@ -361,7 +375,9 @@ impl fmt::Display for Operation {
             Self::PullImage { service, image } => write!(f, "pull image {image} for {service}"),
             Self::BuildImage { service, image } => write!(f, "build image {image} for {service}"),
             Self::CreateNetwork { name, .. } => write!(f, "create network {name}"),
-            Self::RemoveNetwork { name, reason } => write!(f, "remove network {name}: {reason}"),
+            Self::RemoveNetwork { name, reason, .. } => {
+                write!(f, "remove network {name}: {reason}")
+            }
             Self::CreateVolume { name, .. } => write!(f, "create volume {name}"),
             Self::RemoveVolume { name } => write!(f, "remove volume {name}"),
             Self::RemoveImage { image } => write!(f, "remove image {image}"),

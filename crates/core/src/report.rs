@@ -70,6 +70,9 @@ pub struct Report {
     /// Names of the Engine's local volumes, without anonymous ones. `None` from older versions.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volumes: Option<Arc<BTreeSet<String>>>,
+    /// The host paths of services that are missing on this host, or empty directories.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub empty_paths: Arc<BTreeSet<String>>,
     /// Routes of the host, except those to cluster networks: destination and device.
     #[serde(
         skip_serializing_if = "Vec::is_empty",

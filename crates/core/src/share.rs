@@ -25,6 +25,13 @@ impl LocalTasks {
         self.here.get(service).into_iter().flatten().copied()
     }
 
+    /// Whether this node runs a task of a service, or has set one aside.
+    #[must_use]
+    pub fn has_any(&self, service: &str) -> bool {
+        let mut sets = [&self.here, &self.aside].into_iter();
+        sets.any(|set| set.get(service).is_some_and(|numbers| !numbers.is_empty()))
+    }
+
     /// Whether this node runs a task.
     #[must_use]
     pub fn is_here(&self, service: &str, number: u32) -> bool {

@@ -116,6 +116,11 @@ pub fn revision(project: &Project, service: &Service) -> String {
         let settings = serde_json::to_string(&identity).unwrap_or_default();
         whole.labels.insert("identity token".to_owned(), settings);
     }
+    if project.revisions.contains_key(&renewal_key(&service.name)) {
+        whole
+            .labels
+            .insert("networks".to_owned(), "cluster".to_owned());
+    }
     // A pod is rolled out as one unit, so a changed sidecar changes its owner's revision.
     for (name, sidecar) in pod::sidecars(project, &service.name) {
         let key = format!("pod {name}");
@@ -130,6 +135,13 @@ pub fn revision(project: &Project, service: &Service) -> String {
         hash.clone_from(held);
     }
     hash + &revision_suffix(project, service)
+}
+
+/// Begins the entries of `Project::revisions` for services that were rolled out to the networks of the cluster.
+pub(crate) const RENEWED: &str = "renewed ";
+
+pub(crate) fn renewal_key(service: &str) -> String {
+    format!("{RENEWED}{service}")
 }
 
 /// Begins the entries of `Project::revisions` that hold only until the next `up`.
@@ -147,9 +159,8 @@ pub fn lasting_revisions(project: &Project) -> impl Iterator<Item = (String, Str
 /// Number of containers that a service should have: the requested number, or the one in its file.
 #[must_use]
 pub fn replicas(service: &Service, requested: Option<u32>) -> u32 {
-    let deploy = service.deploy.as_ref();
     let own = || {
-        if deploy.is_some_and(|d| d.mode.starts_with("global")) {
+        if service.is_global() {
             1
         } else {
             u32::try_from(service.replicas().max(0)).unwrap_or(u32::MAX)

@@ -412,6 +412,7 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
     place.memory = report.memory;
     place.generic.clone_from(&report.generic);
     place.volumes.clone_from(&report.volumes);
+    place.empty_paths.clone_from(&report.empty_paths);
     place.images = report.images.iter().flat_map(|i| i.tags.clone()).collect();
     place
 }

@@ -19,6 +19,7 @@ pub fn create(project: &Project, observed: &Observed, plan: &mut Plan) {
             let operation = Operation::CreateNetwork {
                 network: key.clone(),
                 name: network.name.clone(),
+                carried: Vec::new(),
             };
             plan.push(operation, Vec::new());
         }

@@ -56,6 +56,11 @@ fn copy_service(to: &mut Stack, from: &Stack, service: &str) {
         Some(build) => drop(to.builds.insert(service.to_owned(), build.clone())),
         None => drop(to.builds.remove(service)),
     }
+    let key = shared::renewal_key(service);
+    match from.revisions.get(&key) {
+        Some(mark) => drop(to.revisions.insert(key, mark.clone())),
+        None => drop(to.revisions.remove(&key)),
+    }
     to.disabled_services.remove(service);
     let services = &mut to.services;
     services.insert(service.to_owned(), definition.clone());

@@ -25,6 +25,7 @@ use tracing::debug;
 use wharfie_spawn::spawn;
 
 pub use self::header::ClientHeader;
+use crate::bind::DNS_PORT;
 use crate::relay::{self, Relay};
 
 /// Time that a task has to accept a connection before the next task is tried.
@@ -231,6 +232,8 @@ fn bind(port: Port) -> io::Result<Socket> {
         if !port.udp {
             socket.set_reuse_address(true)?;
         }
+        // The node's own DNS server has this port on its bridges, and keeps getting the packets for those addresses.
+        socket.set_reuse_port(port.number == DNS_PORT)?;
         socket.bind(&address.into())?;
         if !port.udp {
             socket.listen(1_024)?;

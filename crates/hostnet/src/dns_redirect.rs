@@ -11,6 +11,7 @@ use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, UdpSocket};
 use ipnet::Ipv4Net;
 
 use super::nft::{Chain, End, Family, Hook, HookPoint, LiveTable, Rule, TCP, Table, TableId, UDP};
+use super::protocol::DNS_PORT;
 use super::{Error, Namespace};
 
 const TABLE: TableId<'static> = TableId {
@@ -21,7 +22,6 @@ const TABLE: TableId<'static> = TableId {
 const BEFORE_NAT: i32 = -110;
 /// The Engine's embedded resolver, in each namespace that is on a user-defined network.
 const RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-const DNS_PORT: u16 = 53;
 
 /// Non-blocking sockets in a container's namespace that receive its DNS queries.
 #[derive(Debug)]

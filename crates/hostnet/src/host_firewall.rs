@@ -18,11 +18,11 @@ use super::nft::{
     self, Chain, Expr, Family, Hook, HookPoint, ListedTable, LiveTable, Monitor, Rule, TCP, Table,
     TableId, UDP,
 };
+use super::protocol::DNS_PORT;
 use super::{ENCRYPTION_DEVICE, ENCRYPTION_PORT, Error, Namespace, VXLAN_PORT};
 
 /// The note of our rules. People see it in listings, and we find our rules by it.
 const NOTE: &str = "cluster networks";
-const DNS_PORT: u16 = 53;
 
 const TRANSLATION: TableId<'static> = TableId {
     family: Family::Inet,

@@ -15,8 +15,8 @@
 use std::net::IpAddr;
 
 use super::nft::{
-    Chain, End, Family, Field, Hook, HookPoint, LiveTable, Load, Rule, Set, Table, TableId, Type,
-    UDP, concat,
+    Chain, End, Family, Field, Hook, HookPoint, LiveTable, Load, Rule, Set, TCP, Table, TableId,
+    Type, UDP, concat,
 };
 use super::{Error, Namespace};
 
@@ -264,6 +264,21 @@ fn rules_from_containers() -> Vec<Rule> {
             false,
         );
         rules.push(rule.counter().drop().note("another network's gateway"));
+        // Other protocols stay open for neighbour discovery.
+        for protocol in [TCP, UDP] {
+            let rule = Rule::new().in_set(&[Load::InInterface], "internal", true);
+            let rule = rule.family(ipv6).protocol(protocol).to_local_address();
+            let rule = rule.in_set(
+                &[Load::InInterface, load_destination(ipv6)],
+                &set_name("own", ipv6),
+                false,
+            );
+            rules.push(
+                rule.counter()
+                    .drop()
+                    .note("the host, from an internal network"),
+            );
+        }
     }
     rules.push(to_vxlan_port(Rule::new()).goto(FORGED_VXLAN));
     let closed = Rule::new().protocol(UDP);

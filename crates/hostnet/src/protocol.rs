@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+/// The port of DNS servers.
+pub(crate) const DNS_PORT: u16 = 53;
+
 /// A protocol above IP.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Protocol {

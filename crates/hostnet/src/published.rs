@@ -22,6 +22,7 @@ use super::nft::{
     Chain, Data, Edit, End, Family, Field, Hook, HookPoint, Key, LiveTable, Load, NewPort, Rule,
     Set, SlotSelector, Table, TableId, Type, Value, Verdict, concat,
 };
+use super::protocol::DNS_PORT;
 use super::{Error, Namespace, Protocol};
 
 const TABLE: TableId<'static> = TableId {
@@ -199,9 +200,23 @@ fn parts(port: &Published, ipv6: bool, known: Option<&Set>, salt: u64) -> Parts 
     }
 }
 
+/// Rules that keep the queries of containers at the host's own DNS server, if a service publishes its port.
+fn resolver_exemptions(publishing: &Publishing) -> Vec<Rule> {
+    let ports = publishing.ports.iter().filter(|p| p.port == DNS_PORT);
+    let rules = ports.flat_map(|port| {
+        publishing.subnets.iter().map(|subnet| {
+            let ipv6 = subnet.addr().is_ipv6();
+            let rule = Rule::new().family(ipv6).within(End::Destination, *subnet);
+            let rule = rule.protocol(port.protocol.number(ipv6));
+            rule.destination_port(DNS_PORT).verdict(Verdict::Return)
+        })
+    });
+    rules.collect()
+}
+
 fn table(publishing: &Publishing, known: Option<&Table>, salt: u64) -> Table {
     let mut table = Table::default();
-    let mut nat = Vec::new();
+    let mut nat = resolver_exemptions(publishing);
     let matching = |ipv6| Rule::new().family(ipv6).has_dnat();
     let (subnets, lost) = (&publishing.subnets, &publishing.without_reply_routes);
     let masquerade = masquerade_rules(&mut table, subnets, lost, matching);

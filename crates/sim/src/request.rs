@@ -135,7 +135,7 @@ impl Sim {
         let before = controller.stack.as_deref();
         let home = before.map(|b| b.home.clone());
         let home = home.unwrap_or_else(|| self.nodes[node].name.clone());
-        let set_home = |stack: &mut Stack| stack.home = home;
+        let set_home = |stack: &mut Stack| (stack.home, stack.spread) = (home, true);
         let (project, observed) = (intent.project(), Observed::default());
         let of = (project.as_ref(), &observed);
         let requested = controller.request(intent, of, &snapshot.cluster, set_home, millis);

@@ -1,15 +1,18 @@
 //! What the coordinator of a stack writes about the stack's networks.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use tracing::warn;
 use wharfie_compose::model::Network;
 use wharfie_core::Stack;
 use wharfie_core::network::encrypt::Demand;
+use wharfie_core::network::own_ports::OwnPorts;
 use wharfie_core::network::publish;
 use wharfie_core::network::{
     self, NetworkRequest, Networks, Route, Settings, slice_name, vip_name,
 };
+use wharfie_hostnet::{ENCRYPTION_PORT, VXLAN_PORT};
 
 use super::host::reported_routes;
 use super::inspect::stacks_using;
@@ -39,6 +42,32 @@ impl NetworkManager {
         Ok(puts)
     }
 
+    /// Refuses a stack that newly publishes a port which Wharfie itself needs.
+    pub(crate) fn check_own_ports(
+        &self,
+        stack: &Stack,
+        before: Option<&Stack>,
+    ) -> Result<(), AgentError> {
+        if self.context.is_alone() {
+            return Ok(());
+        }
+        let addresses = self.context.nodes.me().addresses;
+        let addresses = addresses
+            .iter()
+            .filter_map(|text| text.parse::<SocketAddr>().ok());
+        let director = self.context.cache.director();
+        let zone = director.settings.as_ref().filter(|s| !s.zone.is_empty());
+        let own = OwnPorts {
+            cluster: addresses.map(|address| address.port()).collect(),
+            overlay: [VXLAN_PORT, ENCRYPTION_PORT].into(),
+            zone: zone.map(|settings| settings.dns_port),
+        };
+        match own.find_clash(stack, before.filter(|before| before.spread)) {
+            Some(clash) => Err(AgentError::failed(clash.what).help(clash.fix)),
+            None => Ok(()),
+        }
+    }
+
     /// Changes to the addresses of a stack's services.
     fn service_address_changes(
         &self,
@@ -46,7 +75,22 @@ impl NetworkManager {
         networks: &Networks,
         objects: &NetworkObjects,
     ) -> Puts {
-        let used = self.container_addresses();
+        let mut used = self.container_addresses();
+        // Static addresses win. Only a file that sets the subnet can know which ones it has.
+        let mut own = stack.project.networks.values();
+        if own.any(|n| {
+            networks
+                .get(&n.name)
+                .is_some_and(|n| n.pools().any(|pool| pool.given))
+        }) {
+            let stacks = self.context.cache.stacks();
+            let others = stacks.values().map(|entry| &entry.stack.project);
+            let others = others.filter(|project| project.name != stack.project.name);
+            let projects = others.chain([&stack.project]);
+            for (_, network, address) in projects.flat_map(network::stated_addresses) {
+                used.entry(network.to_owned()).or_default().insert(address);
+            }
+        }
         let changes = network::vip::changes(stack, networks, &objects.vips, &used, now());
 
         let put = changes.put.iter();

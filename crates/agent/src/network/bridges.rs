@@ -7,6 +7,7 @@ use tracing::{info, warn};
 use wharfie_compose::model::{Network as Definition, Project};
 use wharfie_core::network::overlay::networks_here;
 use wharfie_core::network::{self, BRIDGE_PREFIX, bridge_name};
+use wharfie_host::Scope;
 
 use super::state::NetworkState;
 use crate::error::AgentError;
@@ -28,7 +29,7 @@ impl NetworkManager {
             let Some(object) = state.objects.networks.get(&name) else {
                 continue;
             };
-            if state.bridges.contains(&bridge_name(object.vni))
+            if state.bridges.contains(&bridge_name(object.vni)) && self.has_slice(&name)
                 || self.context.busy.contains(&object.stack)
             {
                 continue;
@@ -65,7 +66,14 @@ impl NetworkManager {
             return Ok(false);
         };
         let bridge = bridge_name(object.vni);
-        if super::host::bridges().contains_key(&bridge) {
+        let exists = super::host::bridges().contains_key(&bridge);
+        if exists && self.has_slice(name) {
+            return Ok(false);
+        }
+        let report = Arc::clone(&self.context.nodes.report().borrow());
+        let has_former =
+            exists || network::former_networks(&report, &objects.networks).any(|n| n == name);
+        if has_former && !self.remove_former(&object.stack, name).await? {
             return Ok(false);
         }
         let static_addresses = self.static_addresses();
@@ -98,6 +106,39 @@ impl NetworkManager {
                 bridge, "created the bridge of a network that this node needs"
             );
         }
+        Ok(true)
+    }
+
+    fn has_slice(&self, network: &str) -> bool {
+        let objects = self.context.cache.networks();
+        let mut claims = objects.slices.get(network).into_iter().flatten();
+        let me = self.context.nodes.id();
+        claims.any(|(_, slice)| slice.node == me)
+    }
+
+    /// Removes the Engine's network of this name if a stack has left it empty: when this host was alone, or another node.
+    /// Returns whether the name is free.
+    async fn remove_former(&self, stack: &str, name: &str) -> Result<bool, AgentError> {
+        let report = Arc::clone(&self.context.nodes.report().borrow());
+        if stack.is_empty()
+            || report
+                .containers
+                .iter()
+                .any(|c| c.attachments.contains_key(name))
+        {
+            return Ok(false);
+        }
+        let engine = self.context.engine()?;
+        let seen = engine.observe(Scope::Name(stack)).await?;
+        if !seen.networks.contains_key(name)
+            || seen
+                .containers
+                .iter()
+                .any(|c| c.networks.contains_key(name))
+        {
+            return Ok(false);
+        }
+        engine.drop_network(name).await?;
         Ok(true)
     }
 

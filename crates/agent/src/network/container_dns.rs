@@ -4,14 +4,13 @@ use std::net::IpAddr;
 
 use tracing::debug;
 use wharfie_core::network::firewall::{Action, Packet, Protocol, Ruleset};
+use wharfie_core::network::own_ports::RESOLVER_PORT;
 use wharfie_core::network::{self, StaticAddresses};
 use wharfie_edge::dns::{DedicatedSockets, Server};
 use wharfie_hostnet::{DnsRedirect, Namespace};
 
 use super::resolver;
 use super::state::NetworkState;
-
-const DNS_PORT: u16 = 53;
 
 /// Redirects the DNS queries of one container to this agent. Without the redirect they reach the Engine's
 /// resolver, which forwards names that it does not know to this node.
@@ -113,7 +112,7 @@ pub(super) fn dns_candidate(
 fn allows_queries(rules: Option<&Ruleset>, server: IpAddr) -> bool {
     let query = Packet {
         protocol: Protocol::Udp,
-        port: DNS_PORT,
+        port: RESOLVER_PORT,
         peer: server,
         interface: "eth0",
     };

@@ -52,6 +52,8 @@ impl Backends {
 impl Flows {
     /// Sets the backends that get new flows.
     pub(super) fn set_backends(&mut self, backends: impl Iterator<Item = IpAddr>) {
+        // A task of a silent node has got UDP flows although it was not live.
+        self.udp.used.extend(&self.current);
         self.current = backends.collect();
         self.udp.used.extend(&self.current);
         self.tcp.used.extend(&self.current);
@@ -105,6 +107,17 @@ mod tests {
         assert_eq!(flows.take_dead_udp(&set(&[1]), false), set(&[]));
         assert_eq!(flows.take_dead_udp(&set(&[1]), true), set(&[2]));
         assert_eq!(flows.take_dead_udp(&set(&[1]), true), set(&[]));
+    }
+
+    #[test]
+    fn udp_flows_to_a_silent_node_end_when_another_task_takes_over() {
+        let mut flows = Flows::default();
+        flows.set_backends(set(&[1]).into_iter());
+        for expected in [set(&[1]), set(&[1]), set(&[])] {
+            assert_eq!(flows.take_dead_udp(&set(&[]), true), expected);
+        }
+        flows.set_backends(set(&[2]).into_iter());
+        assert_eq!(flows.take_dead_udp(&set(&[2]), false), set(&[1]));
     }
 
     #[test]

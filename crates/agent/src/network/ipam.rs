@@ -41,22 +41,6 @@ struct RecentAddresses {
     last: Option<IpAddr>,
 }
 
-/// Static addresses in the compose file, by the names of service and network.
-fn compose_addresses(project: &Project) -> BTreeMap<(String, String), Vec<IpAddr>> {
-    let mut all = BTreeMap::new();
-    for service in project.services.values() {
-        for (key, at) in &service.networks {
-            let (Some(at), Some(network)) = (at, project.networks.get(key)) else {
-                continue;
-            };
-            let addresses = [&at.ipv4_address, &at.ipv6_address].into_iter();
-            let addresses: Vec<IpAddr> = addresses.filter_map(|a| a.parse().ok()).collect();
-            all.insert((service.name.clone(), network.name.clone()), addresses);
-        }
-    }
-    all
-}
-
 impl NetworkManager {
     /// Adapts a project to this node, with the node's part of the networks of its local tasks. Claims slices
     /// of these networks if the node has no free addresses.
@@ -71,7 +55,8 @@ impl NetworkManager {
         if self.context.is_alone() || self.context.cache.networks().networks.is_empty() {
             return Ok(project);
         }
-        let is_local = |service: &String| local.is_none_or(|l| l.here(service).next().is_some());
+        // Containers that are set aside may have to be carried over to a cluster network.
+        let is_local = |service: &String| local.is_none_or(|l| l.has_any(service));
         let services = project.services.iter().filter(|(name, _)| is_local(name));
         let keys: BTreeSet<&String> = services.flat_map(|(_, s)| s.networks.keys()).collect();
         let networks = keys.into_iter().filter_map(|k| project.networks.get(k));
@@ -224,7 +209,11 @@ impl NetworkManager {
         let alone = self.context.is_alone();
         let knows_used = !self.context.nodes.report().borrow().engine.is_empty();
         let firewalled = project.map(firewalled_services).unwrap_or_default();
-        let configured = project.map(compose_addresses).unwrap_or_default();
+        let mut configured = BTreeMap::<_, Vec<IpAddr>>::new();
+        for (service, network, address) in project.into_iter().flat_map(network::stated_addresses) {
+            let key = (service.to_owned(), network.to_owned());
+            configured.entry(key).or_default().push(address);
+        }
         let stack = project.map_or("", |p| &p.name);
         let faults = static_addresses.faults.iter();
         let faults = faults.filter(|f| f.holder().stack == stack);

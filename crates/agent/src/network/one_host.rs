@@ -7,9 +7,13 @@ use std::sync::Arc;
 use tracing::{info, warn};
 use wharfie_core::network;
 use wharfie_core::schedule::Readiness;
-use wharfie_core::{ClusterSnapshot, Stack};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Stack};
 
 use super::NetworkManager;
+use crate::context::now;
+
+/// Longest time between the networks of a stack and the change that they were allocated for.
+const SPREADING_GRACE_MS: i64 = 15_000;
 
 impl NetworkManager {
     /// Whether a stack has to stay on one host.
@@ -22,6 +26,20 @@ impl NetworkManager {
         let objects = self.context.cache.networks();
         let mut own = network::single_host_networks(stack, &objects.networks);
         !self.context.is_alone() && own.next().is_some()
+    }
+
+    /// Whether the networks of a stack have arrived a moment ago, and the change that brings them has not. A repair would
+    /// replace all of its containers at once.
+    pub(crate) fn awaits_spreading(&self, stack: &Stack, local: &LocalTasks) -> bool {
+        if stack.spread || local.elsewhere.values().any(|tasks| !tasks.is_empty()) {
+            return false;
+        }
+        let objects = self.context.cache.networks();
+        let report = Arc::clone(&self.context.nodes.report().borrow());
+        let former = network::former_networks(&report, &objects.networks);
+        let mut networks = former.filter_map(|name| objects.networks.get(name));
+        networks
+            .any(|n| n.stack == stack.project.name && (now() - n.since).abs() < SPREADING_GRACE_MS)
     }
 
     /// Explains to the user why a stack stays on one host, if it has to.

@@ -29,12 +29,10 @@ pub(super) struct PublishedPorts {
     owners: BTreeMap<PublishedPort, String>,
     /// Networks on which published connections reach the tasks of a service, by stack and service.
     ingress_networks: BTreeMap<(String, String), BTreeSet<String>>,
-    /// The port on which this node serves the DNS zone.
-    zone_port: Option<u16>,
     /// Forwarded ports that the kernel serves, with their generations: connections that began with an earlier one
     /// are cut.
     generations: BTreeMap<u16, u64>,
-    /// Messages about ports that several services publish.
+    /// Messages about ports that several services publish, or that the DNS zone has.
     pub(super) clashes: Vec<String>,
 }
 
@@ -67,9 +65,11 @@ impl PublishedPorts {
     pub(super) fn of(state: &NetworkState) -> Self {
         let table = state.with_snapshot(publish);
         let settings = state.director.settings.iter();
-        let mut zone_ports = settings.filter(|s| !s.zone.is_empty()).map(|s| s.dns_port);
+        let zone_port = settings
+            .filter(|s| !s.zone.is_empty())
+            .map(|s| s.dns_port)
+            .next();
         let mut published = Self {
-            zone_port: zone_ports.next(),
             clashes: table.clashes,
             ..Self::default()
         };
@@ -78,6 +78,13 @@ impl PublishedPorts {
                 continue;
             };
             if !state.bridges.contains(&bridge_name(object.vni)) {
+                continue;
+            }
+            // The zone's UDP sockets would share their port.
+            if zone_port == Some(port.port) {
+                let owner = format!("{}/{}", service.stack, service.service);
+                let why = "this node serves the DNS zone there; `wharfie director init --dns-port PORT` chooses another port";
+                published.clashes.push(not_published(port, &owner, why));
                 continue;
             }
             let owner = (service.stack.clone(), service.service.clone());
@@ -198,9 +205,6 @@ impl PublishedPorts {
             };
             let owner = self.owners.get(&key).map_or("", String::as_str);
             let why = match error.kind() {
-                io::ErrorKind::AddrInUse if self.zone_port == Some(port.number) => {
-                    "this node serves the DNS zone there; `wharfie director init --dns-port PORT` chooses another port".to_owned()
-                }
                 io::ErrorKind::AddrInUse => "another program on this host uses it".to_owned(),
                 _ => error.to_string(),
             };

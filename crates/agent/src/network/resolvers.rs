@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use wharfie_core::network::own_ports::RESOLVER_PORT;
+
 use super::resolver;
 use super::state::{NetworkState, bridged_networks};
 
-const DNS_PORT: u16 = 53;
 /// The address of systemd's stub resolver (systemd-resolved(8)).
 const SYSTEMD_STUB: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
 /// Lists the resolvers behind systemd's stub resolver.
@@ -23,7 +24,7 @@ pub(super) fn dns_listen_addresses(state: &NetworkState) -> BTreeSet<SocketAddr>
         resolver(&own)
     });
     addresses
-        .map(|address| SocketAddr::new(address, DNS_PORT))
+        .map(|address| SocketAddr::new(address, RESOLVER_PORT))
         .collect()
 }
 

@@ -17,16 +17,19 @@ use wharfie_core::network::{
 };
 use wharfie_core::report::{Report, ReportedContainer};
 use wharfie_core::snapshot::StackEntry;
-use wharfie_core::{Stack, State, site};
+use wharfie_core::{Stack, State, site, transit};
 use wharfie_edge::forward::Port;
 
 use super::site_state::SiteState;
-use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed};
+use crate::context::{DirectorObjects, NetworkObjects, ServiceName, addressed, now};
 use crate::network::NetworkManager;
 use crate::sleep::Sleeper;
 
 /// The node label that names the node's zone.
 const ZONE_LABEL: &str = "zone";
+
+/// Time after which the tasks of a node that is down give way to successors that are not ready.
+const LONG_SILENCE_MS: i64 = 30_000;
 
 /// How long a starting agent waits for the reports of other nodes.
 const REPORTS_STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -309,7 +312,24 @@ impl NetworkManager {
     ) -> Node {
         // A node reports the address that it sends from, so the other nodes send to the same one.
         let underlay = report.and_then(|r| r.underlay);
-        let containers = report.map(|r| r.containers.iter().map(node_container).collect());
+        let mut containers: Vec<_> = report
+            .iter()
+            .flat_map(|r| &r.containers)
+            .map(node_container)
+            .collect();
+        // Other nodes cannot reach the containers on a network that only has the name of the cluster's.
+        let objects = self.context.cache.networks();
+        for name in report
+            .into_iter()
+            .flat_map(|r| network::former_networks(r, &objects.networks))
+        {
+            for container in &mut containers {
+                let at = container.networks.remove(name);
+                container
+                    .networks
+                    .extend(at.map(|at| (transit::former_name(name), at)));
+            }
+        }
         Node {
             id: node.id.clone(),
             name: node.name.clone(),
@@ -321,11 +341,12 @@ impl NetworkManager {
                 .then(|| site::inner_address(&node.id).into()),
             site: site::name(&node.labels, report.map(|r| &r.site)).to_owned(),
             live: node.me || node.may_answer(),
+            is_long_silent: !node.may_answer() && now() - node.since > LONG_SILENCE_MS,
             // This node's own report is empty until the Engine has answered.
             heard: report.is_some_and(|r| !node.me || !r.engine.is_empty()),
             drained: self.context.cache.is_drained(&node.id),
             own: report.map(|r| (*r.own).clone()).unwrap_or_default(),
-            containers: containers.unwrap_or_default(),
+            containers,
         }
     }
 }

@@ -2,6 +2,7 @@
 
 mod anonymous;
 mod disks;
+mod empty_paths;
 mod engine;
 mod event_cache;
 mod report;

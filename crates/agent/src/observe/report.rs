@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::notifications::NOTIFICATIONS_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
+use wharfie_core::transit::TRANSIT_LEVEL;
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
 
@@ -125,8 +125,12 @@ impl Observer {
     /// Keeps the report up to date as long as the agent runs.
     pub(crate) async fn run(self, report: watch::Sender<Arc<Report>>) {
         let events = Mutex::default();
-        let observe = observe_loop(&self, &events, &report);
-        tokio::join!(observe, apply_events(&self.context, &events, &report));
+        let empty_paths = watch::Sender::default();
+        tokio::join!(
+            observe_loop(&self, &events, &empty_paths, &report),
+            apply_events(&self.context, &events, &report),
+            super::empty_paths::follow(&self.context, &empty_paths)
+        );
     }
 }
 
@@ -134,6 +138,7 @@ impl Observer {
 async fn observe_loop(
     observer: &Observer,
     events: &Mutex<EventCache>,
+    empty_paths: &watch::Sender<Arc<BTreeSet<String>>>,
     report: &watch::Sender<Arc<Report>>,
 ) {
     let context = &observer.context;
@@ -222,6 +227,7 @@ async fn observe_loop(
             cache.disks = Some(measured.unwrap_or_else(|| last.disks.clone()));
         }
         new.disks = cache.disks.clone().unwrap_or_default();
+        new.empty_paths = Arc::clone(&empty_paths.borrow());
         new.crash_loops = observer.stacks.crash_loops(&new);
         new.routes = crate::network::host_routes();
         new.bridges = cache.bridges(&engine, &new.routes).await;
@@ -333,7 +339,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: NOTIFICATIONS_LEVEL,
+        level: TRANSIT_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

@@ -10,7 +10,9 @@ use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
 use wharfie_core::intent::Change;
 use wharfie_core::volumes::held_services;
-use wharfie_core::{ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds, git, updates};
+use wharfie_core::{
+    ClusterSnapshot, Intent, LocalTasks, Observed, Stack, builds, git, transit, updates,
+};
 
 use super::StackManager;
 use super::apply::{extent, observe};
@@ -51,6 +53,8 @@ impl StackManager {
         let mut project = intent
             .project()
             .or_else(|| before.map(|stack| stack.project.clone()));
+        let (is_up, spread) = (intent.brings_up(), intent.spreads(before));
+        let renewed = self.renewed_services(before, project.as_ref(), spread);
         let origin = git::origin_after(before.and_then(|stack| stack.origin.as_ref()), &intent);
         let origin = origin.map_err(|conflict| one(conflict.into()))?;
         if let (
@@ -81,6 +85,10 @@ impl StackManager {
                 }
             }
             sent.set_builds(project.builds.clone());
+            for service in &renewed {
+                transit::renew(project, service);
+            }
+            sent.set_revisions(project.revisions.clone());
         }
         if let Intent::Restore { stack } = &intent {
             let checked = self.images.check_restorable(before, stack);
@@ -89,7 +97,6 @@ impl StackManager {
         let seen = self.observe_here(name, &intent, project.as_ref()).await;
         let seen = seen.map_err(|fault| vec![fault])?;
         let mut snapshot = self.context.snapshot();
-        let (is_up, spread) = (intent.brings_up(), intent.spreads(before));
         if let Some(before) = before.filter(|_| !spread) {
             self.networks.confine(&mut snapshot, before);
         }
@@ -101,7 +108,10 @@ impl StackManager {
             && !(snapshot.is_alone() && snapshot.stored.volumes.is_empty())
         {
             let mut stack = Stack::default();
-            self.set_home(&mut stack, before, request.on.as_deref());
+            // Of a stack that is down, only the ties say which node's copies it has used.
+            if before.is_some() || snapshot.is_alone() {
+                self.set_home(&mut stack, before, request.on.as_deref());
+            }
             let used = used_volumes(&self.context, name, project.as_ref(), stack.home);
             options.used_volumes = Some(Box::new(used));
         }
@@ -135,6 +145,7 @@ impl StackManager {
         if let (Change::Put(_), Some(stack)) = (&requested.change, &after) {
             if is_up {
                 self.check_protection(stack).map_err(one)?;
+                self.networks.check_own_ports(stack, before).map_err(one)?;
                 self.check_data(&snapshot, stack).await.map_err(one)?;
                 networks = self.check_routes(stack).map_err(one)?;
             }
@@ -161,6 +172,29 @@ impl StackManager {
             snapshot,
             networks,
         })
+    }
+
+    /// The services that get a new revision for their move to the cluster's networks, or have got one for it.
+    fn renewed_services(
+        &self,
+        before: Option<&Stack>,
+        project: Option<&Project>,
+        spreads: bool,
+    ) -> Vec<String> {
+        let Some((before, project)) = before.zip(project) else {
+            return Vec::new();
+        };
+        let mut services = Vec::from_iter(transit::renewed(&before.project));
+        if spreads
+            && self.networks.is_of_one_host(before)
+            && self
+                .context
+                .below_level(transit::TRANSIT_LEVEL, true)
+                .is_empty()
+        {
+            services.extend(transit::to_renew(before, project));
+        }
+        services.into_iter().map(str::to_owned).collect()
     }
 
     /// Checks that it is clear where the data of a stack is. In a cluster, a task waits for a node that is away.

@@ -135,7 +135,9 @@ impl StackManager {
         let names = self.node_names();
         let snapshot = Arc::unwrap_or_clone(self.context.snapshot());
         let planned = wharfie_core::drain::plan(snapshot, id, |snapshot, stack| {
-            if self.networks.is_of_one_host(stack) {
+            // A stack gets the networks of the cluster as soon as its only host is drained.
+            let spreads = || stack.home == id && self.networks.allocate_networks(stack).is_ok();
+            if self.networks.is_of_one_host(stack) && !spreads() {
                 self.networks.close_other_hosts(snapshot, stack);
             }
         });
@@ -156,8 +158,8 @@ fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
     let waits = matches!(d.verdict, Verdict::Waits { .. });
     let (node, why) = match d.verdict {
         Verdict::Stays { on } => {
-            let why = match &d.host_path {
-                Some(file) => format!("it stays: {file} is there"),
+            let why = match &d.tie {
+                Some(what) => format!("it stays: {what} is there"),
                 None => "it stays".to_owned(),
             };
             (Some(called(on)), why)
@@ -175,6 +177,7 @@ fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
         why,
         moves,
         waits,
+        tie: d.tie,
     }
 }
 

@@ -186,6 +186,10 @@ impl StackManager {
     /// The placement decision for each task of a stack, with its reason. `after_up` asks for the decisions that an `up`
     /// of this stack would make.
     pub(crate) fn explain(&self, name: &str, stack: &Stack, after_up: bool) -> Vec<Decision> {
+        let stack = &Stack {
+            spread: stack.spread || after_up,
+            ..stack.clone()
+        };
         let mut snapshot = self.context.snapshot();
         if !after_up {
             self.networks.confine(&mut snapshot, stack);
@@ -240,29 +244,69 @@ impl StackManager {
         waiting.into_iter().map(line).collect()
     }
 
-    /// Services that stay on one host because their files are there, or on a drained one for any reason. One line each.
+    /// The services that stay on a node because of something that it has, in one line for each node; and those that stay on
+    /// a drained one for any reason.
     pub(super) fn tied(&self, decisions: &[Decision]) -> Vec<String> {
-        let tied = decisions.iter().filter_map(|d| {
-            let on = match &d.verdict {
-                Verdict::Stays { on } | Verdict::Chosen { on, .. } => on,
-                Verdict::Waits {
-                    on: Some(on),
-                    why,
-                    cause,
-                } if self.context.cache.is_drained(on) || *cause == WaitCause::AnonymousVolume => {
-                    let node = self.context.name_of(on);
-                    return Some(format!(
-                        "{} is still on {node}: it {}",
-                        d.service,
+        let mut lines = BTreeSet::new();
+        let mut by_node = BTreeMap::<&String, (BTreeSet<&str>, BTreeSet<&str>)>::new();
+        for d in decisions {
+            match (&d.verdict, &d.tie) {
+                (Verdict::Stays { on } | Verdict::Chosen { on, .. }, Some(tie)) => {
+                    let (services, ties) = by_node.entry(on).or_default();
+                    services.insert(&d.service);
+                    ties.insert(tie);
+                }
+                (
+                    Verdict::Waits {
+                        on: Some(on),
+                        why,
+                        cause,
+                    },
+                    _,
+                ) if self.context.cache.is_drained(on)
+                    || matches!(cause, WaitCause::AnonymousVolume | WaitCause::HostFiles) =>
+                {
+                    let (service, node) = (&d.service, self.context.name_of(on));
+                    lines.insert(format!(
+                        "{service} is still on {node}: it {}",
                         phrase_wait(why)
                     ));
                 }
-                _ => return None,
-            };
-            let (file, node) = (d.host_path.as_ref()?, self.context.name_of(on));
-            Some(format!("{} stays on {node}, which has {file}", d.service))
+                _ => {}
+            }
+        }
+        for (on, (services, ties)) in by_node {
+            let node = self.context.name_of(on);
+            lines.insert(match (Vec::from_iter(services).as_slice(), ties.first()) {
+                ([service], Some(tie)) => format!("{service} stays on {node}, which has {tie}"),
+                (all, _) => format!(
+                    "{} stay on {node}, whose paths, ports or devices they use; `wharfie plan` has the details",
+                    all.join(", ")
+                ),
+            });
+        }
+        lines.into_iter().collect()
+    }
+
+    /// The tasks of a stack from a single host that would not run after an `up` in the cluster. One line for each reason.
+    pub(crate) fn unplaced_after_up(&self, stack: &Stack) -> Vec<String> {
+        if stack.spread || self.context.is_alone() {
+            return Vec::new();
+        }
+        let mut decisions = self.explain(&stack.project.name, stack, true);
+        decisions.retain(|d| {
+            matches!(
+                d.verdict,
+                Verdict::Waits {
+                    cause: WaitCause::Constraint | WaitCause::Resources,
+                    ..
+                }
+            )
         });
-        tied.collect::<BTreeSet<_>>().into_iter().collect()
+        let waiting = self.waiting(&decisions, &Tasks::new()).into_iter();
+        waiting
+            .map(|(_, text)| format!("after the next `up`, {text}"))
+            .collect()
     }
 }
 

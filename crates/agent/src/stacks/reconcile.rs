@@ -138,6 +138,9 @@ impl StackManager {
         if nothing {
             return resync;
         }
+        if self.networks.awaits_spreading(&stack, &local) {
+            return Duration::from_secs(1);
+        }
         state.controller.interrupted |= worker.engine_was_away.swap(false, Ordering::SeqCst);
         let ends = worker.unobserved_ends();
         let planned = self

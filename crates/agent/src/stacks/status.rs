@@ -20,6 +20,7 @@ use crate::error::AgentError;
 use crate::handler::error_response;
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
+use wharfie_core::transit;
 
 /// The node that coordinates a stack.
 pub(crate) enum Coordinator {
@@ -316,7 +317,11 @@ fn describe(
         conditions: Some(conditions),
         shortfalls,
         stays: manager.networks.one_host_notice(&entry.stack),
-        tied: manager.tied(&decisions),
+        tied: [
+            manager.tied(&decisions),
+            manager.unplaced_after_up(&entry.stack),
+        ]
+        .concat(),
         pods: pods(&entry, &nodes),
         sleep: manager.networks.sleepers.describe(name),
         node: on
@@ -326,6 +331,9 @@ fn describe(
             .join(","),
         home: most.map_or_else(|| entry.stack.home.clone(), |n| n.id.clone()),
         adopted: entry.stack.adopted.0.clone(),
+        renewed: transit::renewed(&entry.stack.project)
+            .map(str::to_owned)
+            .collect(),
         builds: wharfie_core::builds::by_name(&entry.stack.project),
     })
 }

@@ -113,12 +113,21 @@ fn on_host(container: &Container, port: &PortBinding, host: &str) -> Option<Stri
         (ip, _) => ip.to_owned(),
     };
     let public = port.public?;
-    Some(match (port.protocol.as_str(), port.private) {
+    let address = match (port.protocol.as_str(), port.private) {
         ("tcp", 443) => format!("https://{host}:{public}/"),
         ("tcp", private) if HTTP_PORTS.contains(&private) => format!("http://{host}:{public}/"),
         ("tcp", _) => format!("{host}:{public}"),
         (protocol, _) => format!("{host}:{public}/{protocol}"),
-    })
+    };
+    // Each node has a loopback address of its own.
+    let is_loopback = port
+        .ip
+        .parse()
+        .is_ok_and(|ip: std::net::IpAddr| ip.is_loopback());
+    if is_loopback && !container.node.is_empty() {
+        return Some(format!("{address} on {}", container.node));
+    }
+    Some(address)
 }
 
 #[cfg(test)]

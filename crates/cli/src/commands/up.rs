@@ -409,9 +409,7 @@ async fn check_nodes_answer(
         let service = project
             .services
             .get(wharfie_core::desired::service_of(task));
-        service
-            .and_then(|s| s.deploy.as_ref())
-            .is_some_and(|deploy| deploy.mode == "global")
+        service.is_some_and(|service| service.is_global())
     };
     let waiting = Vec::from_iter(tasks.filter(|task| task.waits && !is_global(&task.task)));
     if waiting.is_empty() {

@@ -367,8 +367,25 @@ pub(super) async fn move_all_from(
     sets.retain(|set| {
         set.node == from.id && set.standby == 0 && !set.members.iter().any(|member| is_path(member))
     });
+    let tasks = context
+        .agent()
+        .call(routes::NODE_DRAIN_PLAN.at([&from.id]))
+        .await?;
     let mut failures = Vec::new();
     for set in sets {
+        let tied = tasks.iter().find_map(|task| {
+            let service = wharfie_core::desired::service_of(&task.placement.task);
+            let is_user = task.stack == set.stack && set.services.iter().any(|s| s == service);
+            is_user.then_some((service, task.placement.tie.as_ref()?))
+        });
+        if let Some((service, tie)) = tied {
+            output::warn(&format!(
+                "{} stays with {service}, since {} has {tie}",
+                set.name(),
+                from.name
+            ));
+            continue;
+        }
         let mut moved = Err(Failure::failed(format!(
             "no other node can take {}",
             set.name()

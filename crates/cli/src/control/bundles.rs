@@ -62,6 +62,9 @@ impl Control {
         }
         loaded.project.source = loaded.source(&FileSystem::Disk).map(Arc::new);
         self.protect(loaded).await?;
+        for service in &self.renewed {
+            wharfie_core::transit::renew(&mut loaded.project, service);
+        }
         Ok(travel)
     }
 

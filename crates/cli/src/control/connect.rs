@@ -165,6 +165,7 @@ impl Control {
             places: None,
             on: None,
             grows: false,
+            renewed: Vec::new(),
             adopted: Adopted::default(),
             builds: BTreeMap::new(),
             replicated: None,
@@ -300,19 +301,30 @@ impl Control {
             .as_ref()
             .map(|info| info.builds.clone())
             .unwrap_or_default();
+        self.renewed = managed
+            .iter()
+            .flat_map(|info| info.renewed.clone())
+            .collect();
         self.grows = managed.as_ref().is_some_and(|info| info.stays.is_some());
         let main_node = managed.as_ref().map(|info| info.home.as_str());
         let main_node = main_node.and_then(|id| nodes.iter().find(|n| n.id == id));
         let home = main_node
             .or(named)
             .or_else(|| only_node_running(nodes, stack));
-        let home = home.filter(|n| n.me || n.may_answer());
-        if let Some(home) = home.or_else(|| nodes.iter().find(|n| n.me)) {
-            self.on = Some(home.id.clone());
-            match places.engine(home).await {
-                Ok(engine) => self.engine = engine,
+        if let Some(named) = named.filter(|n| managed.is_none() && !n.may_answer()) {
+            return Err(Failure::unreachable(named.unreachable_reason()));
+        }
+        let home = home.filter(|n| !n.me && n.may_answer());
+        for node in home.into_iter().chain(nodes.iter().find(|n| n.me)) {
+            self.on = Some(node.id.clone());
+            match places.engine(node).await {
+                Ok(engine) => {
+                    self.engine = engine;
+                    break;
+                }
                 // Any other Engine works too: the agents manage the stack on all nodes.
-                Err(failure) if home.me => warn(&failure.text()),
+                Err(failure) if node.me => warn(&failure.text()),
+                Err(failure) if managed.is_some() => places.complain(&node.name, &failure.text()),
                 Err(failure) => return Err(failure),
             }
         }

@@ -10,6 +10,7 @@ mod dry_run;
 mod explain;
 mod images;
 mod labels;
+mod missed;
 mod owner;
 mod places;
 mod protect;
@@ -23,7 +24,7 @@ use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
-use wharfie_compose::model::{ImageBuild, Project, Service};
+use wharfie_compose::model::{ImageBuild, Project};
 use wharfie_compose::{Faults, Loaded};
 use wharfie_core::adoption::Adopted;
 use wharfie_core::network::spans_nodes;
@@ -68,6 +69,8 @@ pub(crate) struct Control {
     grows: bool,
     /// Containers and networks that the stack has taken over from docker compose.
     adopted: Adopted,
+    /// The services that got a new revision when they moved to the networks of the cluster.
+    renewed: Vec<String>,
     /// The builds that the stack runs, by image name.
     builds: BTreeMap<String, ImageBuild>,
     /// Number of nodes on which a change must be durable.
@@ -520,12 +523,7 @@ impl Control {
         }
         if self.several() {
             // A global service has as many tasks as there are nodes for it.
-            let global = |s: &&Service| {
-                s.deploy
-                    .as_ref()
-                    .is_some_and(|d| d.mode.starts_with("global"))
-            };
-            for service in project.services.values().filter(global) {
+            for service in project.services.values().filter(|s| s.is_global()) {
                 let own = seen
                     .containers
                     .iter()

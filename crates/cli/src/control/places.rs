@@ -106,6 +106,15 @@ impl Places {
         engine_through(&self.agent, node).await
     }
 
+    /// The nodes that were skipped so far.
+    pub(super) fn skipped(&self) -> Vec<&Node> {
+        let warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);
+        self.nodes
+            .iter()
+            .filter(|node| warned.contains(&node.name))
+            .collect()
+    }
+
     /// Warns that a node is skipped, once per node.
     pub(super) fn complain(&self, node: &str, why: &str) {
         let mut warned = self.warned.lock().unwrap_or_else(PoisonError::into_inner);

@@ -301,6 +301,13 @@ impl Service {
             .or_else(|| self.deploy.as_ref().and_then(|d| d.replicas))
             .unwrap_or(1)
     }
+
+    /// Whether it has one task on each node.
+    #[must_use]
+    pub fn is_global(&self) -> bool {
+        let mut deploy = self.deploy.iter();
+        deploy.any(|deploy| deploy.mode.starts_with("global"))
+    }
 }
 
 /// A dependency on another service.

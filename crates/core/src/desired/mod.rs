@@ -55,6 +55,11 @@ impl Definition {
     pub fn set_builds(&mut self, builds: BTreeMap<String, ImageBuild>) {
         self.builds = builds;
     }
+
+    /// Sets the exceptions to the revisions of its services.
+    pub fn set_revisions(&mut self, revisions: BTreeMap<String, String>) {
+        self.revisions = revisions;
+    }
 }
 
 impl From<&Project> for Definition {

@@ -8,6 +8,7 @@ use super::publish::ingress_network;
 use super::snapshot::{Member, NetworkSnapshot, NodeContainer, TaskReadiness};
 use crate::attachment::Attachment;
 use crate::desired::Stack;
+use crate::transit;
 
 /// A task behind a service address or an ingress port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -61,6 +62,7 @@ fn best_paths(
     is_usable: fn(&TaskPath) -> bool,
 ) -> Vec<TaskPath> {
     let network = ingress_network(stack, service, snapshot.networks);
+    let is_joined = network.is_some_and(|network| !is_replacing(snapshot, network));
     let mut found: Vec<(TaskReadiness, u32, &str, TaskPath)> = Vec::new();
     for (number, node) in (0..).zip(snapshot.nodes) {
         let is_task = |c: &&NodeContainer| {
@@ -83,15 +85,19 @@ fn best_paths(
             // The networks of a single Engine exist on its node alone.
             let local = owner
                 .networks
-                .values()
-                .find(|at| at.addresses().next().is_some());
+                .iter()
+                .filter(|(_, at)| at.addresses().next().is_some());
+            // A container that is on a transit network is about to leave its other one.
+            let local = local
+                .min_by_key(|(name, _)| !transit::is_transit(name))
+                .map(|(_, at)| at);
             let Some(at) = host.or(spanning).or(local.copied()) else {
                 continue;
             };
             let Some(address) = at.addresses().next() else {
                 continue;
             };
-            let is_near = node.id == snapshot.me || spanning.is_some();
+            let is_near = node.id == snapshot.me || (spanning.is_some() && is_joined);
             let path = TaskPath {
                 direct: if is_near {
                     Some(address)
@@ -123,6 +129,17 @@ fn best_paths(
     crate::site::prefer(snapshot.site(), &mut found, |(_, _, site, _)| *site);
     found.sort_unstable();
     found.into_iter().map(|(.., path)| path).collect()
+}
+
+/// Whether this node is still replacing its Engine's network by the cluster's. It cannot rely on the overlay meanwhile.
+fn is_replacing(snapshot: &NetworkSnapshot<'_>, network: &str) -> bool {
+    let names = [
+        transit::former_name(network),
+        transit::network_name(network),
+    ];
+    let me = snapshot.nodes.iter().find(|node| node.id == snapshot.me);
+    let mut containers = me.into_iter().flat_map(|node| &node.containers);
+    containers.any(|c| names.iter().any(|name| c.networks.contains_key(name)))
 }
 
 pub(super) fn backend(member: &Member) -> Backend {

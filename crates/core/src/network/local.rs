@@ -15,6 +15,7 @@ use super::{Claims, Network, Networks, Pool, Slices, StaticAddresses};
 use crate::desired::Stack;
 use crate::labels;
 use crate::published_port::spans_nodes;
+use crate::report::Report;
 
 /// Option of the Engine's bridge driver that sets the name of the device.
 pub const BRIDGE_NAME_OPTION: &str = "com.docker.network.bridge.name";
@@ -44,6 +45,18 @@ pub fn single_host_networks<'a>(
     let used = used.filter_map(|key| stack.project.networks.get(key));
     let own = used.filter(|n| spans_nodes(n) && !networks.contains_key(&n.name));
     own.map(|n| n.name.as_str())
+}
+
+/// The networks of a node's Engine from the time when it was alone, whose names belong to cluster networks by now.
+pub fn former_networks<'a>(
+    report: &'a Report,
+    networks: &'a Networks,
+) -> impl Iterator<Item = &'a str> {
+    let bridges = report.bridges.iter();
+    let former = bridges.filter(|(device, name)| {
+        !device.starts_with(BRIDGE_PREFIX) && networks.contains_key(*name)
+    });
+    former.map(|(_, name)| name.as_str())
 }
 
 /// Replaces the networks of a project by what this node creates for them: bridges with the node's

@@ -33,6 +33,7 @@ mod mtu;
 mod names;
 mod object;
 pub mod overlay;
+pub mod own_ports;
 pub mod probe;
 pub mod publish;
 pub mod punch;
@@ -49,7 +50,8 @@ pub use conflict::{Clash, Conflict, conflicts, may_conflict, renumber, route_ove
 pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
 pub use local::{
-    BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, localize, single_host_networks,
+    BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, former_networks, localize,
+    single_host_networks,
 };
 pub use mtu::{link_mtu, mtu, tunnel_mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};
@@ -63,7 +65,7 @@ pub use slice::{
     node_addresses, slices_of, stale_slices,
 };
 pub use snapshot::{Local, NetworkSnapshot, Node, NodeContainer, mark_superseded};
-pub use static_addresses::{Fault, Holder, StaticAddresses, static_addresses};
+pub use static_addresses::{Fault, Holder, StaticAddresses, stated_addresses, static_addresses};
 pub use trace::trace;
 
 pub use crate::attachment::{Attachment, Mac};

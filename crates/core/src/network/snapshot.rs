@@ -75,6 +75,8 @@ pub struct Node {
     pub site: String,
     /// Whether it answers.
     pub live: bool,
+    /// Whether it has been down for so long that a task which is still starting is more likely to answer than its own.
+    pub is_long_silent: bool,
     /// Whether it has reported its state.
     pub heard: bool,
     /// Whether it is draining: its tasks are moving to other nodes.
@@ -175,8 +177,10 @@ pub(super) enum TaskReadiness {
     /// It was ready when its node last reported, but that node is silent now. It is used only if
     /// there is no other: the agent may be down while the task still runs.
     Silent,
-    /// It runs, but is starting, unhealthy, or about to be stopped.
+    /// It runs, but is starting or unhealthy. Other containers and published ports reach it if there is no other.
     NotReady,
+    /// It is about to be stopped.
+    Stopping,
     /// It does not run, or it was not ready when its node, which is silent now, last reported.
     NotRunning,
 }
@@ -199,6 +203,7 @@ impl Member<'_> {
         }
         match self.container.is_ready() {
             false if !self.node.live => TaskReadiness::NotRunning,
+            false if self.container.dying => TaskReadiness::Stopping,
             false => TaskReadiness::NotReady,
             true if !self.node.live => TaskReadiness::Silent,
             true if self.node.drained => TaskReadiness::Draining,
@@ -220,16 +225,23 @@ pub(super) struct ServiceMembers<'a> {
 
 impl<'a> ServiceMembers<'a> {
     /// Returns the tasks that receive traffic for the service. Tasks on draining nodes are used if
-    /// there are no others, and then those on silent nodes.
+    /// there are no others, then those on silent nodes, and then those that merely run: a health check may
+    /// depend on a peer that is not healthy yet either.
     pub(super) fn ready(&self) -> Vec<&Member<'a>> {
-        let of = |r: TaskReadiness| self.tasks.iter().filter(move |m| m.readiness() == r);
-        let best = [
-            TaskReadiness::Ready,
-            TaskReadiness::Draining,
-            TaskReadiness::Silent,
-        ];
-        let mut each = best.into_iter().map(|r| of(r).collect::<Vec<_>>());
-        each.find(|tasks| !tasks.is_empty()).unwrap_or_default()
+        let rank = |member: &Member| match member.readiness() {
+            TaskReadiness::Ready => Some(0),
+            TaskReadiness::Draining => Some(1),
+            TaskReadiness::Silent if !member.node.is_long_silent => Some(2),
+            TaskReadiness::NotReady => Some(3),
+            TaskReadiness::Silent => Some(4),
+            TaskReadiness::Stopping | TaskReadiness::NotRunning => None,
+        };
+        let best = self.tasks.iter().filter_map(rank).min();
+        let tasks = self
+            .tasks
+            .iter()
+            .filter(|member| best.is_some() && rank(member) == best);
+        tasks.collect()
     }
 
     /// Those of the [ready](Self::ready) tasks that get the connections from a site: its own, if it has any.

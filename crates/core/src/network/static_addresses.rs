@@ -4,6 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use wharfie_compose::model::Project;
+
 use super::{Network, Networks};
 use crate::desired::Stack;
 use crate::service_address::{self, Vips};
@@ -199,6 +201,19 @@ pub fn static_addresses<'a>(
             .insert(address, first);
     }
     found
+}
+
+/// The static addresses in the file of a project, each with the names of its service and its network.
+pub fn stated_addresses(project: &Project) -> impl Iterator<Item = (&str, &str, IpAddr)> {
+    project.services.values().flat_map(move |service| {
+        let attachments = service.networks.iter();
+        let attachments =
+            attachments.filter_map(|(key, at)| Some((project.networks.get(key)?, at.as_ref()?)));
+        attachments.flat_map(move |(network, at)| {
+            let texts = [&at.ipv4_address, &at.ipv6_address].into_iter();
+            texts.filter_map(move |text| Some((&*service.name, &*network.name, text.parse().ok()?)))
+        })
+    })
 }
 
 fn subnets(network: &Network) -> String {

@@ -138,6 +138,7 @@ fn remove_resources(
                 Operation::RemoveNetwork {
                     name: name.clone(),
                     reason,
+                    carried: Vec::new(),
                 },
                 after.to_vec(),
             );

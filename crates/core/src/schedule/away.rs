@@ -42,7 +42,7 @@ pub fn services_away(
 /// A fixed loopback port, unless the service runs everywhere or its file says where.
 fn loopback_port(service: &Service) -> Option<&Port> {
     let mut deploy = service.deploy.iter();
-    if deploy.any(|deploy| deploy.mode == "global" || !deploy.placement.constraints.is_empty()) {
+    if service.is_global() || deploy.any(|deploy| !deploy.placement.constraints.is_empty()) {
         return None;
     }
     let is_loopback = |port: &Port| {

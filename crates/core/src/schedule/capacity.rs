@@ -25,6 +25,8 @@ pub(super) struct Capacity<'p> {
 pub(super) enum Refusal {
     Readiness(String),
     Constraint(String),
+    /// A host path that is empty there.
+    Files(String),
     MaxReplicas(u32),
     Port(Port),
     /// Kind of the resource, how many are free, and how many are needed.
@@ -169,6 +171,7 @@ impl<'p> Capacity<'p> {
         };
         readiness
             .or_else(constraint)
+            .or_else(|| Some(Refusal::Files(self.missing_files(node, spec)?.to_owned())))
             .or_else(|| self.find_shortage(node, spec, own))
     }
 
@@ -183,11 +186,18 @@ impl<'p> Capacity<'p> {
         violated.map(|r| r.text.as_str())
     }
 
+    /// The first host path in which a moving task of a service expects files, and a node has none.
+    pub(super) fn missing_files<'i>(&self, node: u32, spec: &ServiceSpec<'i>) -> Option<&'i str> {
+        let mut paths = spec.required_paths.iter().copied();
+        paths.find(|path| self.cluster.node(node).empty_paths.contains(*path))
+    }
+
     /// Whether a node can accept a new task of a service, which has `own` tasks there.
     pub(super) fn can_accept(&self, node: u32, spec: &ServiceSpec<'_>, own: u32) -> bool {
         self.cluster.is_ready(node)
             && self.fits(node, spec, own)
             && self.violated_constraint(node, spec).is_none()
+            && self.missing_files(node, spec).is_none()
     }
 
     /// Whether a task can stay on its node. `own_reserved` returns the processors and memory that

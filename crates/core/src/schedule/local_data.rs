@@ -32,11 +32,8 @@ impl LocalData {
     /// A global service has none: it has data of its own on each node.
     #[must_use]
     pub fn of(project: &Project, service: &Service) -> Self {
-        let is_global = service
-            .deploy
-            .as_ref()
-            .is_some_and(|d| d.mode.starts_with("global"));
-        if is_global || extension::volumes(project, service) == extension::Volumes::Fresh {
+        if service.is_global() || extension::volumes(project, service) == extension::Volumes::Fresh
+        {
             return Self::default();
         }
         let mut data = Self::default();
@@ -84,7 +81,7 @@ pub fn is_shared_volume(volume: &Volume) -> bool {
 
 /// Whether a path has data that other nodes do not have: it is in the project's directory, or the
 /// service writes to it.
-fn is_own(project: &Project, path: &str, read_only: bool) -> bool {
+pub(super) fn is_own(project: &Project, path: &str, read_only: bool) -> bool {
     let (path, dir) = (Path::new(path), &project.working_dir);
     if !dir.as_os_str().is_empty() && path.starts_with(dir) {
         return true;

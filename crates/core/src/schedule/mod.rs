@@ -3,7 +3,7 @@
 //!
 //! Placement is sticky: a task leaves its node only if the node is lost or drained, or if the task
 //! no longer fits there. A task with local data runs on the node that has the data, or waits for
-//! that node. A service whose tasks are all on silent nodes waits for `x-wharfie.move-after`.
+//! that node. So does a single task that uses ports, paths or devices of its host. A service whose tasks are all on silent nodes waits for `x-wharfie.move-after`.
 //!
 //! ```text
 //! let mut cluster = Cluster::new(&nodes, &volumes);
@@ -22,6 +22,7 @@ mod choose;
 mod cluster;
 mod constraint;
 mod holders;
+mod host_needs;
 mod local_data;
 mod needs;
 mod node;
@@ -39,6 +40,7 @@ pub use away::services_away;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;
 pub use holders::volume_holders;
+pub use host_needs::host_paths;
 pub use local_data::{GIVEN_UP, LocalData, is_data_path, is_shared_volume};
 pub use node::{Load, Node, Port, Readiness};
 pub use rebalance::rebalance;
@@ -69,8 +71,8 @@ pub struct Decision {
     pub slot: u32,
     /// Outcome.
     pub verdict: Verdict,
-    /// Host path that keeps the task on its node, if one does.
-    pub host_path: Option<String>,
+    /// The path, port, device or namespace of the host that keeps the task on its node, if one does.
+    pub tie: Option<String>,
 }
 
 /// Outcome of placement for one task. Fields that refer to a node hold its id; reasons use its

@@ -34,6 +34,8 @@ pub struct Node {
     pub images: BTreeSet<String>,
     /// Names of its local volumes. `None` if they are not known.
     pub volumes: Option<std::sync::Arc<BTreeSet<String>>>,
+    /// Host paths of services that are missing or empty there.
+    pub empty_paths: std::sync::Arc<BTreeSet<String>>,
     /// Host ports in use by anything other than Wharfie's tasks.
     pub ports: BTreeSet<Port>,
 }

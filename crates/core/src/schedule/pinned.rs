@@ -90,6 +90,13 @@ impl Placer<'_> {
                 ties.push((&self.cluster.node(*node).id, what));
             }
         }
+        if let Some(what) = &g.host_need
+            && ties.is_empty()
+            && g.follows.is_none()
+            && let Some(node) = self.tied_node(group)
+        {
+            return RequiredNode::Node(node, what.clone());
+        }
         if ties.is_empty() && g.has_local_data() {
             let Some((index, slot)) = self.first_assigned(group) else {
                 return RequiredNode::Any;
@@ -153,7 +160,11 @@ impl Placer<'_> {
                 if has.readiness == Readiness::Drained && !self.groups[group].volumes.is_empty() {
                     text += "; `wharfie volume move` moves it to another node";
                 }
-                if self.groups[group].volumes.is_empty() {
+                let g = &self.groups[group];
+                if g.host_need.is_some() && !g.has_local_data() && self.anchor_of(group).is_none() {
+                    text += "; `x-wharfie.move-after` lets it move";
+                }
+                if g.volumes.is_empty() {
                     WaitCause::of_unready(&has.readiness).because(text)
                 } else {
                     WaitCause::Volume.because(text)
@@ -227,8 +238,9 @@ impl Placer<'_> {
         for i in members {
             let spec = &self.specs[*i];
             let own = self.assigned[*i].iter().filter(|n| **n == node).count() as u32;
-            let is_allowed =
-                spec.malformed.is_none() && self.capacity.violated_constraint(node, spec).is_none();
+            let is_allowed = spec.malformed.is_none()
+                && self.capacity.violated_constraint(node, spec).is_none()
+                && self.capacity.missing_files(node, spec).is_none();
             let times = match is_allowed {
                 true => self
                     .capacity

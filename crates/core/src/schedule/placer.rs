@@ -174,7 +174,11 @@ impl<'p> Placer<'p> {
     pub(super) fn keep_existing(&mut self) {
         for group in 0..self.groups.len() {
             let index = self.groups[group].members[0];
-            if let Some(why) = self.awaited_node(group) {
+            if self.keep_at_home(group) {
+                // They stay, whether or not they fit.
+            } else if let Some(wait) = self.require_files(group) {
+                self.block(group, wait);
+            } else if let Some(why) = self.awaited_node(group) {
                 self.block(group, WaitCause::SilentNode.because(why));
             } else if self.groups[group].is_pinned() {
                 self.keep_pinned(group);
@@ -196,13 +200,39 @@ impl<'p> Placer<'p> {
         }
     }
 
+    /// Keeps a group on the host where it was started before there were other nodes. Constraints and reservations had no
+    /// effect there, and must not stop it before the next `up`. Returns whether that applies.
+    fn keep_at_home(&mut self, group: usize) -> bool {
+        if self.stack.spread {
+            return false;
+        }
+        let Some(home) = self.cluster.index(&self.stack.home) else {
+            return false;
+        };
+        let tasks = self.tasks_of(group);
+        let is_there = |(index, slot): &(usize, usize)| self.previous[*index][*slot] == home;
+        let stays = !matches!(
+            self.cluster.node(home).readiness,
+            Readiness::Drained | Readiness::Gone(_)
+        ) && !tasks.is_empty()
+            && tasks.iter().all(is_there)
+            && !matches!(self.required_node(group), RequiredNode::Node(other, _) if other != home);
+        if stays {
+            for (index, slot) in tasks {
+                self.assign(index, slot, home);
+            }
+        }
+        stays
+    }
+
     /// Why a group waits, if all of its tasks are on nodes that fell silent a moment ago. A move would
     /// end its only containers, and with them all that they hold in memory.
     fn awaited_node(&self, group: usize) -> Option<String> {
         let g = &self.groups[group];
         let specs = g.members.iter().map(|i| &self.specs[*i]);
-        let has_data = g.has_local_data() || self.anchor_of(group).is_some();
-        if has_data || specs.clone().any(|spec| spec.global) {
+        let is_tied =
+            g.has_local_data() || g.host_need.is_some() || self.anchor_of(group).is_some();
+        if is_tied || specs.clone().any(|spec| spec.global) {
             return None;
         }
         let move_after = specs.map(|spec| spec.move_after).max()?;

@@ -50,6 +50,7 @@ pub(super) fn describe_refusal(refusal: &Refusal, needs: &Needs) -> String {
     match refusal {
         Refusal::Readiness(why) => why.clone(),
         Refusal::Constraint(rule) => format!("does not satisfy {rule}"),
+        Refusal::Files(path) => format!("has no files in {path}"),
         Refusal::MaxReplicas(most) => format!("has {most} of its tasks, the maximum per node"),
         Refusal::Port(port) => format!("has port {port} taken"),
         Refusal::Generic(kind, free, needed) => {
@@ -71,6 +72,7 @@ fn describe_briefly(refusal: &Refusal) -> String {
     match refusal {
         Refusal::Readiness(why) => why.clone(),
         Refusal::Constraint(_) => "does not".to_owned(),
+        Refusal::Files(_) => "has none".to_owned(),
         Refusal::MaxReplicas(most) => format!("has {most}"),
         Refusal::Port(_) => "has it taken".to_owned(),
         Refusal::Generic(_, free, _) => format!("has {free}"),
@@ -95,6 +97,7 @@ fn headline(refusals: &[(&str, Refusal)], spec: &ServiceSpec<'_>) -> Option<Stri
     same.then(|| match first {
         Refusal::Readiness(_) => String::new(),
         Refusal::Constraint(rule) => format!("no node satisfies {rule}"),
+        Refusal::Files(path) => format!("no node has files in {path}"),
         Refusal::MaxReplicas(_) => format!("max_replicas_per_node is {}", spec.max_per_node),
         Refusal::Port(port) => format!("no node has port {port} free"),
         Refusal::Generic(kind, _, needed) => format!("no node has {} {kind} free", amount(*needed)),
@@ -286,7 +289,8 @@ impl Placer<'_> {
         }
         let mut decisions = Vec::new();
         for (index, spec) in self.specs.iter().enumerate() {
-            let host_path = &self.groups[group_of[index]].host_path;
+            let group = &self.groups[group_of[index]];
+            let tie = group.host_path.as_ref().or(group.host_need.as_ref());
             let mut decide = |slot: u32, verdict: Verdict| {
                 for service in spec.services() {
                     let mut verdict = verdict.clone();
@@ -299,7 +303,7 @@ impl Placer<'_> {
                         service: service.to_owned(),
                         slot,
                         verdict,
-                        host_path: host_path.clone(),
+                        tie: tie.cloned(),
                     });
                 }
             };

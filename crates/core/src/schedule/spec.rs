@@ -7,6 +7,7 @@ use wharfie_time::Millis;
 
 use super::Cluster;
 use super::constraint::{Constraint, NodeAttribute};
+use super::host_needs::{host_need, host_paths};
 use super::local_data::LocalData;
 use super::needs::Needs;
 use crate::desired::Stack;
@@ -38,6 +39,13 @@ pub(super) struct ServiceSpec<'s> {
     /// Its sidecars. Each of their tasks runs on the node of this service's task with the same
     /// number.
     pub(super) sidecars: Vec<&'s str>,
+    /// Paths of the host that it mounts, apart from its local data.
+    pub(super) host_paths: Vec<&'s str>,
+    /// Those of them that must have files on the next node of a task.
+    pub(super) required_paths: Vec<&'s str>,
+    /// Whether its file has constraints.
+    is_constrained: bool,
+    host_need: Option<String>,
     local_data: LocalData,
     uses: Vec<&'s str>,
 }
@@ -74,7 +82,6 @@ impl<'s> ServiceSpec<'s> {
             }
         }
         let most = placement.map_or(0, |p| p.max_replicas);
-        let global = deploy.is_some_and(|d| d.mode.starts_with("global"));
         let has_no_placement = deploy.is_none_or(|d| {
             let p = &d.placement;
             d.mode.is_empty()
@@ -86,7 +93,7 @@ impl<'s> ServiceSpec<'s> {
         Self {
             name,
             count: stack.count(name),
-            global,
+            global: service.is_global(),
             needs: Needs::of(&stack.project, service, &cluster.kinds),
             constraints,
             malformed,
@@ -99,6 +106,10 @@ impl<'s> ServiceSpec<'s> {
             move_after: extension::move_after(project, service),
             image: cluster.with_image(&names::image(project, service)),
             hash: hash::pair(hash::text(&project.name), hash::text(name)),
+            host_paths: host_paths(project, service).collect(),
+            required_paths: Vec::new(),
+            is_constrained: placement.is_some_and(|p| !p.constraints.is_empty()),
+            host_need: host_need(stack, service),
             local_data: LocalData::of(project, service),
             uses: shared::joined_services(service).collect(),
             sidecars: Vec::new(),
@@ -122,6 +133,11 @@ impl<'s> ServiceSpec<'s> {
             all.max_per_node = all.max_per_node.min(other.max_per_node);
             all.local_data.volumes.extend(other.local_data.volumes);
             all.local_data.host_path = all.local_data.host_path.or(other.local_data.host_path);
+            all.host_paths.extend(other.host_paths);
+            all.is_constrained |= other.is_constrained;
+            if !all.global {
+                all.host_need = all.host_need.or(other.host_need);
+            }
             all.uses.extend(other.uses);
             all.sidecars.push(sidecar);
         }
@@ -158,6 +174,8 @@ pub(super) struct Group {
     pub(super) volumes: BTreeMap<String, bool>,
     /// A host path that the group uses.
     pub(super) host_path: Option<String>,
+    /// Something else of its host that the group uses, and that keeps it there.
+    pub(super) host_need: Option<String>,
     /// A global service whose namespaces or volumes the group uses. The group runs on the node of
     /// that service's first task.
     pub(super) follows: Option<usize>,
@@ -166,7 +184,10 @@ pub(super) struct Group {
 impl Group {
     /// Whether all tasks of the group must run on one node.
     pub(super) fn is_pinned(&self) -> bool {
-        self.members.len() > 1 || self.has_local_data() || self.follows.is_some()
+        self.members.len() > 1
+            || self.has_local_data()
+            || self.follows.is_some()
+            || self.host_need.is_some()
     }
 
     /// Whether it has local data.
@@ -215,10 +236,15 @@ impl Group {
                 .host_path
                 .take()
                 .or_else(|| spec.local_data.host_path.clone());
+            group.host_need = group.host_need.take().or_else(|| spec.host_need.clone());
             group.follows = group.follows.or(follows[i]);
         }
         let mut groups: Vec<Self> = groups.into_values().collect();
         for group in &mut groups {
+            // Constraints of one member say where all of them run.
+            if group.members.iter().any(|i| specs[*i].is_constrained) {
+                group.host_need = None;
+            }
             // The root uses no other service. Members are sorted by name.
             group
                 .members
@@ -276,6 +302,10 @@ impl Group {
             image: root.image,
             hash: root.hash,
             sidecars: Vec::new(),
+            is_constrained: members().any(|i| i.is_constrained),
+            host_paths: Vec::new(),
+            required_paths: members().flat_map(|i| i.required_paths.clone()).collect(),
+            host_need: None,
             local_data: LocalData::default(),
             uses: Vec::new(),
         }

@@ -19,6 +19,8 @@ pub enum WaitCause {
     Constraint,
     /// It stays with its anonymous volume, on a node that no longer meets its constraints.
     AnonymousVolume,
+    /// It has to leave its node, and no other one has the files of a host path that it mounts.
+    HostFiles,
     /// Its port on the host is taken.
     Port,
     /// No node has the resources that it reserves.
@@ -30,6 +32,7 @@ impl WaitCause {
         match refusal {
             Refusal::Readiness(_) => Self::NodeAway,
             Refusal::Constraint(_) | Refusal::MaxReplicas(_) => Self::Constraint,
+            Refusal::Files(_) => Self::HostFiles,
             Refusal::Port(_) => Self::Port,
             Refusal::Generic(..) | Refusal::Cpus(_) | Refusal::Memory(_) => Self::Resources,
         }
@@ -51,6 +54,7 @@ impl WaitCause {
             Self::Drained => "`wharfie node undrain NODE` lets a node run tasks again".to_owned(),
             Self::Volume => "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good and it has no standby, `wharfie volume rm --force NAME` gives it up: the service starts empty, or waits for `wharfie volume restore --backup NAME`".to_owned(),
             Self::Constraint | Self::AnonymousVolume => format!("correct its placement and {redeploy}, or label a node with `wharfie node label NODE KEY=VALUE`"),
+            Self::HostFiles => format!("copy the files to another node. To start without them, set `x-wharfie: {{volumes: fresh}}` and {redeploy}"),
             Self::Port => format!("publish another port or run fewer replicas, and {redeploy}"),
             Self::Resources => format!("lower its `reservations` and {redeploy}, or add a node"),
         }

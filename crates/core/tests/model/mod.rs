@@ -49,7 +49,7 @@ impl Model {
                 let id = self.id();
                 self.seen.images.insert(image.clone(), Image::with_id(id));
             }
-            Operation::CreateNetwork { network, name } => {
+            Operation::CreateNetwork { network, name, .. } => {
                 let hash = network_hash(&project.networks[network]);
                 let labels = labels::resource(
                     &project.name,

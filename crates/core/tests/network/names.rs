@@ -59,7 +59,7 @@ fn only_containers_on_the_same_network_are_found() {
     ] {
         assert_eq!(s.resolve(web, name), ok(&["10.1.0.66"]), "{name}");
     }
-    assert_eq!(s.resolve(web, "web"), ok(&["10.1.63.1"]));
+    assert_eq!(s.resolve(web, "web"), ok(&[web]));
     // Services that exist but are not visible are neither found nor forwarded.
     for name in [
         "db",
@@ -97,10 +97,12 @@ fn the_middle_tier_resolves_both_others() {
     for from in ["10.1.0.66", "10.2.0.66"] {
         assert_eq!(s.resolve(from, "web"), ok(&["10.1.63.1"]));
         assert_eq!(s.resolve(from, "db"), ok(&["10.2.63.3"]));
-        // It finds itself on both of its networks.
-        assert_eq!(s.resolve(from, "api"), ok(&["10.1.63.2", "10.2.63.2"]));
-        assert_eq!(s.resolve(from, "api.shop_back"), ok(&["10.2.63.2"]));
+        // It finds itself on the first of its networks, as with Docker.
+        assert_eq!(s.resolve(from, "api"), ok(&["10.2.0.66"]));
+        assert_eq!(s.resolve(from, "api.shop_front"), ok(&["10.1.0.66"]));
     }
+    s.networks.get_mut("shop_back").unwrap().internal = true;
+    assert_eq!(s.resolve("10.2.0.66", "api"), ok(&["10.1.0.66"]));
 }
 
 #[test]
@@ -122,6 +124,20 @@ fn replicas() -> TestCluster {
 }
 
 const WEB: &str = "10.1.0.2";
+
+#[test]
+fn running_tasks_are_the_last_resort() {
+    let mut s = replicas();
+    s.node("h2").containers.clear();
+    s.node("h1").containers[1].health = Health::Starting;
+    assert_eq!(s.resolve(WEB, "api"), ok(&["10.1.0.131"]));
+    s.node("h3").live = false;
+    assert_eq!(s.resolve(WEB, "api"), ok(&["10.1.0.131"]));
+    s.node("h3").is_long_silent = true;
+    assert_eq!(s.resolve(WEB, "api"), ok(&["10.1.0.3"]));
+    s.node("h1").containers[1].dying = true;
+    assert_eq!(s.resolve(WEB, "api"), ok(&["10.1.0.131"]));
+}
 
 #[test]
 fn names_resolve_to_ready_tasks() {

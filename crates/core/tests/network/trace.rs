@@ -174,7 +174,7 @@ fn a_service_resolves_to_its_ready_tasks() {
     assert!(direct.arrives());
     says(
         &direct,
-        &["db does not resolve to it: it is unhealthy; use 2.db"],
+        &["db resolves to it only if no task is ready: it is unhealthy; use 2.db"],
     );
     s.add_container("h3", "shop/db/3", &[("shop_net", "10.1.0.131")]);
     let fault = NetworkFault {

@@ -45,6 +45,7 @@ use forward::{CustomResolvers, Forwarder};
 use wharfie_spawn::spawn;
 use wire::{Query, rcode};
 
+use crate::bind::{Sharing, bind_tcp_and_udp};
 use crate::compiled_here;
 use crate::connection_limit::ConnectionLimiter;
 use crate::listeners::{Listener, ListenerQuery};
@@ -169,7 +170,8 @@ impl Server {
 
     fn open(&self, address: SocketAddr) -> io::Result<AddressListener> {
         let _entered = self.runtime.as_ref().map(Handle::enter);
-        let (listener, at, sockets) = crate::bind::bind_tcp_and_udp(address, self.sockets)?;
+        let (listener, at, sockets) =
+            bind_tcp_and_udp(address, self.sockets, Sharing::WithPublishedPort)?;
         let task = tcp::serve(listener, Arc::clone(&self.shared), None);
         let mut tasks = vec![spawn(task)];
         for socket in sockets {

@@ -8,14 +8,14 @@ use std::time::{Duration, Instant, SystemTime};
 
 use nix::net::if_::if_nametoindex;
 
+use crate::bind::DNS_PORT;
+
 /// The file is checked for changes at most this often.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 /// A resolver that failed is tried after all others for this time.
 const FAILED_RESOLVER_BACKOFF: Duration = Duration::from_secs(10);
 /// Larger files are not read as a resolv.conf.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
-/// The port that resolvers listen on.
-const DNS_PORT: u16 = 53;
 /// Resolvers that are used at most (resolv.conf(5): 3).
 const MAX_RESOLVERS: usize = 3;
 

@@ -16,6 +16,7 @@ use super::rate_limit::{Limiter, RateLimit};
 use super::transfer::SentVersions;
 use super::zones::Zones;
 use super::{notify, tcp, udp};
+use crate::bind::{Sharing, bind_tcp_and_udp};
 use crate::compiled_here;
 use crate::connection_limit::ConnectionLimiter;
 use crate::dns::forward::Forwarder;
@@ -177,7 +178,7 @@ impl Server {
     }
 
     fn open(&self, address: SocketAddr) -> io::Result<AddressListener> {
-        let (listener, at, sockets) = crate::bind::bind_tcp_and_udp(address, self.sockets)?;
+        let (listener, at, sockets) = bind_tcp_and_udp(address, self.sockets, Sharing::Exclusive)?;
         let stop = Arc::new(AtomicBool::new(false));
         let mut udp = Vec::new();
         for socket in sockets {

@@ -18,6 +18,9 @@ use super::fixture::{
 async fn clients_only_resolve_names_on_their_networks() {
     let fixture = serve(&[]).await;
     let answer = ask(WEB, fixture.at, "web", RecordType::A).await;
+    assert_eq!(addresses(&answer), [Ipv4Addr::new(127, 77, 0, 2)]);
+    let neighbour = Ipv4Addr::new(127, 77, 9, 9);
+    let answer = ask(neighbour.into(), fixture.at, "web", RecordType::A).await;
     assert_eq!(addresses(&answer), [Ipv4Addr::new(127, 77, 255, 1)]);
     assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
     assert_eq!(answer.answers[0].ttl, 5);

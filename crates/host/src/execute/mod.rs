@@ -4,6 +4,7 @@
 mod containers;
 mod resources;
 mod step_slots;
+mod transit;
 mod wait;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -277,8 +278,18 @@ impl Executor<'_> {
             Operation::BuildImage { service, image } => {
                 Box::pin(self.build(service, image, note)).await
             }
-            Operation::CreateNetwork { network, name } => self.create_network(network, name).await,
-            Operation::RemoveNetwork { name, .. } => self.remove_network(name, note).await,
+            Operation::CreateNetwork {
+                network,
+                name,
+                carried,
+            } => {
+                self.create_network(network, name).await?;
+                Box::pin(self.leave_transit(name, carried, note)).await
+            }
+            Operation::RemoveNetwork { name, carried, .. } => {
+                Box::pin(self.enter_transit(name, carried)).await?;
+                self.remove_network(name, note).await
+            }
             Operation::CreateVolume { volume, name } => self.create_volume(volume, name).await,
             Operation::RemoveVolume { name } => {
                 let options = bollard::query_parameters::RemoveVolumeOptionsBuilder::default()

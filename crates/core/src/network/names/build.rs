@@ -1,5 +1,6 @@
 //! Builds the catalog from a snapshot.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use crate::desired::Stack;
 use crate::hash::Map;
 use crate::network::snapshot::{self, Index, Member, TaskReadiness};
 use crate::network::vip::has_vip;
-use crate::network::{NetworkSnapshot, service_ports};
+use crate::network::{NetworkSnapshot, NodeContainer, service_ports};
 use crate::observed::{Health, State};
 use crate::service_address::{Vip, VipKey};
 
@@ -245,12 +246,17 @@ impl<'a> Builder<'a> {
             return;
         };
         for container in &me.containers {
-            let networks = container.networks.keys();
+            let networks = self.in_lookup_order(container).into_iter();
             let networks = networks.filter_map(|n| numbers.get(n.as_str()).copied());
             let view = Arc::new(ClientView {
                 networks: networks.collect(),
                 stack: container.stack.clone(),
                 node,
+                addresses: container
+                    .networks
+                    .values()
+                    .flat_map(|at| at.addresses())
+                    .collect(),
                 links: self.links(&container.stack, &container.service),
                 resolvers: self.resolvers(&container.stack, &container.service),
             });
@@ -266,10 +272,40 @@ impl<'a> Builder<'a> {
         }
     }
 
+    /// The networks of a container in the order in which Docker looks for a name: by `gw_priority`, then those with a way
+    /// out, then those with IPv6, then by name.
+    fn in_lookup_order<'c>(&self, container: &'c NodeContainer) -> Vec<&'c String> {
+        let mut names = Vec::from_iter(container.networks.keys());
+        if names.len() < 2 {
+            return names;
+        }
+        let project = self.stack(&container.stack).map(|stack| &stack.project);
+        let priority = |name: &str| {
+            let project = project?;
+            let mut attachments = project.any_service(&container.service)?.networks.iter();
+            let (_, at) = attachments
+                .find(|(key, _)| project.networks.get(*key).is_some_and(|n| n.name == name))?;
+            Some(at.as_ref()?.gw_priority)
+        };
+        names.sort_by_key(|name| {
+            let network = self.snapshot.networks.get(*name);
+            let has_ipv6 = network.is_some_and(|n| n.v6.is_some());
+            (
+                Reverse(priority(name).unwrap_or(0)),
+                network.is_some_and(|n| n.internal),
+                !has_ipv6,
+            )
+        });
+        names
+    }
+
+    fn stack(&self, name: &str) -> Option<&'a Stack> {
+        let mut stacks = self.snapshot.stacks.iter().copied();
+        stacks.find(|stack| stack.project.name == name)
+    }
+
     fn definition(&self, stack: &str, service: &str) -> Option<&'a model::Service> {
-        let named = |s: &&&Stack| s.project.name == stack;
-        let definition = self.snapshot.stacks.iter().find(named);
-        definition.and_then(|s| s.project.any_service(service))
+        self.stack(stack)?.project.any_service(service)
     }
 
     fn resolvers(&self, stack: &str, service: &str) -> Arc<[IpAddr]> {
@@ -284,8 +320,19 @@ impl<'a> Builder<'a> {
             return links;
         };
         for link in &service.links {
-            if let Some((name, alias)) = link.split_once(':') {
+            let (name, alias) = link.split_once(':').unwrap_or((link, link));
+            if alias != name {
                 links.insert(lower(alias), lower(&format!("{name}.{stack}")));
+            }
+            // docker compose also names each linked container by its service and number.
+            for number in 1..=self.stack(stack).map_or(0, |stack| stack.count(name)) {
+                let task = format!("{number}.{name}.{stack}");
+                for alias in [
+                    format!("{name}-{number}"),
+                    format!("{stack}-{name}-{number}"),
+                ] {
+                    links.insert(lower(&alias), lower(&task));
+                }
             }
         }
         for link in &service.external_links {

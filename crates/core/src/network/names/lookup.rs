@@ -56,12 +56,13 @@ impl Catalog {
                     networks: vec![*network],
                     stack: String::new(),
                     node: u32::MAX,
+                    addresses: Vec::new(),
                     links: Map::default(),
                     resolvers: Arc::default(),
                 })
             }
         };
-        Some(DnsClient { view, source })
+        Some(DnsClient { view })
     }
 
     /// Returns the resolvers for forwarded queries of a client. If empty, those of the host are
@@ -124,12 +125,13 @@ impl Catalog {
         self.addresses(client, &found, kind, rotation)
     }
 
-    /// Finds what a name refers to, for this client. Results of its own stack take precedence over
-    /// those of others.
+    /// Finds what a name refers to, for this client: on the first of its networks that has the
+    /// name, as with Docker. Results of its own stack take precedence over those of others.
     fn find(&self, client: &DnsClient, parsed: &ParsedName) -> Vec<Found<'_>> {
-        let mut found: Vec<(bool, Found)> = Vec::new();
+        let mut of_others = Vec::new();
         let stack = client.view.stack.as_str();
         for network in self.networks_of(client) {
+            let mut found: Vec<(bool, Found)> = Vec::new();
             if !parsed.is_full {
                 found.extend(network.find(parsed.rest, parsed.selector, stack));
                 let name = parsed.rest.strip_suffix(network.name.as_str());
@@ -144,10 +146,15 @@ impl Catalog {
                 };
                 found.extend(network.find(name, parsed.selector, stack).filter(of_stack));
             }
+            let (own, others): (Vec<_>, Vec<_>) = found.into_iter().partition(|(own, _)| *own);
+            if !own.is_empty() {
+                return own.into_iter().map(|(_, f)| f).collect();
+            }
+            if of_others.is_empty() {
+                of_others = others;
+            }
         }
-        let any_own = found.iter().any(|(own, _)| *own);
-        found.retain(|(own, _)| *own || !any_own);
-        found.into_iter().map(|(_, f)| f).collect()
+        of_others.into_iter().map(|(_, f)| f).collect()
     }
 
     /// Decides on the answer for a name that the client cannot see.
@@ -361,13 +368,7 @@ impl Catalog {
             .filter_map(|i| service.tasks.get(*i as usize))
             .collect();
         // A task that resolves its own service finds itself.
-        let is_client = |t: &super::Task| {
-            let own = [
-                t.container.v4.map(IpAddr::V4),
-                t.container.v6.map(IpAddr::V6),
-            ];
-            t.container.runs && own.contains(&Some(client.source))
-        };
+        let is_client = |t: &super::Task| t.container.runs && client.is(t);
         if selector == TaskSelector::Healthy {
             tasks.retain(|t| t.checked);
             return tasks;
@@ -403,7 +404,15 @@ impl Catalog {
         for found in found {
             match found {
                 Found::Service(service, TaskSelector::Service) if service.has_vip() => {
-                    add(service.v4, service.v6)
+                    // The task may ask before its start is reported.
+                    let own = service.tasks.iter().filter(|task| client.is(task));
+                    match own.max_by_key(|task| task.container.runs) {
+                        Some(task) => {
+                            ttl = TASK_TTL_SECS;
+                            add(task.container.v4, task.container.v6);
+                        }
+                        None => add(service.v4, service.v6),
+                    }
                 }
                 Found::Service(service, selector) => {
                     ttl = TASK_TTL_SECS;
@@ -422,8 +431,7 @@ impl Catalog {
         if records.is_empty() {
             return Answer::Nothing;
         }
-        // A target on two networks of the client is listed with both addresses, but no address is
-        // listed twice.
+        // Several targets may have one address.
         if found.len() > 1 {
             let mut listed = std::collections::HashSet::new();
             records.retain(|r| match r {

@@ -19,9 +19,10 @@
 //!
 //! A task is *ready* if it runs on a live node, is not about to stop, and is healthy or has no
 //! health check. Tasks on draining nodes are only used if there are no others, and so are tasks on
-//! silent nodes that were ready when the node last reported. If no task is ready, the name still
-//! exists: the response is NOERROR without addresses, not NXDOMAIN. A task that resolves its own
-//! service always finds itself, because health checks do this.
+//! silent nodes that were ready when the node last reported. If no task is ready, those that run
+//! are used. Without any, the name still exists: the response is NOERROR without addresses, not
+//! NXDOMAIN. A task that resolves its own service finds itself, because health checks call that
+//! address and brokers listen at it.
 //!
 //! The client's own stack takes precedence: `web` resolves to the service of another stack on a
 //! shared network only if the client's stack has no `web` there. Some names are never forwarded,
@@ -164,10 +165,12 @@ struct Task {
 /// What a DNS client can see.
 #[derive(Debug)]
 struct ClientView {
-    /// Indices of its networks.
+    /// Indices of its networks, in the order in which names are looked up.
     networks: Vec<u32>,
     stack: String,
     node: u32,
+    /// Its addresses on all of its networks.
+    addresses: Vec<IpAddr>,
     /// Names that only this client can resolve (`links`), and the names that they stand for.
     links: Map<String, String>,
     /// Resolvers that its service configures (`dns`) for forwarded names.
@@ -178,7 +181,15 @@ struct ClientView {
 #[derive(Debug, Clone)]
 pub struct DnsClient {
     view: Arc<ClientView>,
-    source: IpAddr,
+}
+
+impl DnsClient {
+    /// Whether the client is this task, or shares its network namespace.
+    fn is(&self, task: &Task) -> bool {
+        let Container { v4, v6, .. } = task.container;
+        let mut addresses = v4.map(IpAddr::V4).into_iter().chain(v6.map(IpAddr::V6));
+        task.node == self.view.node && addresses.any(|a| self.view.addresses.contains(&a))
+    }
 }
 
 /// Type of a query.

@@ -475,7 +475,12 @@ fn why_not_resolved((node, container): Location, at: Option<&Attachment>) -> Opt
             "{} resolves to it only if there is no other task: node {} does not answer",
             container.service, node.name
         )),
-        TaskReadiness::NotReady | TaskReadiness::NotRunning => Some(format!(
+        TaskReadiness::NotReady => Some(format!(
+            "{} resolves to it only if no task is ready: {}",
+            container.service,
+            explain_state(container)
+        )),
+        TaskReadiness::Stopping | TaskReadiness::NotRunning => Some(format!(
             "{} does not resolve to it: {}",
             container.service,
             explain_state(container)

@@ -3,6 +3,7 @@
 mod actions;
 mod dependents;
 mod handover;
+mod networks;
 mod starts;
 
 use handover::{Removal, Removals};
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use wharfie_compose::model::{Condition, Port, Project, Service};
-use wharfie_compose::{network_hash, volume_hash};
+use wharfie_compose::volume_hash;
 
 use super::images;
 use crate::labels;
@@ -259,86 +260,6 @@ impl<'a> Planner<'a> {
         service.build.is_none() && self.project.services.values().any(builds)
     }
 
-    fn find_changed_networks(
-        &mut self,
-        services: &BTreeMap<&'a str, &'a Service>,
-    ) -> Result<(), Refusal> {
-        let used: BTreeSet<&str> = services
-            .values()
-            .filter(|s| self.has_local_tasks(s))
-            .flat_map(|s| s.networks.keys().map(String::as_str))
-            .collect();
-        for (key, network) in self
-            .project
-            .networks
-            .iter()
-            .filter(|(k, _)| used.contains(k.as_str()))
-        {
-            let existing = self.observed.networks.get(&network.name);
-            if network.external {
-                // Wharfie creates a cluster network before the first container joins it.
-                let clusters = network.labels.contains_key(labels::RESOLVER);
-                if existing.is_none() && !clusters && !is_predefined(&network.name) {
-                    return Err(Refusal::NoNetwork {
-                        key: key.clone(),
-                        name: network.name.clone(),
-                    });
-                }
-                continue;
-            }
-            let Some(existing) = existing else { continue };
-            if !is_predefined(&network.name)
-                && existing.labels.get(labels::PROJECT) != Some(&self.project.name)
-            {
-                return Err(Refusal::ForeignNetwork {
-                    key: key.clone(),
-                    name: network.name.clone(),
-                });
-            }
-            // Without this node's part of a cluster network, only the definition in the file can be
-            // compared.
-            let local = network.labels.contains_key(labels::RESOLVER);
-            let hash = match existing.labels.get(labels::DEFINITION).filter(|_| !local) {
-                Some(hash) => Some(hash),
-                None => existing.labels.get(labels::CONFIG_HASH),
-            };
-            let hash = self.options.adopt.hash_of(existing).or(hash);
-            if self.options.no_recreate || hash.is_none_or(|h| *h == network_hash(network)) {
-                continue;
-            }
-            match self.find_other_user(&network.name, services) {
-                None => {
-                    self.changed_networks.insert(&network.name);
-                }
-                // A network in use cannot be removed, and this plan must not stop that container.
-                Some(other) => self.plan.notices.push(format!(
-                    "network {} has changed, but is not recreated: container {other} uses it, and this command does not touch that container",
-                    network.name
-                )),
-            }
-        }
-        Ok(())
-    }
-
-    /// A running container on a network that this plan neither recreates nor removes.
-    fn find_other_user(
-        &self,
-        network: &str,
-        services: &BTreeMap<&str, &Service>,
-    ) -> Option<&'a str> {
-        let is_ours = |c: &Container| {
-            let orphan = self.project.any_service(&c.service).is_none();
-            !c.oneoff
-                && (services.contains_key(c.service.as_str())
-                    || orphan && self.options.remove_orphans)
-        };
-        self.observed
-            .containers
-            .iter()
-            .find(|c| c.is_running() && c.networks.contains_key(network) && !is_ours(c))
-            .map(|c| c.name.as_str())
-    }
-
     fn plan_steps(
         &mut self,
         services: &BTreeMap<&'a str, &'a Service>,
@@ -350,7 +271,17 @@ impl<'a> Planner<'a> {
         // A surplus container may have the name that a new one needs.
         let mut removed: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
         for container in surplus {
-            let step = self.remove(container, "more containers than requested");
+            let mut local = self.options.local_tasks.iter();
+            let moves = local.any(|local| {
+                let others = local.elsewhere.get(&container.service);
+                others.is_some_and(|tasks| tasks.contains_key(&container.number))
+            });
+            let reason = if moves {
+                "its task moves to another node"
+            } else {
+                "more containers than requested"
+            };
+            let step = self.remove(container, reason);
             removed.entry(&container.service).or_default().push(step);
         }
         let mut stopped = self.stop_network_users(tasks);
@@ -414,78 +345,6 @@ impl<'a> Planner<'a> {
             self.plan_starts(order, tasks, &made, &stopped);
         }
         Ok(())
-    }
-
-    /// Stops the containers on networks that are recreated, since a network in use cannot be
-    /// removed. The stopped containers are kept until they are recreated, so that the new ones can
-    /// take over their anonymous volumes. Returns the steps by container id.
-    fn stop_network_users(&mut self, tasks: &BTreeMap<&str, Vec<Task>>) -> BTreeMap<String, usize> {
-        let mut stopped = BTreeMap::new();
-        for container in tasks.values().flatten().filter_map(|t| t.container) {
-            let on = container
-                .networks
-                .keys()
-                .any(|n| self.changed_networks.contains(n.as_str()));
-            if on && container.is_running() {
-                let operation = Operation::StopContainer {
-                    service: container.service.clone(),
-                    id: container.id.clone(),
-                    name: container.name.clone(),
-                    reason: "its network is recreated".to_owned(),
-                    timeout: self.options.timeout,
-                };
-                let step = self.plan.push(operation, Vec::new());
-                stopped.insert(container.id.clone(), step);
-            }
-        }
-        stopped
-    }
-
-    fn plan_networks(&mut self, services: &BTreeMap<&str, &Service>) -> BTreeMap<&'a str, usize> {
-        let used: BTreeSet<&str> = services
-            .values()
-            .filter(|s| self.has_local_tasks(s))
-            .flat_map(|s| s.networks.keys().map(String::as_str))
-            .collect();
-        let mut steps = BTreeMap::new();
-        for (key, network) in &self.project.networks {
-            if network.external || !used.contains(key.as_str()) {
-                continue;
-            }
-            let name = network.name.clone();
-            let mut after = Vec::new();
-            if self.changed_networks.contains(network.name.as_str()) {
-                let gone = self.plan.steps.iter().enumerate();
-                let gone = gone
-                    .filter(|(_, s)| {
-                        matches!(
-                            s.operation,
-                            Operation::StopContainer { .. } | Operation::RemoveContainer { .. }
-                        )
-                    })
-                    .map(|(i, _)| i)
-                    .collect();
-                let reason = "its configuration changed".to_owned();
-                after.push(self.plan.push(
-                    Operation::RemoveNetwork {
-                        name: name.clone(),
-                        reason,
-                    },
-                    gone,
-                ));
-            } else if self.observed.networks.contains_key(&network.name) {
-                continue;
-            }
-            let step = self.plan.push(
-                Operation::CreateNetwork {
-                    network: key.clone(),
-                    name,
-                },
-                after,
-            );
-            steps.insert(key.as_str(), step);
-        }
-        steps
     }
 
     fn plan_volumes(
@@ -593,11 +452,6 @@ fn starts_first(project: &Project, task: &Task) -> bool {
         });
     let running = task.container.is_some_and(Container::is_running);
     running && !fixed && update.is_some_and(|u| u.order == "start-first")
-}
-
-/// Networks that every Engine has.
-fn is_predefined(name: &str) -> bool {
-    matches!(name, "bridge" | "host" | "none" | "default")
 }
 
 /// The notice about containers whose service is not in the project.

@@ -1,0 +1,55 @@
+//! Exit code 0 means that a command has taken effect.
+
+use crate::cluster::Cluster;
+
+const EVERYWHERE: &str = "
+x-base: &base {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, network_mode: none}
+services:
+  near: {<<: *base, deploy: {placement: {constraints: [node.hostname == h1]}}}
+  far: {<<: *base, deploy: {placement: {constraints: [node.hostname == h2]}}}
+";
+
+#[test]
+fn commands_fail_if_they_miss_a_node_for_good() {
+    let Some(cluster) = Cluster::new(2, "missed", EVERYWHERE) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h1.ok("up -d --wait");
+    h1.ok("start --wait")
+        .says(["missed-near-1", "missed-far-1"]);
+    h1.ok("pause near");
+    crate::stack::wait_until(|| {
+        let status = h1.run("status");
+        anyhow::ensure!(status.stdout.contains("near is paused"), "{status}");
+        Ok(())
+    });
+    h1.ok("unpause near");
+    h1.fails(1, "-p typo pause").says(["has no containers"]);
+    h1.program("sh", ["-c", "mkdir -p nowhere"]).has_code(0);
+    h1.fails(1, "--project-directory nowhere -p missed down naer")
+        .says(["no service naer"]);
+
+    h2.stop_agent();
+    h1.wait_to_see(h2, "down");
+    for command in [
+        "restart",
+        "kill -s CONT far",
+        "pause far",
+        "cp compose.yaml far:/",
+        "start --wait",
+        "up -d --force-recreate",
+    ] {
+        h1.fails(1, command).says(["has not reached missed-far-1"]);
+    }
+    for command in ["image prune", "image push busybox", "network prune --all"] {
+        h1.fails(1, command)
+            .says(["has not reached all nodes", "h2"]);
+    }
+    h1.ok("--dry-run image prune");
+    h1.ok("restart near");
+    // The node makes up for a change of the desired state.
+    h1.ok("stop far").says(["when it is back"]);
+    h1.fails(1, "rm -sf far")
+        .says(["has not reached missed-far-1"]);
+}

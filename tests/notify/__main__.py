@@ -10,7 +10,8 @@ import sys
 from tests.lab import Lab, name_of, run_scenarios
 from tests.notify import fixes, scenarios
 
-STEPS = {name_of(step): step for step in (scenarios.mail, scenarios.alertmanager, scenarios.chats, scenarios.outage)}
+SCENARIOS = (scenarios.mail, scenarios.alertmanager, scenarios.chats, scenarios.outage, scenarios.hook_outage)
+STEPS = {name_of(step): step for step in SCENARIOS}
 STEPS |= fixes.STEPS
 
 

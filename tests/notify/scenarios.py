@@ -186,3 +186,31 @@ def outage(lab: Lab) -> None:
     eventually(lambda: other.wharfie("status", "--quiet"))
     codes = [condition["code"] for condition in inbox.conditions() if condition["change"] != "ended"]
     expect(sorted(codes) == ["node-down", "task-failing"], f"the messages are {inbox.messages()}")
+
+
+def hook_outage(lab: Lab) -> None:
+    """The URL in a compose file is out of reach when a job fails, and then the sending host dies."""
+    lab.start([])
+    inbox, client = Inbox(lab, 9000), lab.command("exec", "c1", "--", "nft", "-f", "-")
+    run(client, stdin="table ip away { chain in { type filter hook input priority 0; tcp dport 9000 reject; }; }")
+    job = {"image": "busybox", "network_mode": "none", "command": "false", "x-wharfie": {"schedule": "0 0 29 2 *"}}
+    job["x-wharfie"] |= {"notify": inbox.url}
+    (lab.project / "compose.yaml").write_text(json.dumps({"name": "shop", "services": {"dump": job}}))
+    lab.hosts["h1"].wharfie("up", "-d")
+    lab.hosts["h1"].wharfie("job", "run", "dump", code=1)
+
+    def find_sender() -> LabHost:
+        problems = " ".join(lab.hosts["h1"].listing("status")[0]["Troubles"])
+        found = [host for host in lab.hosts.values() if f"(on node {host.name})" in problems]
+        expect(found, f"no refusal is in {problems}")
+        return found[0]
+
+    sender = eventually(find_sender)
+    sender.power_off()
+    run(client, stdin="delete table ip away")
+    eventually(lambda: expect(inbox.messages(), "no message has arrived"))
+    sender.power_on()
+    eventually(lambda: sender.wharfie("down"))
+    eventually(lambda: sender.wharfie("status", "--quiet"))
+    events = [(message["event"], message["node"]) for message in inbox.messages()]
+    expect(events == [("job-failed", sender.name)], f"the messages are {inbox.messages()}")

@@ -60,7 +60,8 @@ pub(crate) async fn resolve(host: &str, port: u16, reach: Reach) -> io::Result<V
         IpAddr::V6(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_unicast_link_local(),
     };
     if reach == Reach::Remote && addresses.iter().any(is_local) {
-        return Err(io::Error::other(
+        return Err(io::Error::new(
+            io::ErrorKind::PermissionDenied,
             "only admins may use loopback and link-local addresses",
         ));
     }
@@ -151,6 +152,13 @@ where
     let reach = request.extensions().get().copied().unwrap_or_default();
     let stream: BoxedStream = match proxy_for(&uri, &host).filter(|_| tls.is_some()) {
         Some(proxy) => {
+            // The proxy may know names that this host does not.
+            if reach == Reach::Remote
+                && let Err(refusal) = resolve(&host, port, reach).await
+                && refusal.kind() == io::ErrorKind::PermissionDenied
+            {
+                return Err(refusal.into());
+            }
             let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
             opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
         }

@@ -187,6 +187,7 @@ impl Agent {
             observe::follow_engine(Arc::clone(&stacks)),
         );
         loops.spawn("jobs", Arc::clone(&agent.jobs).run());
+        loops.spawn("hooks", jobs::deliver_events(Arc::clone(&agent.context)));
         loops.spawn("notifications", Arc::clone(&agent.notifications).run());
         loops.spawn("copies of volumes", Arc::clone(&data).run());
         loops.spawn(

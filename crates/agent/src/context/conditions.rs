@@ -39,7 +39,8 @@ impl Context {
         }
     }
 
-    async fn put_or_warn(&self, puts: Puts) {
+    /// Stores and sends objects about conditions. A failure is only logged.
+    pub(crate) async fn put_or_warn(&self, puts: Puts) {
         match self.put_cached(puts, "condition").await {
             Ok(records) => self.nodes.send_records(records),
             Err(e) => warn!("a condition cannot be stored: {}", e.text()),

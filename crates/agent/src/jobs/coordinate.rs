@@ -9,7 +9,7 @@ use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
 use wharfie_core::jobs::{Ledger, Ledgers, SnapshotSurroundings, Step, alarm};
 
-use super::{JobManager, MAX_SLEEP_MS, RETRY_MS, notify};
+use super::{JobManager, MAX_SLEEP_MS, RETRY_MS, outbox};
 use crate::context::now;
 use crate::error::AgentError;
 use crate::kinds::{LEDGER, VolumePlace, stack_of};
@@ -152,7 +152,7 @@ impl JobManager {
                     .iter()
                     .for_each(|notice| tracing::warn!("{}", notice.text));
                 for receiver in alarm::receivers(&stack.project, &job.service) {
-                    notify::send(&self.context, stack_of(&key), receiver, notices.clone());
+                    outbox::send(&self.context, stack_of(&key), receiver, notices.clone());
                 }
             }
             state.merge(&key, &ledger);

@@ -6,6 +6,7 @@ mod coordinate;
 mod figures;
 mod journal;
 mod notify;
+mod outbox;
 mod routes;
 mod runner;
 
@@ -31,6 +32,7 @@ use crate::stacks::StackManager;
 
 pub(crate) use figures::JobFigures;
 pub(crate) use notify::notify;
+pub(crate) use outbox::deliver_events;
 pub(crate) use routes::routes;
 
 /// Longest sleep while there are jobs. Timers do not notice that the clock was set.

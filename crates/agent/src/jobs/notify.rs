@@ -4,32 +4,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::header::{AUTHORIZATION, CONTENT_TYPE};
-use axum::http::{Request, Uri};
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http_body_util::Full;
-use serde_json::json;
 use tokio::time::Instant;
-use wharfie_compose::job::format_instant;
-use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
+use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::data::Problem;
-use wharfie_core::hash;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::Ledger;
 use wharfie_core::jobs::alarm::{self, Notice, Problems, Receiver};
-use wharfie_spawn::spawn;
 
 use super::JobManager;
+use super::outbox::send;
 use crate::context::{Context, now};
 use crate::data_status;
-use crate::http_client::{self, AnyError};
 use crate::kinds::CONDITION;
-use crate::transmit::{DELIVERY_TIMEOUT, run};
 
-/// Pauses before the attempts of a delivery, in seconds.
-const DELIVERY_PAUSES: [u64; 5] = [0, 1, 10, 60, 300];
 /// Interval of the search for overdue jobs, which reads every schedule.
 const OVERDUE_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -175,110 +162,5 @@ impl JobManager {
 pub(crate) fn notify(context: &Arc<Context>, stack: &str, service: &str, notice: &Notice) {
     for receiver in alarm::receivers(&context.cache.desired(stack).project, service) {
         send(context, stack, receiver, vec![notice.clone()]);
-    }
-}
-
-/// Delivers notifications for a stack in their order, in the background.
-pub(super) fn send(context: &Arc<Context>, stack: &str, receiver: Receiver, notices: Vec<Notice>) {
-    let (node, time) = (context.nodes.me().name, format_instant(now()));
-    let delivery = Delivery {
-        context: Arc::clone(context),
-        stack: stack.to_owned(),
-        condition: format!(
-            "{}/{stack}/{:x}",
-            Code::NotifyFailed,
-            hash::text(&format!("{receiver:?}"))
-        ),
-    };
-    spawn(async move {
-        for notice in &notices {
-            let Notice {
-                event,
-                subject,
-                text,
-            } = notice;
-            if let Some(url) = &receiver.url {
-                let body = json!({"event": event, "subject": subject, "text": text, "node": node, "time": time});
-                delivery
-                    .repeat(notice, || post(url, body.to_string()))
-                    .await;
-            }
-            if let Some(command) = &receiver.command {
-                delivery
-                    .repeat(notice, || run(command, event, subject, text))
-                    .await;
-            }
-        }
-    });
-}
-
-/// Deliveries to one receiver of a stack.
-struct Delivery {
-    context: Arc<Context>,
-    stack: String,
-    /// Name of the stored condition that says that they fail.
-    condition: String,
-}
-
-impl Delivery {
-    async fn repeat<F: Future<Output = Result<(), AnyError>>>(
-        &self,
-        notice: &Notice,
-        attempt: impl Fn() -> F,
-    ) {
-        for pause in DELIVERY_PAUSES {
-            tokio::time::sleep(Duration::from_secs(pause)).await;
-            let attempted = tokio::time::timeout(DELIVERY_TIMEOUT, attempt()).await;
-            let Err(error) = attempted.unwrap_or_else(|late| Err(late.into())) else {
-                return self.context.resolve(&self.condition).await;
-            };
-            // The URL stays out of the log, since it often contains a token.
-            tracing::warn!(
-                event = notice.event,
-                subject = notice.subject,
-                "a notification was not delivered: {error}"
-            );
-            // Only once: it may be acknowledged while the attempts go on.
-            if pause == DELIVERY_PAUSES[1] {
-                self.note_failure(error.to_string()).await;
-            }
-        }
-    }
-
-    async fn note_failure(&self, why: String) {
-        let (cache, stack) = (&self.context.cache, &self.stack);
-        if cache.stack(stack).is_none()
-            || cache.objects.of(&CONDITION).contains_key(&self.condition)
-        {
-            return;
-        }
-        let subject = Subject::Stack(stack.clone());
-        let text = format!(
-            "stack {stack}: a notification was not delivered to a receiver in its `notify`: {why}"
-        );
-        let fix = format!(
-            "correct the receiver or the file. {}",
-            how_to_acknowledge(&subject)
-        );
-        let condition = Condition::new(subject, Code::NotifyFailed, text, fix);
-        self.context.raise(self.condition.clone(), condition).await;
-    }
-}
-
-async fn post(url: &str, body: String) -> Result<(), AnyError> {
-    let uri: Uri = url.parse()?;
-    let tls = (uri.scheme_str() == Some("https"))
-        .then(|| http_client::connector(Vec::new()))
-        .transpose()?;
-    let mut request = Request::post(&uri).header(CONTENT_TYPE, "application/json");
-    if let Some((user, _)) = uri.authority().and_then(|a| a.as_str().rsplit_once('@')) {
-        request = request.header(AUTHORIZATION, format!("Basic {}", STANDARD.encode(user)));
-    }
-    match http_client::send(tls, request.body(Full::new(Bytes::from(body)))?)
-        .await?
-        .status()
-    {
-        status if status.is_success() => Ok(()),
-        status => Err(format!("the webhook answers {status}").into()),
     }
 }

@@ -13,6 +13,7 @@ use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
 use wharfie_core::git::{Deployment, PollFindings, Repository};
 use wharfie_core::ingress::sleep::{self, Sleep};
+use wharfie_core::jobs::outbox::PendingEvent;
 use wharfie_core::jobs::{self, Ledger};
 use wharfie_core::network::{self, Network, Slice, Vip, slice_of_name, vip_of_name};
 use wharfie_core::notifications::{Alert, Receiver};
@@ -109,6 +110,9 @@ kinds! {
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// What the receivers know of each condition, by its key.
     ALERT: Alert = "alert",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// Events that the URLs and commands in compose files have not accepted yet.
+    PENDING_EVENT: PendingEvent = "pending-event",
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// The last deployment of a commit, by stack.
     DEPLOYMENT: Deployment = "git-deployment", {
@@ -264,7 +268,7 @@ mod tests {
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "condition alert git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
+            "condition alert pending-event git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

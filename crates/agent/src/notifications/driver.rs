@@ -100,10 +100,7 @@ impl NotificationManager {
                 Action::Send(receiver, message) => messages.push((receiver, message)),
             }
         }
-        match self.context.put_cached(puts, "notify").await {
-            Ok(records) => self.context.nodes.send_records(records),
-            Err(failure) => warn!("alerts cannot be stored: {}", failure.text()),
-        }
+        self.context.put_or_warn(puts).await;
         messages
     }
 

@@ -13,6 +13,7 @@ pub mod before_rollout;
 mod desired;
 mod journal;
 mod ledger;
+pub mod outbox;
 mod placement;
 mod scheduler;
 pub mod vote;

@@ -270,7 +270,7 @@ def task_failing(case: Case) -> None:
 @row
 def service_away(case: Case) -> None:
     h1, _ = case.start(2)
-    service = SERVER | {"ports": ["127.0.0.1:4000:80"]}
+    service = SERVER | {"ports": ["127.0.0.1:4000:80"], "x-wharfie": {"move-after": "12s"}}
     case.up(service)
     h1.wharfie("node", "drain", "h1")
     case.appears()
@@ -500,6 +500,18 @@ def receiver_missing(case: Case) -> None:
     case.up({}, {"x-wharfie": {"notify": "ops"}})
     case.appears()
     case.follow("notify add", URL=Inbox(case.lab, 9000).url)
+
+
+@row
+def reload_failed(case: Case) -> None:
+    (host,) = case.start()
+    host.wharfie("secret", "create", "token", "--random", "16")
+    service = {"secrets": ["token"], "x-wharfie": {"on-secret-change": {"command": "/no/such/program"}}}
+    case.up(service, {"secrets": {"token": {"external": True}}})
+    host.wharfie("secret", "set", "token", "--random", "16")
+    case.appears()
+    case.follow("restart")
+    case.follow("ack")
 
 
 @row

@@ -178,6 +178,8 @@ codes! {
     RolloutPaused = "rollout-paused", Warning, WhileTrue;
     /// A rollout was rolled back after a failure.
     RolledBack = "rolled-back", Warning, UntilAcknowledged;
+    /// A task has got a changed secret or config, but not the signal or the command that makes it read that.
+    ReloadFailed = "reload-failed", Warning, UntilAcknowledged;
     /// The last run of a job has failed.
     JobFailed = "job-failed", Warning, WhileTrue;
     /// The last run of a job was missed.

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tracing::{info, warn};
+use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
 use wharfie_core::extension::{self, OnSecretChange};
 use wharfie_core::labels::PROJECT;
 use wharfie_core::secrets::Kind;
@@ -125,8 +126,28 @@ impl SecretManager {
         let objects = objects.join(", ");
         match done {
             Ok(()) => info!(container, "updated {objects}"),
-            // It may not be running.
-            Err(e) => warn!(container, "updated {objects}, but {e}"),
+            Err(e) => {
+                warn!(container, "updated {objects}, but {e}");
+                // One that does not run reads its files when it starts.
+                let state = engine.inspect(&target).await.ok().and_then(|c| c.state);
+                if state.is_some_and(|state| {
+                    state.running == Some(true) && state.restarting != Some(true)
+                }) {
+                    let (stack, service) = (&file.stack, &file.service);
+                    let subject = Subject::Service(stack.clone(), service.clone());
+                    let text = format!(
+                        "stack {stack}: {container} was not told that {objects} changed: {e}"
+                    );
+                    let fix = format!(
+                        "`wharfie -p {stack} restart {service}` makes it read its files; correct its `on-secret-change`. {}",
+                        how_to_acknowledge(&subject)
+                    );
+                    let name = format!("{}/{subject}", Code::ReloadFailed);
+                    self.context
+                        .raise(name, Condition::new(subject, Code::ReloadFailed, text, fix))
+                        .await;
+                }
+            }
         }
         if let Err(e) = engine.note_versions(files) {
             warn!("{e}");

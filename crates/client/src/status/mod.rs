@@ -18,6 +18,7 @@ use wharfie_api::ingress::{CheckRoutes, IngressLine, IngressStatus, RouteFinding
 use wharfie_api::routes;
 use wharfie_api::routes::Route;
 use wharfie_api::{Node, NodeState, StackInfo, UpdateInfo};
+use wharfie_core::State;
 use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::data::DATA_LEVEL;
 use wharfie_core::desired::service_of;
@@ -222,6 +223,15 @@ impl Status {
                     "stack {0}: {service} was stopped; `wharfie -p {0} start {service}` starts it",
                     stack.name
                 )
+            }));
+            let nodes = self.nodes.iter().filter(|node| node.may_answer());
+            let containers = nodes
+                .flat_map(|node| &node.report)
+                .flat_map(|report| &report.containers);
+            let paused = containers
+                .filter(|c| c.project == stack.name && c.is_task() && c.state == State::Paused);
+            notes.extend(BTreeSet::from_iter(paused.map(|c| &c.service)).into_iter().map(|service| {
+                format!("stack {0}: {service} is paused; `wharfie -p {0} unpause {service}` resumes it", stack.name)
             }));
             let texts = stack.tied.iter().chain(&stack.pods).chain(&stack.sleep);
             notes.extend(texts.map(|text| format!("stack {}: {text}", stack.name)));

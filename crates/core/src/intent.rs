@@ -144,6 +144,20 @@ impl Intent {
         matches!(self, Self::Up { options, .. } if options.wait && options.commit.is_none())
     }
 
+    /// Whether the intent does something to a container of a service that the desired state does not record. A node that
+    /// misses the request never makes up for that.
+    #[must_use]
+    pub fn acts_once_on(&self, service: &str, is_running: bool) -> bool {
+        let (services, applies) = match self {
+            Self::Restart { services, .. } => (services, true),
+            Self::Kill { services, signal } => (services, is_running && !is_fatal(signal)),
+            Self::Remove { services, stop, .. } => (services, *stop || !is_running),
+            Self::Up { options, .. } => (&options.services, options.force_recreate),
+            _ => return false,
+        };
+        applies && (services.is_empty() || services.iter().any(|name| name == service))
+    }
+
     /// Whether the intent takes over the containers of another program.
     #[must_use]
     pub fn adopts(&self) -> bool {

@@ -127,8 +127,14 @@ impl StackManager {
         let accepted = self.write_decision(&mut state, decided, note).await?;
 
         let (nodes, parts) = (accepted.involved.clone(), accepted.for_others(parallel));
-        let answers = self.ask_others(name, nodes, &parts, tell).await;
-        let elsewhere = Self::hear_others(answers, &accepted.intent, tell, cancel.clone());
+        let (intent, assignments) = (&accepted.intent, Arc::clone(&state.controller.assignments));
+        let of_node = |node: &Node| self.at_stake(name, node, intent, &assignments);
+        let at_stake = nodes
+            .iter()
+            .map(|node| (node.id.clone(), of_node(node)))
+            .collect();
+        let answers = self.ask_others(name, nodes, &parts).await;
+        let elsewhere = Self::hear_others(answers, intent, &at_stake, tell, cancel.clone());
         let replication = self.start_replication(&state, &accepted.written, replicated);
         let replication = replication.await.map_err(one)?;
 
@@ -138,7 +144,11 @@ impl StackManager {
                     self.execute_request(&worker, &mut state, work, tell, cancel)
                         .await
                 }
-                None => Ok(()),
+                None => {
+                    let me = self.context.nodes.me();
+                    let why = format!("the Engine of node {} does not answer", me.name);
+                    Err(fan_out::Lost { why }.report(intent, &of_node(&me), tell))
+                }
             }
         };
         let (here, elsewhere) = tokio::join!(here, elsewhere);

@@ -1,5 +1,6 @@
 //! Fan-out of requests: the coordinator asks each node to do its part.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::body::Body;
@@ -64,15 +65,35 @@ impl StackManager {
         others.filter(concerned).collect()
     }
 
+    /// The containers of a node's tasks that miss a request for good if the node does not do its part now.
+    pub(super) fn at_stake(
+        &self,
+        name: &str,
+        node: &Node,
+        intent: &Intent,
+        assignments: &Assignments,
+    ) -> Vec<String> {
+        let report = self.context.nodes.report_of(node).unwrap_or_default();
+        let containers = report.containers.iter().filter(|c| {
+            let assigned = assignments
+                .get(&c.service)
+                .and_then(|a| a.tasks.get(&c.number));
+            c.project == name
+                && c.is_task()
+                && assigned == Some(&node.id)
+                && intent.acts_once_on(&c.service, c.is_running())
+        });
+        containers.map(|c| c.name.clone()).collect()
+    }
+
     /// Asks other nodes to do their parts, in parallel. A node that accepts does nothing else for the stack until it is
-    /// done. Nodes that do not answer do their parts when they are back.
+    /// done.
     pub(super) async fn ask_others(
         self: &Arc<Self>,
         name: &str,
         nodes: Vec<Node>,
         request: &LocalTasksRequest,
-        tell: &UnboundedSender<Message>,
-    ) -> Vec<(Node, Response)> {
+    ) -> Vec<(Node, Result<Response, Lost>)> {
         if nodes.is_empty() {
             return Vec::new();
         }
@@ -86,20 +107,18 @@ impl StackManager {
                 .header(CONTENT_TYPE, "application/json")
                 .body(Body::from(body));
             async move {
-                let why = match built {
-                    _ if !node.may_answer() => node.unreachable_reason(),
-                    Err(e) => format!("node {} cannot be asked: {e}", node.name),
-                    Ok(request) => match forward_request(&self.context.nodes, &node, request).await
-                    {
-                        Ok(answer) => return Some((node, answer)),
-                        Err(failure) => failure.text(),
-                    },
+                let answer = match built {
+                    _ if !node.may_answer() => Err(node.unreachable_reason()),
+                    Err(e) => Err(format!("node {} cannot be asked: {e}", node.name)),
+                    Ok(request) => {
+                        let answer = forward_request(&self.context.nodes, &node, request).await;
+                        answer.map_err(|failure| failure.text())
+                    }
                 };
-                let _ = tell.send(Message::Noted { why });
-                None
+                (node, answer.map_err(|why| Lost { why }))
             }
         });
-        join_all(asked).await.into_iter().flatten().collect()
+        join_all(asked).await
     }
 
     /// The request for a released agent that must keep its volumes in a `down -v`. It would remove all copies that it has.
@@ -127,14 +146,21 @@ impl StackManager {
         serde_json::to_vec(&request).ok().map(Bytes::from)
     }
 
-    /// Forwards the progress of other nodes to the client. Returns their failures.
+    /// Forwards the progress of other nodes to the client. Returns their failures. `at_stake` has the result of
+    /// [`Self::at_stake`] by the ids of the nodes.
     pub(super) async fn hear_others(
-        answers: Vec<(Node, Response)>,
+        answers: Vec<(Node, Result<Response, Lost>)>,
         intent: &Intent,
+        at_stake: &BTreeMap<String, Vec<String>>,
         tell: &UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,
     ) -> Vec<Fault> {
         let heard = answers.into_iter().map(|(node, answer)| async move {
+            let missed = at_stake.get(&node.id).map_or(&[][..], Vec::as_slice);
+            let answer = match answer {
+                Ok(answer) => answer,
+                Err(lost) => return lost.report(intent, missed, tell),
+            };
             match hear(&node.name, answer, tell).await {
                 Ok(faults) => faults,
                 Err(Lost { why }) if intent.needs_confirmation() => {
@@ -142,10 +168,7 @@ impl StackManager {
                         .help("the change stays in effect: run the command again to wait for it");
                     vec![error.into()]
                 }
-                Err(Lost { why }) => {
-                    let _ = tell.send(Message::Noted { why });
-                    Vec::new()
-                }
+                Err(lost) => lost.report(intent, missed, tell),
             }
         });
         tokio::select! {
@@ -226,9 +249,35 @@ impl StackManager {
     }
 }
 
-/// A node has accepted its part of a request, but has not said how it ended.
-struct Lost {
-    why: String,
+/// A node cannot be asked to do its part of a request, or has not said how that ended.
+pub(super) struct Lost {
+    pub(super) why: String,
+}
+
+impl Lost {
+    /// Fails the request if containers miss it for good. Otherwise the node does its part when it is back.
+    pub(super) fn report(
+        self,
+        intent: &Intent,
+        missed: &[String],
+        tell: &UnboundedSender<Message>,
+    ) -> Vec<Fault> {
+        let Self { why } = self;
+        if missed.is_empty() {
+            let _ = tell.send(Message::Noted { why });
+            return Vec::new();
+        }
+        let what = format!(
+            "`{}` has not reached {}: {why}",
+            intent.word(),
+            missed.join(", ")
+        );
+        vec![
+            AgentError::failed(what)
+                .help("run the command again when the node is back")
+                .into(),
+        ]
+    }
 }
 
 /// Forwards the progress of another node to the client. Returns its failures.
@@ -322,8 +371,9 @@ mod tests {
         };
         let (tell, mut told) = unbounded_channel();
         let (_cancel, cancelled) = watch::channel(false);
-        let answers = vec![(node, Response::new(Body::from(answer)))];
-        let faults = StackManager::hear_others(answers, &intent, &tell, cancelled).await;
+        let answers = vec![(node, Ok(Response::new(Body::from(answer))))];
+        let faults =
+            StackManager::hear_others(answers, &intent, &BTreeMap::new(), &tell, cancelled).await;
         (
             faults.into_iter().map(|fault| fault.what).collect(),
             std::iter::from_fn(|| told.try_recv().ok()).collect(),

@@ -1,6 +1,7 @@
-//! The warning that a change has not reached all nodes.
+//! Tells that a change has not reached all nodes.
 
-use wharfie_api::NodeState;
+use wharfie_api::{Node, NodeState};
+use wharfie_client::failure::Failure;
 
 use super::node::nodes;
 use crate::context::Context;
@@ -22,9 +23,7 @@ pub(super) async fn warn_after(command: &str, context: &Context) {
     }
     // The change is made, so a failure here must not fail the command.
     let nodes = nodes(&context.agent()).await.unwrap_or_default();
-    let absent = nodes
-        .iter()
-        .filter(|node| node.state != NodeState::Removed && !node.may_answer());
+    let absent = nodes.iter().filter(|node| is_absent(node));
     let names = Vec::from_iter(absent.map(|node| node.name.as_str()));
     if !names.is_empty() {
         output::warn(&format!(
@@ -32,6 +31,27 @@ pub(super) async fn warn_after(command: &str, context: &Context) {
             names.join(", ")
         ));
     }
+}
+
+/// Fails if some of the nodes that a command is meant for are out of reach. They do not make up for it later.
+pub(super) fn check_reached<'n>(
+    context: &Context,
+    meant: impl IntoIterator<Item = &'n Node>,
+) -> Result<(), Failure> {
+    let absent = meant.into_iter().filter(|node| is_absent(node));
+    let reasons = Vec::from_iter(absent.map(Node::unreachable_reason));
+    if reasons.is_empty() || context.dry_run() {
+        return Ok(());
+    }
+    let what = format!(
+        "the command has not reached all nodes: {}",
+        reasons.join("; ")
+    );
+    Err(Failure::failed(what).help("run it again when they are back"))
+}
+
+fn is_absent(node: &Node) -> bool {
+    node.state != NodeState::Removed && !node.may_answer()
 }
 
 #[cfg(test)]

@@ -101,6 +101,24 @@ struct Rm {
     names: Vec<String>,
 }
 
+/// Refuses targets whose service does not exist: the ambassador would stop working.
+async fn check_services(agent: &Client, targets: &[String]) -> Result<(), Failure> {
+    let stacks = agent.call(routes::STACK_LS).await?;
+    for (stack, rest) in targets.iter().filter_map(|target| target.split_once('/')) {
+        let service = rest.split(':').next().unwrap_or(rest);
+        if !stacks
+            .iter()
+            .any(|s| s.name == stack && s.services.iter().any(|name| name == service))
+        {
+            return Err(
+                Failure::failed(format!("there is no service {stack}/{service}"))
+                    .help("correct the target, or bring the service up first"),
+            );
+        }
+    }
+    Ok(())
+}
+
 fn valid_name(name: &str) -> Result<&str, Failure> {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
     match !name.is_empty() && name.chars().all(plain) {
@@ -145,6 +163,7 @@ impl Ambassador {
                     Failure::failed(format!("there is no ambassador {}", change.name))
                         .help("`wharfie ambassador ls` lists them")
                 })?;
+                check_services(&agent, &change.to).await?;
                 let new = Port {
                     to: change.to.clone(),
                     generation: known.generation + u64::from(change.cut),

@@ -85,10 +85,12 @@ impl Backup {
             .flatten()
             .for_each(|text| output::warn(text));
         if backup.len() > MAX_BACKUP_BYTES {
-            output::warn(&format!(
-                "the backup is larger than {} MiB, so `wharfie restore` cannot restore it: remove large configs and secrets, and make another one",
+            let what = format!(
+                "the backup is larger than {} MiB, so `wharfie restore` could not restore it",
                 MAX_BACKUP_BYTES >> 20
-            ));
+            );
+            return Err(Failure::failed(what)
+                .help("nothing was written: remove large configs and secrets, and try again"));
         }
         if self.file == "-" {
             return Ok(output::print_raw(&backup)?);

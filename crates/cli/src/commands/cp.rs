@@ -102,7 +102,7 @@ impl Cp {
         path: &str,
         to: &Location,
     ) -> Result<(), Failure> {
-        let (control, mut containers) = self.containers(context, service).await?;
+        let (control, mut containers) = self.containers(context, service, false).await?;
         containers.truncate(1);
         let Some(container) = containers.first() else {
             return Ok(());
@@ -142,7 +142,7 @@ impl Cp {
             Location::Local(local) => Some(LocalSource::open(local, self.follow_link)?),
             _ => None,
         };
-        let (control, containers) = self.containers(context, service).await?;
+        let (control, containers) = self.containers(context, service, true).await?;
         // Check every container before changing any.
         let landings = containers
             .iter()
@@ -173,17 +173,23 @@ impl Cp {
         .await
     }
 
-    /// The selected containers of a service, or the container with this name or id.
+    /// The selected containers of a service, or the container with this name or id. With `needs_all`, none may be out of reach.
     async fn containers(
         &self,
         context: &Context,
         service: &str,
+        needs_all: bool,
     ) -> Result<(Control, Vec<Container>), Failure> {
         let (control, selection) = pick::select(context, &[service.to_owned()]).await?;
         let Some(target) = selection.target() else {
             return Ok((control, selection.named));
         };
         let mut containers = control.containers(&target.name).await?;
+        if needs_all {
+            control.check_none_missed(&target.name, &containers, |c| {
+                c.service == service && self.index.is_none_or(|index| index == c.number)
+            })?;
+        }
         containers.retain(|c| c.service == service);
         containers.retain(|c| match self.index {
             Some(index) => !c.oneoff && c.number == index,

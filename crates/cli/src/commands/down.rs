@@ -1,6 +1,7 @@
 //! `wharfie down`.
 
 use clap::{Args, ValueEnum};
+use wharfie_api::routes;
 use wharfie_client::failure::{Failure, Message};
 use wharfie_core::Intent;
 use wharfie_core::reconcile::{self, DownOptions, RemoveImages};
@@ -53,6 +54,9 @@ impl Down {
             target.loaded = Some(context.load(&[])?);
         }
         let control = Control::connect_for(context, &target.name, None).await?;
+        if target.loaded.is_none() {
+            self.check_services(&control, &target.name).await?;
+        }
         let seen = match target.project() {
             // Look up images only if they are to be removed.
             Some(project) if self.rmi.is_some() => control.observe(project).await?,
@@ -103,5 +107,34 @@ impl Down {
             progress.finish();
         }
         Ok(())
+    }
+
+    /// Without files, the containers and the desired state show which services there are.
+    async fn check_services(&self, control: &Control, stack: &str) -> Result<(), Failure> {
+        if self.services.is_empty() {
+            return Ok(());
+        }
+        let info = control.read(routes::STACK_INSPECT.at([stack])).await;
+        let mut known = info.map(|info| info.services).unwrap_or_default();
+        known.extend(
+            control
+                .containers(stack)
+                .await?
+                .into_iter()
+                .map(|c| c.service),
+        );
+        let jobs = control.read(routes::JOB_LS).await.unwrap_or_default();
+        let is_job = |name: &str| jobs.iter().any(|job| job.name == format!("{stack}/{name}"));
+        match self
+            .services
+            .iter()
+            .find(|name| !known.contains(name) && !is_job(name))
+        {
+            Some(name) => Err(
+                Failure::failed(format!("project {stack:?} has no service {name}"))
+                    .help(format!("`wharfie -p {stack} ps -a` lists its containers")),
+            ),
+            None => Ok(()),
+        }
     }
 }

@@ -14,6 +14,7 @@ use wharfie_core::builds::is_keep_name;
 use wharfie_core::report::fingerprints_by_id;
 use wharfie_spawn::join_all;
 
+use super::absent_nodes::check_reached;
 use crate::context::Context;
 use crate::output::progress::{Progress, State};
 use crate::output::table::Table;
@@ -324,16 +325,30 @@ impl Push {
             return Err(Failure::failed(format!("no node has {}", self.image))
                 .help("`wharfie image ls` lists the images"));
         }
-        if self.nodes.is_empty() {
-            warn_about_unreachable(nodes);
+        let sources = nodes.iter().filter(|node| from.contains(&node.name));
+        let builds = sources.filter_map(|node| node.report.as_ref()?.image(&self.image));
+        let builds = builds
+            .map(|image| &image.fingerprint)
+            .filter(|known| !known.is_empty());
+        if BTreeSet::from_iter(builds).len() > 1 {
+            let what = format!(
+                "{} have different images named {}",
+                from.join(" and "),
+                self.image
+            );
+            return Err(Failure::failed(what).help(format!(
+                "choose one with `wharfie image pull {} --from NODE`, and push it",
+                self.image
+            )));
         }
+        let reached = check_reached(context, if self.nodes.is_empty() { nodes } else { &[] });
         let to = select_nodes(nodes, &self.nodes, |n| !from.contains(&n.name))?;
         if to.is_empty() {
             output::say(&format!(
                 "Nothing to do: every reachable node has {}",
                 self.image
             ));
-            return Ok(());
+            return reached;
         }
         if context.dry_run() {
             let lines = to
@@ -352,7 +367,7 @@ impl Push {
             let took = fetch_image(agent, &node.id, &wanted, &subject, &progress).await;
             (node.name.clone(), took)
         }));
-        combine_failures(progress.during(work).await)
+        combine_failures(progress.during(work).await).and(reached)
     }
 }
 
@@ -403,7 +418,16 @@ impl Rm {
             force: self.force,
         };
         let said = format!("remove image {image}");
-        remove_images(context, agent, on_these, routes::IMAGE_RM, &wanted, &said).await
+        remove_images(context, agent, on_these, routes::IMAGE_RM, &wanted, &said).await?;
+        if !self.nodes.is_empty() {
+            return Ok(());
+        }
+        check_reached(
+            context,
+            nodes
+                .iter()
+                .filter(|node| node.report.is_none() || reference(node).is_some()),
+        )
     }
 }
 
@@ -413,7 +437,8 @@ impl Prune {
         let on_these = select_nodes(nodes, &[], |_| true)?;
         let wanted = |_: &Node| PruneImages { named: self.all };
         let said = "remove unused images";
-        remove_images(context, agent, on_these, routes::IMAGE_PRUNE, &wanted, said).await
+        remove_images(context, agent, on_these, routes::IMAGE_PRUNE, &wanted, said).await?;
+        check_reached(context, nodes)
     }
 }
 

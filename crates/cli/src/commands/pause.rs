@@ -5,7 +5,7 @@ use wharfie_client::failure::Failure;
 
 use super::{lifecycle, pick};
 use crate::context::Context;
-use crate::control::State;
+use crate::control::{Control, State};
 
 /// Pauses running containers.
 #[derive(Debug, Args)]
@@ -27,38 +27,46 @@ pub(crate) struct Unpause {
 
 impl Pause {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (control, selection) = pick::select(context, &self.services).await?;
-        let mut containers = selection.containers(&control).await?;
-        containers.retain(|c| c.state == State::Running);
-        lifecycle::to_each(
-            context,
-            &control,
-            &containers,
-            ["pause", "Pausing", "Paused"],
-            |c| {
-                let control = control.at(c);
-                async move { control.pause(&c.id).await }
-            },
-        )
-        .await
+        let words = ["pause", "Pausing", "Paused"];
+        let pause = |control: Control, id: String| async move { control.pause(&id).await };
+        change(context, &self.services, State::Running, words, pause).await
     }
 }
 
 impl Unpause {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (control, selection) = pick::select(context, &self.services).await?;
-        let mut containers = selection.containers(&control).await?;
-        containers.retain(|c| c.state == State::Paused);
-        lifecycle::to_each(
-            context,
-            &control,
-            &containers,
-            ["unpause", "Unpausing", "Unpaused"],
-            |c| {
-                let control = control.at(c);
-                async move { control.unpause(&c.id).await }
-            },
-        )
-        .await
+        let words = ["unpause", "Unpausing", "Unpaused"];
+        let unpause = |control: Control, id: String| async move { control.unpause(&id).await };
+        change(context, &self.services, State::Paused, words, unpause).await
     }
+}
+
+/// Acts on the selected containers that are in a state.
+async fn change<F>(
+    context: &Context,
+    names: &[String],
+    from: State,
+    words: lifecycle::Words,
+    act: impl Fn(Control, String) -> F,
+) -> Result<(), Failure>
+where
+    F: Future<Output = Result<(), Failure>> + Send,
+{
+    let (control, selection) = pick::select(context, names).await?;
+    let all = selection.containers(&control).await?;
+    let containers = Vec::from_iter(all.iter().filter(|c| c.state == from).cloned());
+    lifecycle::to_each(context, &control, &containers, words, |c| {
+        act(control.at(c), c.id.clone())
+    })
+    .await?;
+    let Some(target) = selection.target() else {
+        return Ok(());
+    };
+    control.check_none_missed(&target.name, &all, |c| {
+        c.state == from && selection.includes_service(&c.project, &c.service)
+    })?;
+    if all.is_empty() && target.loaded.is_none() {
+        return Err(Failure::failed(format!("there is nothing to {}", words[0])));
+    }
+    Ok(())
 }

@@ -74,7 +74,7 @@ impl Selection {
         self.named.iter().any(|n| n.id == id)
     }
 
-    fn includes_service(&self, project: &str, service: &str) -> bool {
+    pub(super) fn includes_service(&self, project: &str, service: &str) -> bool {
         let known = |s: &String| s == service;
         self.target().is_some_and(|t| t.name == project)
             && (self.services.is_empty() || self.services.iter().any(known))

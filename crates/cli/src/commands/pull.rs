@@ -70,6 +70,12 @@ impl Pull {
             let buildable = service.build.is_some();
             let nowhere_else = built.contains(&image) || service.provider.is_some();
             let there = self.policy == Some(Policy::Missing) && seen.images.contains_key(&image);
+            if nowhere_else && self.services.contains(&service.name) {
+                warn(&format!(
+                    "{} is skipped: it has no image in a registry",
+                    service.name
+                ));
+            }
             if nowhere_else
                 || there
                 || (buildable && self.ignore_buildable)

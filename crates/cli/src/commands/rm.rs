@@ -85,7 +85,7 @@ impl Rm {
         if names.is_empty() {
             output::say("No stopped containers");
         } else if !context.dry_run() {
-            output::lines([format!("Going to remove {}", names.join(", "))])?;
+            output::announce(&format!("Going to remove {}", names.join(", ")))?;
             if !self.force && !terminal::ask_confirmation()? {
                 return Err(Failure::failed(
                     "nothing was removed, because you did not confirm",

@@ -1,5 +1,6 @@
 //! `wharfie start`.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 
 use clap::Args;
@@ -32,8 +33,7 @@ pub(crate) struct Start {
 
 impl Start {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let mut waits = Plan::default();
-        let mut stack = String::new();
+        let mut started = None;
         let depends = Notify::new();
         // Without an agent there are no other nodes.
         let nodes = super::node::nodes(&context.agent())
@@ -41,7 +41,6 @@ impl Start {
             .ok()
             .filter(|nodes| nodes.len() > 1);
         let ask = lifecycle::ask(context, &self.services, |target, seen, services| {
-            stack.clone_from(&target.name);
             let meant = |c: &&Container| {
                 !c.oneoff && (services.is_empty() || services.contains(&c.service))
             };
@@ -65,17 +64,7 @@ impl Start {
                 ))
                 .help("create and start its containers with `wharfie up -d`"));
             }
-            for container in containers {
-                let wait = Operation::Wait {
-                    service: container.service.clone(),
-                    name: container.name.clone(),
-                    // The executor waits for `healthy` if the container has a health check.
-                    condition: Condition::Started,
-                    required: true,
-                    elsewhere: false,
-                };
-                waits.push(wait, Vec::new());
-            }
+            started = Some((target.name.clone(), services.clone()));
             let plan = plans::start(target.project(), seen, &services);
             if plan
                 .steps
@@ -104,14 +93,45 @@ impl Start {
             late = late => late,
         };
         named?.each(context, words, is_stopped, start).await?;
-        if !self.wait || waits.is_empty() {
-            return Ok(());
+        match started {
+            Some((stack, services)) if self.wait && !context.dry_run() => {
+                within(self.wait_timeout, wait(context, &stack, &services)).await
+            }
+            _ => Ok(()),
         }
-        let control = Control::connect_for(context, &stack, None).await?;
-        let (seen, execution) = (Observed::default(), Execution::default());
-        let progress = context.progress();
-        // The containers are already started, so this plan only waits.
-        let waiting = control.execute(None, &seen, &waits, &execution, &progress);
-        within(self.wait_timeout, waiting).await
     }
+}
+
+/// Waits until the containers of some services run on all nodes, and are healthy if they have a health check.
+async fn wait(context: &Context, stack: &str, services: &[String]) -> Result<(), Failure> {
+    let control = Control::connect_for(context, stack, None).await?;
+    let is_meant = |service: &String| services.is_empty() || services.contains(service);
+    let containers = control.containers(stack).await?;
+    let mut by_node = BTreeMap::<&str, Plan>::new();
+    for container in containers
+        .iter()
+        .filter(|c| !c.oneoff && is_meant(&c.service))
+    {
+        let wait = Operation::Wait {
+            service: container.service.clone(),
+            name: container.name.clone(),
+            // The executor waits for `healthy` if the container has a health check.
+            condition: Condition::Started,
+            required: true,
+            elsewhere: false,
+        };
+        by_node
+            .entry(&container.node)
+            .or_default()
+            .push(wait, Vec::new());
+    }
+    let (seen, execution) = (Observed::default(), Execution::default());
+    let progress = context.progress();
+    for (node, waits) in by_node {
+        let control = control.at_node(node);
+        control
+            .execute(None, &seen, &waits, &execution, &progress)
+            .await?;
+    }
+    control.check_none_missed(stack, &containers, |c| is_meant(&c.service))
 }

@@ -38,6 +38,14 @@ pub(crate) fn lines<T: AsRef<str>>(lines: impl IntoIterator<Item = T>) -> io::Re
     print(&text)
 }
 
+/// Prints what a command is about to change. It goes on if the reader is gone: ending there would look like a success.
+pub(crate) fn announce(line: &str) -> io::Result<()> {
+    match lines([line]) {
+        Err(e) if e.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+        printed => printed,
+    }
+}
+
 /// Writes text to standard output. Unlike `print!`, it returns an error if the reader is gone.
 pub(crate) fn print(text: &str) -> io::Result<()> {
     let mut out = anstream::stdout().lock();

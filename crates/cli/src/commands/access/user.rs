@@ -208,6 +208,12 @@ impl Team {
                         .help("`wharfie team ls` lists them")
                 };
                 let members = teams.remove(team.as_str()).ok_or_else(missing)?;
+                if let Some(user) = users.iter().find(|user| !members.contains(user)) {
+                    return Err(
+                        Failure::failed(format!("{user} is not a member of team {team}"))
+                            .help("`wharfie team ls` lists the members"),
+                    );
+                }
                 change.leave.insert(team);
                 if users.is_empty() { members } else { users }
             }

@@ -10,6 +10,7 @@ use wharfie_core::network::CleanupReport;
 use wharfie_host::sweep::{CleanupScope, sweep};
 use wharfie_host::{Engine, LocalNetwork};
 
+use crate::commands::absent_nodes::check_reached;
 use crate::context::Context;
 use crate::output;
 
@@ -63,6 +64,9 @@ impl Prune {
                 Ok(swept) => print_swept(&swept, &of, context.dry_run())?,
                 Err(failure) => failures.push(failure),
             }
+        }
+        if self.all {
+            failures.extend(check_reached(context, &nodes).err());
         }
         match failures.is_empty() {
             true => Ok(()),

@@ -88,11 +88,11 @@ pub(super) async fn run(
             ));
         }
     }
-    output::lines([format!(
+    output::announce(&format!(
         "Going to restore the program and the state of {} from before the upgrade ({}). Later changes are lost, unless another node has them.",
         names.join(", "),
         format::ago(latest.time, wharfie_time::now_seconds()).to_lowercase(),
-    )])?;
+    ))?;
     if context.dry_run() {
         return Ok(());
     }

@@ -132,10 +132,15 @@ class LabHost(Host):
         if self.agent:
             self.agent.wait()
         self.agent = None
-        shutil.rmtree(self.memory)
+        if self.memory.exists():
+            shutil.rmtree(self.memory)
+
+    def boot(self) -> None:
+        """Starts the host and its Engine, without an agent."""
+        run(self.lab.command("power-on", self.name))
 
     def power_on(self) -> None:
-        run(self.lab.command("power-on", self.name))
+        self.boot()
         self.start_agent()
 
     def wipe(self) -> None:

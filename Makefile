@@ -12,7 +12,7 @@ PEERS := $(TARGET)/peers
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-dashboard test-delivery test-boot test-nodes test-notify test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-apps test-dashboard test-delivery test-boot test-nodes test-notify test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -94,6 +94,11 @@ test-delivery: $(BUILD) ## let examples/shop follow Gitea through pushes and fau
 	@scripts/prerequisites delivery
 	@scripts/peers gitea
 	WHARFIE_GITEA=$(PEERS)/bin/gitea $(PYTHON) -m tests.delivery $(DELIVERY)
+
+test-apps: $(BUILD) ## compare real applications and generated files with docker compose, on one host and in clusters (APPS="--help" for options)
+	@scripts/prerequisites apps
+	@scripts/peers gitea docker-compose
+	$(PYTHON) -m tests.apps $(APPS)
 
 test-sites: $(BUILD) ## run clusters across clouds and homes behind NAT, with delay and loss (SITES="--help" lists the layouts)
 	@scripts/prerequisites test

@@ -1,0 +1,79 @@
+"""The differences from docker compose that are intended. Each is a row of the table in docs/compose.md."""
+
+import re
+from dataclasses import dataclass
+
+from tests.apps.generator import MOUNTS, File
+from tests.apps.images import HERE
+from tests.apps.observation import ADDRESSES, BY_NAME, FILES, NOTHING, Observation, Question
+from tests.lab import expect
+
+MANUAL = HERE.parents[1] / "docs/compose.md"
+
+
+@dataclass(frozen=True)
+class Difference:
+    file: File
+    question: Question
+    compose: Observation
+    wharfie: Observation
+
+    @property
+    def expected(self) -> str | None:
+        return self.compose.answers.get(self.question)
+
+    @property
+    def got(self) -> str | None:
+        return self.wharfie.answers.get(self.question)
+
+    def __str__(self) -> str:
+        return f"{self.question}: {self.got}, but under docker compose {self.expected}"
+
+
+def service_has_one_address(difference: Difference) -> bool:
+    file, (asker, kind, name) = difference.file, difference.question
+    if kind != ADDRESSES:
+        return False
+    owners = difference.compose.answers[Question(asker, BY_NAME, name)].split(", ")
+    if not set(owners) <= file.services.keys():
+        return False
+    modes = {owner: file.services[owner].get("deploy", {}).get("endpoint_mode") for owner in owners}
+    return difference.got == str(sum(file.replicas(owner) if modes[owner] == "dnsrr" else 1 for owner in owners))
+
+
+def host_path_is_that_of_the_node(difference: Difference) -> bool:
+    asker, kind, directory = difference.question
+    if kind != FILES or directory != MOUNTS[3].split(":")[1]:
+        return False
+    is_replicated = difference.file.replicas(asker.partition("/")[0]) > 1
+    return is_replicated and difference.wharfie.hosts[asker] != "h1" and difference.got == NOTHING
+
+
+def link_keeps_name_of_container(difference: Difference) -> bool:
+    file, (asker, kind, name) = difference.file, difference.question
+    if kind != BY_NAME:
+        return False
+    service, number = asker.split("/")
+    linked = (link.partition(":")[0] for link in file.services[service].get("links", []))
+    return any(name == f"{file.name}-{other}-{number}" and difference.got == f"{other}/{number}" for other in linked)
+
+
+# By the first column of the table.
+INTENDED = {
+    "address of a service": service_has_one_address,
+    "`links` to replicas": link_keeps_name_of_container,
+    "host paths of replicas": host_path_is_that_of_the_node,
+}
+
+
+def check_manual() -> None:
+    section = MANUAL.read_text().partition("## Differences in a cluster\n")[2].partition("\n## ")[0]
+    missing = INTENDED.keys() - set(re.findall(r"^\| (.+?) \|", section, re.MULTILINE))
+    expect(not missing, f"the table `Differences in a cluster` in {MANUAL} lacks {missing}")
+
+
+def unintended(file: File, compose: Observation, wharfie: Observation) -> list[Difference]:
+    questions = sorted(compose.answers.keys() | wharfie.answers.keys())
+    compared = (Difference(file, question, compose, wharfie) for question in questions)
+    different = (one for one in compared if one.got != one.expected)
+    return [one for one in different if not any(is_intended(one) for is_intended in INTENDED.values())]

@@ -1,0 +1,174 @@
+"""Small random compose files, which docker compose can run. A seed always gives the same file."""
+
+import json
+import random
+from dataclasses import dataclass, field
+from typing import Any
+
+SERVICES = ("db", "cache", "api", "web")
+NETWORKS = ("default", "front", "back")
+NODES = ("h1", "h2", "h3")
+# Several services may have one of them.
+ALIASES = ("backend", "store.lan")
+# Only the host of `up` has this directory.
+HOST_PATH = "/srv/media"
+# Each mount is below /mnt. A container adds a file to the writable ones, and then serves its host name.
+SERVE = (
+    "for mount in /mnt/*; do touch $$mount/$$SERVICE; done 2>/dev/null; "
+    "mkdir -p /page; hostname >/page/index.html; exec httpd -f -h /page"
+)
+MOUNTS = (
+    "shared:/mnt/volume",
+    "./settings:/mnt/settings:ro",
+    "./state:/mnt/state",
+    f"{HOST_PATH}:/mnt/host-path:ro",
+)
+# These mounts decide the node, so a constraint could contradict them.
+PLACING_MOUNTS = {MOUNTS[0], MOUNTS[2], MOUNTS[3]}
+
+Service = dict[str, Any]
+
+
+@dataclass
+class File:
+    seed: int
+    services: dict[str, Service] = field(default_factory=dict)
+    networks: dict[str, Any] = field(default_factory=dict)
+
+    @property
+    def name(self) -> str:
+        return f"seed{self.seed}"
+
+    def text(self) -> str:
+        """YAML, with one line for each attribute."""
+        lines = [f"name: {self.name}", "services:"]
+        for name, service in self.services.items():
+            lines += [f"  {name}:", *(f"    {key}: {json.dumps(value)}" for key, value in service.items())]
+        return "\n".join([*lines, f"networks: {json.dumps(self.networks)}", "volumes: {shared: {}}", ""])
+
+    def replicas(self, service: str) -> int:
+        return int(self.services[service].get("deploy", {}).get("replicas", 1))
+
+    def neighbours(self, service: Service) -> list[str]:
+        """The other services that share a network with it."""
+        others = (name for name, other in self.services.items() if other is not service)
+        return [name for name in others if self.services[name].get("networks", {}).keys() & service["networks"].keys()]
+
+    def ports(self) -> list[str]:
+        """As `port`, or `address:port`."""
+        return [port.removesuffix(":80") for service in self.services.values() for port in service.get("ports", [])]
+
+    def names(self) -> list[str]:
+        """All that the file gives to services and containers, whoever may resolve them."""
+        names = set(self.services)
+        for name, service in self.services.items():
+            names |= {service[key] for key in ("hostname", "container_name") if key in service}
+            names |= {link.partition(":")[2] for link in service.get("links", [])}
+            names |= {f"{self.name}-{name}-{number + 1}" for number in range(self.replicas(name))}
+            for network, attachment in service.get("networks", {}).items():
+                names |= {f"{name}.{self.name}_{network}", *attachment.get("aliases", [])}
+        return sorted(names)
+
+
+def becomes_healthy(service: Service) -> bool:
+    return "wget" in service.get("healthcheck", {}).get("test", [])
+
+
+def health_check(*test: str) -> Service:
+    """The first check runs after 5 s. One that fails leaves the container `starting`."""
+    return {"test": ["CMD", *test], "interval": "1m", "timeout": "20s", "start_period": "1h"}
+
+
+def request_to(name: str) -> Service:
+    return health_check("wget", "-qO", "/dev/null", f"http://{name}/")
+
+
+class Generator:
+    def __init__(self, seed: int) -> None:
+        self.random = random.Random(seed)
+        self.file = File(seed)
+
+    def chance(self, probability: float) -> bool:
+        return self.random.random() < probability
+
+    def some(self, choices: Any, probability: float) -> list[str]:
+        return [choice for choice in choices if self.chance(probability)]
+
+    def add_networks(self) -> None:
+        for index, name in enumerate(NETWORKS[: self.random.randint(1, len(NETWORKS))]):
+            network = self.file.networks[name] = {}
+            if self.chance(0.25):
+                network["internal"] = True
+            if self.chance(0.2):
+                # Files that run at the same time must not share a subnet, or a port.
+                network["ipam"] = {"config": [{"subnet": f"10.{70 + index}.{self.file.seed % 256}.0/24"}]}
+
+    def attachment(self, network: str, is_single: bool) -> Service:
+        attachment: Service = {}
+        if aliases := self.some(ALIASES, 0.15):
+            attachment["aliases"] = aliases
+        if is_single and "ipam" in self.file.networks[network] and self.chance(0.5):
+            prefix = self.file.networks[network]["ipam"]["config"][0]["subnet"].removesuffix("0/24")
+            attachment["ipv4_address"] = f"{prefix}{self.random.choice((64, 130, 254)) - len(self.file.services)}"
+        return attachment
+
+    def add_service(self, name: str) -> None:
+        replicas = self.random.choice((None, None, None, 1, 2))
+        is_single = replicas != 2
+        networks = self.some(self.file.networks, 0.5) or [self.random.choice(list(self.file.networks))]
+        service: Service = {"image": "busybox", "pull_policy": "never", "stop_signal": "SIGKILL"}
+        service |= {"command": ["sh", "-c", SERVE], "environment": {"SERVICE": name}}
+        service["networks"] = {network: self.attachment(network, is_single) for network in networks}
+        if is_single and self.chance(0.15):
+            service["hostname"] = f"host-of-{name}"
+        if is_single and self.chance(0.15):
+            service["container_name"] = f"{self.file.name}-named-{name}"
+        is_on_loopback = False
+        if is_single and self.chance(0.4):
+            is_on_loopback = replicas is None and self.chance(0.3)
+            port = 20000 + self.file.seed % 1000 * 10 + len(self.file.services)
+            service["ports"] = [f"127.0.0.1:{port}:80" if is_on_loopback else f"{port}:80"]
+        if mounts := self.some(MOUNTS, 0.15):
+            service["volumes"] = mounts
+        if self.chance(0.25):
+            service["healthcheck"] = request_to(self.random.choice((name, "127.0.0.1")))
+        elif self.chance(0.15):
+            service["healthcheck"] = health_check("false")
+
+        # docker compose ignores all of this but `replicas`.
+        deploy: Service = {"replicas": replicas} if replicas else {}
+        if not is_on_loopback and not PLACING_MOUNTS & set(mounts) and self.chance(0.6):
+            deploy["placement"] = {"constraints": [f"node.hostname == {self.random.choice(NODES)}"]}
+        if "ports" not in service and self.chance(0.15):
+            deploy["endpoint_mode"] = "dnsrr"
+        if deploy:
+            service["deploy"] = deploy
+
+        if links := self.some(self.file.neighbours(service), 0.15):
+            service["links"] = [f"{other}:linked-{other}" for other in links]
+        for other in self.some(self.file.services, 0.25):
+            condition = "service_healthy" if becomes_healthy(self.file.services[other]) else "service_started"
+            service.setdefault("depends_on", {})[other] = {"condition": condition}
+        self.file.services[name] = service
+
+    def add_checks_of_peers(self) -> None:
+        """No service waits for these checks, so two may need each other."""
+        for service in self.file.services.values():
+            if "healthcheck" not in service and (peers := self.file.neighbours(service)) and self.chance(0.25):
+                service["healthcheck"] = request_to(self.random.choice(peers))
+
+    def add_sidecar(self) -> None:
+        owners = [name for name in self.file.services if self.file.replicas(name) == 1]
+        if owners and self.chance(0.15):
+            sidecar = {"image": "busybox", "pull_policy": "never", "stop_signal": "SIGKILL", "command": ["sleep", "1d"]}
+            self.file.services["sidecar"] = sidecar | {"network_mode": f"service:{self.random.choice(owners)}"}
+
+
+def generate(seed: int) -> File:
+    generator = Generator(seed)
+    generator.add_networks()
+    for name in SERVICES[: generator.random.randint(2, len(SERVICES))]:
+        generator.add_service(name)
+    generator.add_checks_of_peers()
+    generator.add_sidecar()
+    return generator.file

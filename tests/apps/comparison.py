@@ -1,5 +1,6 @@
 """Runs generated files in a cluster of three, and under docker compose on a fourth host."""
 
+import os
 from collections.abc import Callable
 from pathlib import Path
 
@@ -102,6 +103,8 @@ def compare_in(lab: Lab, seeds: range, hold: Callable[[Lab], None]) -> None:
 
 def compare_files(seeds: range, engines: list[str], hold: Callable[[Lab], None]) -> None:
     differences.check_manual()
+    # As in `make test`: most of the time goes into starting containers, and these settings make that cheaper.
+    os.environ |= {"GOMAXPROCS": "1", "WHARFIE_LAB_NO_SECCOMP": "1"}
     lab = Lab()
     try:
         lab.project.mkdir()

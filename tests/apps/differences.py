@@ -54,6 +54,8 @@ def link_keeps_name_of_container(difference: Difference) -> bool:
     if kind != BY_NAME:
         return False
     service, number = asker.split("/")
+    # A sidecar has the links of the container whose network it shares.
+    service = file.services[service].get("network_mode", service).removeprefix("service:")
     linked = (link.partition(":")[0] for link in file.services[service].get("links", []))
     return any(name == f"{file.name}-{other}-{number}" and difference.got == f"{other}/{number}" for other in linked)
 

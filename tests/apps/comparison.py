@@ -63,7 +63,7 @@ def compare(file: File, compose: Project, wharfie: Project) -> int:
         expect(not found, "\n  ".join(lines))
         return len(expected.answers)
 
-    return eventually(check, SETTLE_TIMEOUT_SECONDS, pause=10)
+    return eventually(check, SETTLE_TIMEOUT_SECONDS, pause=15)
 
 
 def compare_in(lab: Lab, seeds: range, hold: Callable[[Lab], None]) -> None:

@@ -3,9 +3,9 @@
 import re
 from dataclasses import dataclass
 
-from tests.apps.generator import MOUNTS, File
+from tests.apps.generator import HOST_PATH_MOUNT, NODES, File
 from tests.apps.images import HERE
-from tests.apps.observation import ADDRESSES, BY_NAME, FILES, NOTHING, Observation, Question
+from tests.apps.observation import ADDRESSES, BY_NAME, BY_PORT, FILES, HOST, NOTHING, Observation, Question
 from tests.lab import expect
 
 MANUAL = HERE.parents[1] / "docs/compose.md"
@@ -43,10 +43,10 @@ def service_has_one_address(difference: Difference) -> bool:
 
 def host_path_is_that_of_the_node(difference: Difference) -> bool:
     asker, kind, directory = difference.question
-    if kind != FILES or directory != MOUNTS[3].split(":")[1]:
+    if kind != FILES or directory != HOST_PATH_MOUNT.split(":")[1]:
         return False
     is_replicated = difference.file.replicas(asker.partition("/")[0]) > 1
-    return is_replicated and difference.wharfie.hosts[asker] != "h1" and difference.got == NOTHING
+    return is_replicated and difference.wharfie.hosts[asker] != NODES[0] and difference.got == NOTHING
 
 
 def link_keeps_name_of_container(difference: Difference) -> bool:
@@ -60,10 +60,20 @@ def link_keeps_name_of_container(difference: Difference) -> bool:
     return any(name == f"{file.name}-{other}-{number}" and difference.got == f"{other}/{number}" for other in linked)
 
 
+def internal_port_is_on_loopback(difference: Difference) -> bool:
+    file, (asker, kind, port) = difference.file, difference.question
+    if (asker, kind, difference.expected) != (HOST, BY_PORT, NOTHING):
+        return False
+    ((name, service),) = (item for item in file.services.items() if f"{port}:80" in item[1].get("ports", []))
+    is_internal = all(file.networks[network].get("internal") for network in service["networks"])
+    return is_internal and difference.got == f"{name}/1"
+
+
 # By the first column of the table.
 INTENDED = {
     "address of a service": service_has_one_address,
     "`links` to replicas": link_keeps_name_of_container,
+    "ports on `internal` networks": internal_port_is_on_loopback,
     "host paths of replicas": host_path_is_that_of_the_node,
 }
 

@@ -17,14 +17,13 @@ SERVE = (
     "for mount in /mnt/*; do touch $$mount/$$SERVICE; done 2>/dev/null; "
     "mkdir -p /page; hostname >/page/index.html; exec httpd -f -h /page"
 )
-MOUNTS = (
-    "shared:/mnt/volume",
-    "./settings:/mnt/settings:ro",
-    "./state:/mnt/state",
-    f"{HOST_PATH}:/mnt/host-path:ro",
-)
+VOLUME_MOUNT = "shared:/mnt/volume"
+READ_ONLY_MOUNT = "./settings:/mnt/settings:ro"
+WRITABLE_MOUNT = "./state:/mnt/state"
+HOST_PATH_MOUNT = f"{HOST_PATH}:/mnt/host-path:ro"
+MOUNTS = (VOLUME_MOUNT, READ_ONLY_MOUNT, WRITABLE_MOUNT, HOST_PATH_MOUNT)
 # These mounts decide the node, so a constraint could contradict them.
-PLACING_MOUNTS = {MOUNTS[0], MOUNTS[2], MOUNTS[3]}
+PLACING_MOUNTS = {VOLUME_MOUNT, WRITABLE_MOUNT, HOST_PATH_MOUNT}
 
 Service = dict[str, Any]
 

@@ -13,6 +13,9 @@ from tests.lab import LabHost, expect, run
 LOOK_AROUND = (HERE / "look-around").read_text()
 NUMBER_LABEL = "com.docker.compose.container-number"
 NOTHING = "nothing"
+# The askers besides tasks. The host uses its loopback address.
+LAN = "the LAN"
+HOST = "the host"
 
 
 class Question(NamedTuple):
@@ -112,7 +115,7 @@ def observe(file: File, project: Project) -> Observation:
             answers[Question(task.name, FILES, directory)] = ", ".join(sorted(found["has"][directory])) or NOTHING
 
     loopback = {port: f"127.0.0.1:{port.rpartition(':')[2]}" for port in file.ports()}
-    for asker, machine, subjects in (("the LAN", "c1", ports), ("the host", project.host.name, loopback)):
+    for asker, machine, subjects in ((LAN, "c1", ports), (HOST, project.host.name, loopback)):
         if subjects:
             script = ("busybox", "sh", "-c", LOOK_AROUND, "look-around", "", " ".join(subjects.values()))
             found = parse(run(project.host.lab.command("exec", machine, "--", *script)))

@@ -140,7 +140,7 @@ class Trial:
             host.wharfie("join", self.first.wharfie("token").strip())
 
     def drain(self, *options: str) -> None:
-        self.first.wharfie("node", "drain", *options, self.first.name)
+        logging.info("%s", self.first.wharfie("node", "drain", *options, self.first.name))
         self.compare(" ".join(["drain", *options]))
         self.first.wharfie("node", "undrain", self.first.name)
 

@@ -190,7 +190,7 @@ fn a_service_resolves_to_its_ready_tasks() {
         partly.notes[1],
         "shop/db/3 is not reached: node h1 to h3: node h3 says: another VXLAN device is in the way"
     );
-    // Without a service address, the name resolves to the ready tasks.
+    // Without a service address and without a ready task, the name resolves to the tasks that run.
     s.dnsrr("shop", "db");
     s.vips.clear();
     for node in ["h2", "h3"] {
@@ -199,12 +199,19 @@ fn a_service_resolves_to_its_ready_tasks() {
             .iter_mut()
             .for_each(|c| c.health = Health::Starting);
     }
+    assert!(trace_port(&s, "web", "db", 80).arrives());
+    for node in ["h2", "h3"] {
+        s.node(node)
+            .containers
+            .iter_mut()
+            .for_each(|c| (c.health, c.dying) = (Health::Healthy, true));
+    }
     let none = trace_port(&s, "web", "db", 80);
     assert!(!none.arrives());
     says(
         &none,
         &[
-            "names: db resolves to no address: no task of it is ready (1 on h2: its health check has not passed yet",
+            "names: db resolves to no address: no task of it is ready (1 on h2: it is about to be stopped",
         ],
     );
 }

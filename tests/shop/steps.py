@@ -653,6 +653,7 @@ def disaster(shop: Shop) -> None:
                 host.wipe()
         for host in others:
             host.wharfie("join", first.wharfie("token").strip())
+        logged = {host.name: len(host.log.read_text()) for host in shop.hosts()}
         arguments = ("restore", storage.repository, "--key", "recovery.key")
         run(first.wharfie_command(*arguments, environment=storage.environment), cwd=project)
         with shop.outage("the shop starts"):
@@ -661,6 +662,9 @@ def disaster(shop: Shop) -> None:
             shop.traffic.root_certificate.write_text(first.wharfie("ingress", "ca"))
             for host in shop.hosts():
                 shop.traffic.start(host)
+        for host in shop.hosts():
+            is_replaced = "network shop_default changed" in host.log.read_text()[logged[host.name] :]
+            expect(not is_replaced, f"{host.name} has started tasks before the stack had its networks")
         storage.restic("check", "--read-data")
         with tempfile.TemporaryDirectory(dir="/var/tmp") as target:
             storage.restic("restore", "latest", "--target", target)

@@ -28,6 +28,12 @@ impl NetworkManager {
         !self.context.is_alone() && own.next().is_some()
     }
 
+    /// Whether the coordinator is about to create the overlay networks of a stack, as after a restore. Containers that
+    /// started now would be on networks of this Engine, and would be replaced seconds later.
+    pub(crate) fn awaits_networks(&self, stack: &Stack) -> bool {
+        stack.spread && self.lacks_networks(stack) && self.allocate_networks(stack).is_ok()
+    }
+
     /// Whether the networks of a stack have arrived a moment ago, and the change that brings them has not. A repair would
     /// replace all of its containers at once.
     pub(crate) fn awaits_spreading(&self, stack: &Stack, local: &LocalTasks) -> bool {

@@ -138,7 +138,9 @@ impl StackManager {
         if nothing {
             return resync;
         }
-        if self.networks.awaits_spreading(&stack, &local) {
+        if self.networks.awaits_spreading(&stack, &local)
+            || self.networks.awaits_networks(&stack) && !self.has_containers(&worker.name)
+        {
             return Duration::from_secs(1);
         }
         state.controller.interrupted |= worker.engine_was_away.swap(false, Ordering::SeqCst);

@@ -51,13 +51,17 @@ def host_path_is_that_of_the_node(difference: Difference) -> bool:
 
 def link_keeps_name_of_container(difference: Difference) -> bool:
     file, (asker, kind, name) = difference.file, difference.question
-    if kind != BY_NAME:
+    if kind not in (BY_NAME, ADDRESSES):
         return False
     service, number = asker.split("/")
     # A sidecar has the links of the container whose network it shares.
     service = file.services[service].get("network_mode", service).removeprefix("service:")
-    linked = (link.partition(":")[0] for link in file.services[service].get("links", []))
-    return any(name == f"{file.name}-{other}-{number}" and difference.got == f"{other}/{number}" for other in linked)
+    for other in (link.partition(":")[0] for link in file.services[service].get("links", [])):
+        if name == f"{file.name}-{other}-{number}":
+            return kind == BY_NAME and difference.got == f"{other}/{number}"
+        if name == f"{file.name}-{other}-1" and "container_name" in file.services[other]:
+            return difference.got == (other if kind == BY_NAME else "1")
+    return False
 
 
 def internal_port_is_on_loopback(difference: Difference) -> bool:

@@ -33,9 +33,9 @@ pub(super) async fn start(client: &Client, engine: Option<&str>) -> Result<Info,
         .map_err(|e| Failure::failed(format!("cannot write {}: {e}", log.display())))?;
     let mut command = Command::new(program);
     command
-        .args(["agent", "--socket"])
+        .arg("--socket")
         .arg(client.socket())
-        .args(["--background", "--state-dir"])
+        .args(["agent", "--background", "--state-dir"])
         .arg(&state_dir);
     if let Some(engine) = engine {
         command.args(["--engine", engine]);

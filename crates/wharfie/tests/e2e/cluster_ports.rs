@@ -140,9 +140,8 @@ fn check_connections_without_agents(cluster: &Cluster, user: &Machine) {
         let own = &tasks[usize::from(std::ptr::eq(node, h2))];
         LineServer::start(node, own).unwrap()
     });
-    let at = h1
-        .ok(["exec", "-T", "web", "ping", "-c", "1", "web"])
-        .stdout;
+    // A task would get its own address, and not the service's.
+    let at = h1.run("run --rm -T web ping -c 1 -W 1 web").stdout;
     let at = at.split(['(', ')']).nth(1).unwrap();
     let address: SocketAddr = format!("{at}:{LINE_PORT}").parse().unwrap();
     let port = SocketAddr::new(h1.host.address().into(), 18082);

@@ -374,12 +374,11 @@ fn check_up_after_engine_loss(
     stack.ok("up -d");
     assert_complete(&stack);
     stack.ok("up -d").says(["Nothing to do"]);
-    stack.ok("down -v -t 0");
-    assert!(
-        stack.names().is_empty()
-            && stack.resources("networks").is_empty()
-            && stack.resources("volumes").is_empty()
-    );
+    let down = stack.ok("down -v -t 0");
+    assert!(stack.names().is_empty(), "{down}");
+    for kind in ["networks", "volumes"] {
+        assert!(stack.resources(kind).is_empty(), "{kind} are left: {down}");
+    }
 }
 
 #[test]

@@ -186,10 +186,11 @@ impl StackManager {
     /// The placement decision for each task of a stack, with its reason. `after_up` asks for the decisions that an `up`
     /// of this stack would make.
     pub(crate) fn explain(&self, name: &str, stack: &Stack, after_up: bool) -> Vec<Decision> {
-        let stack = &Stack {
-            spread: stack.spread || after_up,
+        let spread = (after_up && !stack.spread).then(|| Stack {
+            spread: true,
             ..stack.clone()
-        };
+        });
+        let stack = spread.as_ref().unwrap_or(stack);
         let mut snapshot = self.context.snapshot();
         if !after_up {
             self.networks.confine(&mut snapshot, stack);

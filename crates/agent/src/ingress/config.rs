@@ -65,8 +65,14 @@ fn udp_forwards(routes: &[Route], services: &Services) -> impl Iterator<Item = F
 }
 
 impl IngressManager {
-    /// The desired configuration of the proxy. Without settings it only forwards ports.
-    pub(super) async fn config(&self, settings: Option<Settings>, held: &HeldServices) -> Config {
+    /// The desired configuration of the proxy. Without settings it only forwards ports. Targets without a known task keep
+    /// the `inherited` ones.
+    pub(super) async fn config(
+        &self,
+        settings: Option<Settings>,
+        held: &HeldServices,
+        inherited: &Services,
+    ) -> Config {
         let is_on = settings.is_some();
         let settings = settings.unwrap_or_default();
         let mut routes = match is_on {
@@ -84,6 +90,12 @@ impl IngressManager {
         let Tasks { direct, relayed } = self.tasks(of_routes());
         let mut services = self.services(forwarded.iter());
         services.extend(direct);
+        for (target, former) in inherited {
+            let tasks = services.get_mut(target);
+            if let Some(tasks) = tasks.filter(|t| t.is_empty() && !relayed.contains_key(target)) {
+                tasks.clone_from(former);
+            }
+        }
         let page = *self.index_page.borrow();
         if let Some(page) = page {
             services.insert(INDEX_PAGE.to_owned(), vec![page]);

@@ -158,7 +158,8 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     let mut checked = tokio::time::Instant::now();
     // An agent before this one may have left a proxy.
     let mut is_off = false;
-    manager.lookups.assume(manager.services_of_proxy().await);
+    let mut inherited = manager.services_of_proxy().await;
+    manager.lookups.assume(inherited.clone());
     loop {
         let settings = manager.context.ingress_settings();
         if settings.is_none() && manager.networks.ambassadors.ports().is_empty() {
@@ -186,7 +187,8 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             true => HeldServices::new(),
             false => manager.networks.state().held(),
         };
-        let config = manager.config(settings, &held).await;
+        inherited.retain(|target, _| manager.has_unreported_tasks(target));
+        let config = manager.config(settings, &held, &inherited).await;
         let due = checked.elapsed() >= CHECK_INTERVAL;
         let mut pause = CHECK_INTERVAL;
         if due || manager.current().as_deref() != Some(&config) {

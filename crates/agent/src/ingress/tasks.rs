@@ -138,6 +138,18 @@ impl IngressManager {
         tasks
     }
 
+    /// Whether the service behind a target's key has a task on a node that has not reported since this agent started. That
+    /// task may well be running.
+    pub(super) fn has_unreported_tasks(&self, key: &str) -> bool {
+        let name = key.split_once(':').map_or(key, |(name, _port)| name);
+        name.split_once('/').is_some_and(|(stack, service)| {
+            let entry = self.context.cache.stack(stack);
+            let assignments = entry.iter().filter_map(|e| e.assignments.get(service));
+            let mut nodes = assignments.flat_map(|assignment| assignment.tasks.values());
+            nodes.any(|id| self.context.nodes.report_by_id(id).is_none())
+        })
+    }
+
     /// The TCP ports that a service exposes, in its definition or else in its image.
     fn exposed_ports(&self, stack: &Stack, service: &Service) -> BTreeSet<u16> {
         let exposed = service.expose.iter().filter_map(|text| {

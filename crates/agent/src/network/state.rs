@@ -31,8 +31,10 @@ const ZONE_LABEL: &str = "zone";
 /// Time after which the tasks of a node that is down give way to successors that are not ready.
 const LONG_SILENCE_MS: i64 = 30_000;
 
-/// How long a starting agent waits for the reports of other nodes.
+/// How long a starting agent waits for the reports of nodes that are down.
 const REPORTS_STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same for nodes that may answer. Their tasks would lose their clients if it went on without them.
+const LIVE_REPORTS_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a starting agent waits for its own Engine.
 pub(crate) const ENGINE_STARTUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a starting agent checks whether the Engine and the other nodes have answered.
@@ -77,8 +79,14 @@ impl NetworkState {
     /// Whether the containers of the other nodes are known too. Until then the kernel keeps the configuration
     /// of the previous agent.
     pub(super) fn is_cluster_known(&self, uptime: Duration) -> bool {
-        let all_heard = || self.nodes.iter().all(|n| n.heard);
-        self.is_node_known(uptime) && (uptime >= REPORTS_STARTUP_TIMEOUT || all_heard())
+        let is_awaited = |node: &Node| {
+            let timeout = match node.live {
+                true => LIVE_REPORTS_STARTUP_TIMEOUT,
+                false => REPORTS_STARTUP_TIMEOUT,
+            };
+            !node.heard && uptime < timeout
+        };
+        self.is_node_known(uptime) && !self.nodes.iter().any(is_awaited)
     }
 
     /// Calls a function with the snapshot.

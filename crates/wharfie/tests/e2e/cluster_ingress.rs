@@ -35,7 +35,8 @@ services:
   stable: {<<: *serve, hostname: stable, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 3}}}
   canary: {<<: *serve, hostname: canary, x-wharfie: {ingress: {path: /mix, strip-prefix: true, weight: 1}}}
   grpc: {<<: *serve, x-wharfie: {ingress: {path: /test.Echo, port: 50051, protocol: h2c}}}
-  chat: {<<: *serve, x-wharfie: {ingress: {path: /chat, port: 8081}}}
+  # On h2 it would move if that agent took longer than the failure timeout to return.
+  chat: {<<: *serve, deploy: {placement: {constraints: [node.hostname == h1]}}, x-wharfie: {ingress: {path: /chat, port: 8081}}}
 "
 );
 
@@ -224,22 +225,55 @@ fn proxy_build(node: &Node) -> Result<String> {
     Ok(reply["version"].to_string())
 }
 
+/// Upgrades the agent of a node, and waits until its proxy has taken over.
+fn upgrade_proxy(node: &Node) {
+    let build = proxy_build(node).unwrap();
+    node.upgrade_agent();
+    wait_until(|| {
+        ensure!(
+            proxy_build(node)? != build,
+            "the former proxy still has the ports"
+        );
+        Ok(())
+    });
+}
+
+#[track_caller]
+fn open_chat(node: &Node, port: u16) -> WebSocket {
+    let machine = node.host.machine();
+    let connect = || machine.tcp_connect((Ipv4Addr::LOCALHOST, port), WAIT_TIMEOUT);
+    wait_until(|| WebSocket::open(connect()?, "/chat"))
+}
+
+#[test]
+fn a_starting_agent_keeps_the_route_to_a_node_that_has_not_reported() {
+    let compose = "
+services:
+  chat:
+    image: busybox
+    init: true
+    command: sleep 1000
+    deploy: {placement: {constraints: [node.hostname == h1]}}
+    x-wharfie: {ingress: {path: /chat, port: 8081}}";
+    let Some(cluster) = Cluster::new(2, "both", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h1.ok("up -d");
+    wait_until(|| websocket::serve(h1, "both-chat-1", 8081));
+    let mut socket = open_chat(h2, 80);
+    h1.stop_agent();
+    upgrade_proxy(h2);
+    socket.check();
+    open_chat(h2, 80).check();
+}
+
 /// Neither an update, nor the death of an agent, nor a new proxy costs a request or an open connection.
 fn check_changes_under_load(cluster: &Cluster) {
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));
-    let serve = |node| websocket::serve(node, "front-chat-1", 8081, 4).ok();
-    wait_until(|| cluster.nodes().iter().find_map(serve).context("no task"));
+    wait_until(|| websocket::serve(h1, "front-chat-1", 8081));
     // The ambassador's connections from the loopback address pass the proxy's process.
-    let open = || {
-        [80, 18504].map(|port| {
-            let connect = || {
-                h2.host
-                    .machine()
-                    .tcp_connect((Ipv4Addr::LOCALHOST, port), WAIT_TIMEOUT)
-            };
-            wait_until(|| WebSocket::open(connect()?, "/chat"))
-        })
-    };
+    let open = || [80, 18504].map(|port| open_chat(h2, port));
     let mut sockets = open();
     sockets.iter_mut().for_each(WebSocket::check);
     let build = proxy_build(h2).unwrap();
@@ -253,14 +287,7 @@ fn check_changes_under_load(cluster: &Cluster) {
         h2.start_agent();
         cluster.wait_until_all_up();
         assert_eq!(proxy_build(h2).unwrap(), build);
-        h2.upgrade_agent();
-        wait_until(|| {
-            ensure!(
-                proxy_build(h2)? != build,
-                "the former proxy still has the ports"
-            );
-            Ok(())
-        });
+        upgrade_proxy(h2);
         cluster.wait_until_all_up();
     });
     // The former process has to stay for the ambassador's connection alone, too.

@@ -29,13 +29,13 @@ pub(crate) struct WebSocket {
     is_client: bool,
 }
 
-/// Serves this many WebSockets in the network namespace of a node's container.
-pub(crate) fn serve(node: &Node, container: &str, port: u16, count: usize) -> Result<()> {
+/// Serves WebSockets in the network namespace of a node's container.
+pub(crate) fn serve(node: &Node, container: &str, port: u16) -> Result<()> {
     let listener = in_container_network(node, container, move || {
         TcpListener::bind(("0.0.0.0", port))
     })??;
     std::thread::spawn(move || {
-        for stream in listener.incoming().take(count).flatten() {
+        for stream in listener.incoming().flatten() {
             let stream = BufReader::new(stream);
             std::thread::spawn(|| {
                 WebSocket {

@@ -67,6 +67,12 @@ impl DirectorObjects {
         given.chain(self.reserved.iter().copied()).collect()
     }
 
+    /// The port at which the nodes serve the DNS zone, if there is one.
+    pub(crate) fn zone_port(&self) -> Option<u16> {
+        let settings = self.settings.as_ref().filter(|s| !s.zone.is_empty());
+        settings.map(|settings| settings.dns_port)
+    }
+
     /// Reads the objects from the store. Those that cannot be parsed are left out: a newer version wrote them, or they
     /// are damaged.
     pub(crate) fn read(replica: &Replica) -> Result<Self, wharfie_cluster::Error> {

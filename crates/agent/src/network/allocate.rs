@@ -55,12 +55,11 @@ impl NetworkManager {
         let addresses = addresses
             .iter()
             .filter_map(|text| text.parse::<SocketAddr>().ok());
-        let director = self.context.cache.director();
-        let zone = director.settings.as_ref().filter(|s| !s.zone.is_empty());
         let own = OwnPorts {
             cluster: addresses.map(|address| address.port()).collect(),
             overlay: [VXLAN_PORT, ENCRYPTION_PORT].into(),
-            zone: zone.map(|settings| settings.dns_port),
+            discovers: self.context.settings.borrow().cluster.discover,
+            zone: self.context.cache.director().zone_port(),
         };
         match own.find_clash(stack, before.filter(|before| before.spread)) {
             Some(clash) => Err(AgentError::failed(clash.what).help(clash.fix)),

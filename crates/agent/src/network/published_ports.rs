@@ -64,11 +64,7 @@ impl PublishedPorts {
     /// The ports whose network has a bridge on this node.
     pub(super) fn of(state: &NetworkState) -> Self {
         let table = state.with_snapshot(publish);
-        let settings = state.director.settings.iter();
-        let zone_port = settings
-            .filter(|s| !s.zone.is_empty())
-            .map(|s| s.dns_port)
-            .next();
+        let zone_port = state.director.zone_port();
         let mut published = Self {
             clashes: table.clashes,
             ..Self::default()

@@ -9,6 +9,9 @@ use crate::desired::Stack;
 /// The port at which each node answers the DNS queries of its containers, on the bridges of cluster networks.
 pub const RESOLVER_PORT: u16 = 53;
 
+/// The port of multicast DNS (RFC 6762).
+const DISCOVERY_PORT: u16 = 5353;
+
 /// The ports in use.
 #[derive(Debug, Clone, Default)]
 pub struct OwnPorts {
@@ -16,6 +19,8 @@ pub struct OwnPorts {
     pub cluster: BTreeSet<u16>,
     /// UDP ports for the packets of containers.
     pub overlay: BTreeSet<u16>,
+    /// Whether the nodes look for each other by multicast.
+    pub discovers: bool,
     /// The port of the DNS zone, if there is a zone.
     pub zone: Option<u16>,
 }
@@ -58,6 +63,11 @@ impl OwnPorts {
             Some(("their links", "publish another port"))
         } else if is_udp && self.overlay.contains(&number) {
             Some(("the traffic of containers", "publish another port"))
+        } else if is_udp && self.discovers && number == DISCOVERY_PORT {
+            Some((
+                "finding each other",
+                "publish another port, or set `cluster-discover = false` on all nodes and restart their agents",
+            ))
         } else if is_everywhere && self.zone == Some(number) {
             Some((
                 "the DNS zone",
@@ -114,6 +124,7 @@ mod tests {
         let mut own = OwnPorts {
             cluster: [7700].into(),
             overlay: [4789].into(),
+            discovers: false,
             zone: None,
         };
         let clashes = |own: &OwnPorts, stack: Stack| own.find_clash(&stack, None).is_some();
@@ -123,6 +134,9 @@ mod tests {
         // Meilisearch listens there.
         assert!(!clashes(&own, stack("7700", "tcp", "ingress")));
         assert!(!clashes(&own, stack("53", "udp", "ingress")));
+        assert!(!clashes(&own, stack("5353", "udp", "ingress")));
+        own.discovers = true;
+        assert!(clashes(&own, stack("5353", "udp", "ingress")));
         own.zone = Some(53);
         let dns = stack("53", "tcp", "ingress");
         assert_eq!(

@@ -279,6 +279,9 @@ pub struct Explained {
     /// Whether the task cannot be placed now. With a node, it stays assigned to that.
     #[serde(default)]
     pub waits: bool,
+    /// Whether it waits because no node meets its constraints or has what it needs.
+    #[serde(default)]
+    pub fits_nowhere: bool,
     /// The path, port, device or namespace of its host that keeps it there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tie: Option<String>,

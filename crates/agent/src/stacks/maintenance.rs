@@ -156,6 +156,7 @@ fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
     let called = |id: String| names.name_of(id);
     let moves = matches!(d.verdict, Verdict::Moved { .. });
     let waits = matches!(d.verdict, Verdict::Waits { .. });
+    let fits_nowhere = matches!(d.verdict, Verdict::Waits { cause, .. } if cause.fits_nowhere());
     let (node, why) = match d.verdict {
         Verdict::Stays { on } => {
             let why = match &d.tie {
@@ -177,6 +178,7 @@ fn describe_decision(d: Decision, names: &NodeNames) -> Explained {
         why,
         moves,
         waits,
+        fits_nowhere,
         tie: d.tie,
     }
 }

@@ -317,7 +317,10 @@ async fn bring_up(
         let info: Result<StackInfo, Failure> = control.agent().call(route).await;
         let tied = info.map(|i| i.tied).unwrap_or_default();
         tied.iter().for_each(|t| progress.line(t));
-        let fits_nowhere = waiting.iter().find(|task| task.why.contains("no node "));
+        // Agents up to 0.2.0 set neither field, and tell only in words.
+        let fits_nowhere = waiting
+            .iter()
+            .find(|task| task.fits_nowhere || !task.waits && task.why.contains("no node "));
         if let Some(task) = fits_nowhere.filter(|_| options.wait) {
             let message = format!("task {} fits on no node", task.task);
             return Err(Failure::failed(message).help("`wharfie status` shows how to fix that"));

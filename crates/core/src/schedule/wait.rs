@@ -45,6 +45,15 @@ impl WaitCause {
         }
     }
 
+    /// Whether no node suits the task, so that none helps by coming back.
+    #[must_use]
+    pub fn fits_nowhere(self) -> bool {
+        matches!(
+            self,
+            Self::Constraint | Self::HostFiles | Self::Port | Self::Resources
+        )
+    }
+
     /// What to do about it. `redeploy` says how a change of the stack's file takes effect.
     #[must_use]
     pub fn fix(self, redeploy: &str) -> String {

@@ -29,6 +29,14 @@ fn commands_fail_if_they_miss_a_node_for_good() {
     h1.program("sh", ["-c", "mkdir -p nowhere"]).has_code(0);
     h1.fails(1, "--project-directory nowhere -p missed down naer")
         .says(["no service naer"]);
+    h1.write(
+        "many.yaml",
+        "services: {app: {image: busybox, init: true, command: sleep 1000, network_mode: none,
+  deploy: {replicas: 3, placement: {max_replicas_per_node: 1}}}}",
+    );
+    h1.fails(1, "-p many -f many.yaml up -d --wait")
+        .says(["fits on no node"]);
+    h1.ok("-p many down -t 0");
 
     h2.stop_agent();
     h1.wait_to_see(h2, "down");

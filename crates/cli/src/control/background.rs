@@ -33,8 +33,7 @@ pub(super) async fn start(client: &Client, engine: Option<&str>) -> Result<Info,
         .map_err(|e| Failure::failed(format!("cannot write {}: {e}", log.display())))?;
     let mut command = Command::new(program);
     command
-        .arg("--socket")
-        .arg(client.socket())
+        .env("WHARFIE_SOCKET", client.socket())
         .args(["agent", "--background", "--state-dir"])
         .arg(&state_dir);
     if let Some(engine) = engine {

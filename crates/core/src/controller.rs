@@ -183,8 +183,8 @@ impl StackController {
             if snapshot.coordinator(&self.name) != Some(snapshot.me()) {
                 return Action::WaitUntil(now + IDLE_MS);
             }
-            // The stack came with a new member, which has not reported its containers yet. The placement must wait for
-            // the report, since running tasks stay where they are.
+            // The stack is from a host that was alone, and that has not reported its containers yet. The placement must
+            // wait for the report, since running tasks stay where they are.
             if self.assignments.is_empty() && snapshot.is_silent(&stack.home) {
                 return Action::WaitUntil(now + RETRY_MS);
             }

@@ -67,6 +67,22 @@ impl Plan {
             .any(|o| matches!(o, Operation::CreateNetwork { carried, .. } if !carried.is_empty()))
     }
 
+    /// Adds the steps of another plan that replace the containers which this one carries.
+    pub fn replace_carried(&mut self, whole: &Self) {
+        let carried = self.steps.iter().flat_map(|step| match &step.operation {
+            Operation::CreateNetwork { carried, .. } => carried.clone(),
+            _ => Vec::new(),
+        });
+        let carried: BTreeSet<String> = carried.collect();
+        let before = Vec::from_iter(0..self.steps.len());
+        for operation in whole.steps.iter().map(|step| &step.operation) {
+            if matches!(operation, Operation::RecreateContainer { old, .. } if carried.contains(old))
+            {
+                self.push(operation.clone(), before.clone());
+            }
+        }
+    }
+
     /// Whether there is nothing to do.
     #[must_use]
     pub fn is_empty(&self) -> bool {

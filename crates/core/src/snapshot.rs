@@ -54,6 +54,11 @@ impl NodeSnapshot {
         all.filter(move |c| c.project == stack && (c.oneoff || c.is_task()))
     }
 
+    /// Whether its report lists its containers. That of a starting agent does not, until the Engine has answered.
+    fn has_reported(&self) -> bool {
+        self.report.as_ref().is_some_and(|r| !r.engine.is_empty())
+    }
+
     /// Whether containers can be started and stopped on it.
     pub(crate) fn has_engine(&self) -> bool {
         let works = |r: &Arc<Report>| r.engine_away.is_none();
@@ -165,10 +170,15 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn is_silent(&self, node: &str) -> bool {
         let mut nodes = self.nodes.iter().filter(|n| n.id == node);
-        nodes.any(|n| {
-            let reported = n.report.as_ref().is_some_and(|r| !r.engine.is_empty());
-            !n.me && n.reachable && !reported
-        })
+        nodes.any(|n| n.reachable && !n.has_reported())
+    }
+
+    /// Whether this node's agent has yet to list its containers. Without them, no node of a cluster can tell which tasks stay.
+    #[must_use]
+    pub fn awaits_own_report(&self) -> bool {
+        let is_away = |n: &NodeSnapshot| n.report.iter().any(|r| r.engine_away.is_some());
+        let mut nodes = self.nodes.iter();
+        !self.is_alone() && nodes.any(|n| n.me && !n.has_reported() && !is_away(n))
     }
 
     /// The nodes with the load of all stacks.
@@ -413,6 +423,8 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
     place.generic.clone_from(&report.generic);
     place.volumes.clone_from(&report.volumes);
     place.empty_paths.clone_from(&report.empty_paths);
+    let addresses = report.found_at.iter().chain(&report.underlay);
+    place.addresses = addresses.copied().collect();
     place.images = report.images.iter().flat_map(|i| i.tags.clone()).collect();
     place
 }

@@ -22,7 +22,7 @@ pub fn network_name(replaced: &str) -> String {
     format!("{replaced}{SUFFIX}")
 }
 
-/// What the names and addresses of the cluster call an Engine's network whose name belongs to a cluster network by now.
+/// A name that tells an Engine's network from the cluster network which has taken over its name.
 #[must_use]
 pub fn former_name(replaced: &str) -> String {
     format!("former {replaced}")

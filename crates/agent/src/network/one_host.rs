@@ -65,7 +65,7 @@ impl NetworkManager {
                 ),
             };
             let (stack, home) = (&stack.project.name, &home.name);
-            format!("stack {stack} stays on {home}, because {reason}: {command} spreads it")
+            format!("stack {stack} stays on {home}, because {reason}: {command} spreads it, and `wharfie rebalance` then moves the tasks that run")
         })
     }
 

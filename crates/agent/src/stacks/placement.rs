@@ -46,7 +46,18 @@ impl StackManager {
                 return RETRY;
             }
             self.networks.confine(&mut snapshot, &stack);
-            let action = state.controller.step(event, &snapshot, now());
+            let action = match state.controller.step(event, &snapshot, now()) {
+                // A node has joined. The next agent, and the other nodes, have to know where the tasks are.
+                Action::WaitUntil(_)
+                    if coordinates && state.was_placed_alone && !self.context.is_alone() =>
+                {
+                    Action::WritePlacement(Placement {
+                        assignments: state.controller.assignments.as_ref().clone(),
+                        ..Placement::default()
+                    })
+                }
+                action => action,
+            };
             let is_placed = snapshot.is_alone() || !state.controller.assignments.is_empty();
             let decided = matches!(action, Action::WaitUntil(_) | Action::WriteRollout(_));
             if coordinates && is_placed && decided {

@@ -130,6 +130,7 @@ impl StackManager {
         let after = decided.after.as_ref();
         // Tasks that a rollout updates later are part of the plan.
         let local = after.map(|stack| snapshot.local_tasks(stack, assignments));
+        let current = after.map(|stack| snapshot.current_tasks(stack, assignments));
         let target = Target {
             stack: &decided.name,
             extent: extent(intent, decided.project.as_ref()),
@@ -144,8 +145,17 @@ impl StackManager {
         };
         let plan = |p: &Prepared| {
             let seen = intent.confine(&p.seen, &node.id);
-            let plan = intent.plan(before, p.project.as_ref(), &seen, local.as_ref());
-            plan.map_err(Fault::from)
+            let whole = intent.plan(before, p.project.as_ref(), &seen, local.as_ref())?;
+            if current == local {
+                return Ok(whole);
+            }
+            // Containers that wait for their rollout keep running while their network is replaced.
+            let mut first = intent.plan(before, p.project.as_ref(), &seen, current.as_ref())?;
+            if !first.carries_containers() {
+                return Ok(whole);
+            }
+            first.replace_carried(&whole);
+            Ok(first)
         };
         let planned = self.prepare(target, None, Some(dry_run), plan, |_| false);
         let (_, plan) = planned.await?;

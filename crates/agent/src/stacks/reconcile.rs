@@ -21,6 +21,7 @@ use super::needs::{hold_back, update_restart_policies, with_waits};
 use super::worker::{RECHECKS, RolloutDebounce, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{ROLLOUT_DEBOUNCE, now, with_replica};
+use crate::network::STARTUP_POLL_INTERVAL;
 
 /// Pauses between the observations after a container ended.
 const RECHECK_PAUSES: Backoff = Backoff::from_millis(10, 320);
@@ -132,6 +133,9 @@ impl StackManager {
             return resync;
         };
         let snapshot = self.snapshot_for(&stack);
+        if snapshot.awaits_own_report() {
+            return STARTUP_POLL_INTERVAL;
+        }
         let local = snapshot.local_tasks(&stack, &state.controller.assignments);
         let nothing = local.is_empty() && !self.has_containers(&worker.name);
         state.controller.repaired = state.controller.duties(local.clone());

@@ -227,6 +227,7 @@ impl StackManager {
         if !are_same_assignments {
             controller.assignments = Arc::new(assignments);
         }
+        state.was_placed_alone = false;
         state.set_version(record.revision, record.stamp);
         self.cache(state);
         Ok(!same)

@@ -36,8 +36,10 @@ impl StackManager {
         let alone = self.context.is_alone();
         let old = Arc::clone(&state.controller.assignments);
         let name = state.controller.name.clone();
-        let puts = puts(&name, &old, &placement, alone);
+        let was_alone = alone || state.was_placed_alone;
+        let puts = puts(&name, (&old, was_alone), (&placement, alone));
         let records = self.context.put_all(puts, note).await?;
+        state.was_placed_alone = alone;
         if *old != placement.assignments && !alone {
             self.log_moves(&name, &old, &placement.assignments);
         }
@@ -186,15 +188,19 @@ pub(super) fn unfinished(intent: &Intent, project: Option<&Project>) -> Option<I
 }
 
 /// The objects that change with a placement. A single node runs everything, so only rollouts are written.
-fn puts(stack: &str, old: &Assignments, placement: &Placement, alone: bool) -> Puts {
+fn puts(
+    stack: &str,
+    (old, was_alone): (&Assignments, bool),
+    (placement, alone): (&Placement, bool),
+) -> Puts {
     let new = &placement.assignments;
-    let is_written = |a: &&Assignment| !alone || a.rollout.is_some();
+    let is_written = |a: &Assignment, alone: bool| !alone || a.rollout.is_some();
     let services: BTreeSet<&String> = old.keys().chain(new.keys()).collect();
     let mut puts = Puts::new();
     for service in services {
-        let old = old.get(service).filter(is_written);
+        let old = old.get(service).filter(|a| is_written(a, was_alone));
         let new = new.get(service);
-        if old.is_some() || new.filter(is_written).is_some() {
+        if old.is_some() || new.is_some_and(|a| is_written(a, alone)) {
             let key = format!("{stack}/{service}");
             let changes = assignment::changes(old, new).into_iter();
             puts.extend(changes.map(|(kind, value)| (Key::new(kind, &key), value)));

@@ -30,6 +30,8 @@ pub(crate) struct StackState {
     pub(crate) revision: u64,
     /// Stamp of the desired state's version.
     pub(crate) stamp: Option<Stamp>,
+    /// Whether the assignments were made while this node was alone. The store has only their rollouts then.
+    pub(crate) was_placed_alone: bool,
     /// The task history as last written to the disk.
     pub(crate) saved: TaskHistory,
     /// A `down` that was begun. It must be finished, by the next agent if this one ends.

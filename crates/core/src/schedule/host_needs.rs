@@ -1,5 +1,7 @@
 //! What a service uses of its host, apart from its [local data](super::LocalData).
 
+use std::net::IpAddr;
+
 use wharfie_compose::model::{MountKind, Project, Service};
 
 use super::Readiness;
@@ -48,8 +50,7 @@ pub fn host_paths<'a>(project: &'a Project, service: &'a Service) -> impl Iterat
     binds.map(|mount| mount.source.as_str())
 }
 
-/// The first thing that ties a service to its host, as it completes "the node has". Nothing does if the file says that the
-/// service may move. Constraints untie its whole group.
+/// The first thing that ties a service to its host, in words that follow "the node has". `None` if its file lets it move.
 pub(super) fn host_need(stack: &Stack, service: &Service) -> Option<String> {
     let project = &stack.project;
     if service.is_global()
@@ -81,8 +82,25 @@ pub(super) fn host_need(stack: &Stack, service: &Service) -> Option<String> {
 }
 
 impl Placer<'_> {
-    /// The node of a group that is tied to its host: where it is, or else where the stack was brought up.
+    /// The only node that has an address at which a group publishes a port.
+    fn node_with_address(&self, group: usize) -> Option<u32> {
+        let members = self.groups[group].members.iter();
+        let services = members.filter_map(|i| self.stack.project.any_service(self.specs[*i].name));
+        let ports = services.flat_map(|service| &service.ports);
+        let mut addresses = ports.filter_map(|port| port.host_ip.parse::<IpAddr>().ok());
+        addresses.find_map(|address| {
+            let nodes = 0..self.cluster.nodes.len() as u32;
+            let mut owners = nodes.filter(|n| self.cluster.node(*n).addresses.contains(&address));
+            owners.next().filter(|_| owners.next().is_none())
+        })
+    }
+
+    /// The node of a group that is tied to its host: the one with the address of its port, or else where it is, or else where
+    /// the stack was brought up.
     pub(super) fn tied_node(&self, group: usize) -> Option<u32> {
+        if let Some(node) = self.node_with_address(group) {
+            return Some(node);
+        }
         match self.first_assigned(group) {
             Some((index, slot)) => {
                 Some(self.previous[index][slot]).filter(|node| *node < REMOVED_NODE)

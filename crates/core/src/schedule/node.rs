@@ -1,6 +1,7 @@
 //! Node data that placement uses.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
 
 use wharfie_time::Millis;
 
@@ -36,6 +37,8 @@ pub struct Node {
     pub volumes: Option<std::sync::Arc<BTreeSet<String>>>,
     /// Host paths of services that are missing or empty there.
     pub empty_paths: std::sync::Arc<BTreeSet<String>>,
+    /// Its addresses, as far as it reports them.
+    pub addresses: BTreeSet<IpAddr>,
     /// Host ports in use by anything other than Wharfie's tasks.
     pub ports: BTreeSet<Port>,
 }

@@ -69,6 +69,20 @@ fn a_new_task_starts_at_home_and_an_existing_one_stays_where_it_is() {
 }
 
 #[test]
+fn a_task_runs_on_the_only_node_with_the_address_of_its_port() {
+    let mut cluster = TestCluster::of(nodes(["a", "b", "c"]));
+    let app = Stack {
+        home: "id-c".to_owned(),
+        ..stack([publishing(service("app"), "192.0.2.2", "4000")])
+    };
+    cluster.nodes[1].addresses = [[192, 0, 2, 2].into()].into();
+    assert_eq!(cluster.place(&app, ""), "app/1 b");
+    assert_eq!(cluster.place(&app, "app/1 c"), "app/1 b");
+    cluster.nodes[0].addresses = cluster.nodes[1].addresses.clone();
+    assert_eq!(cluster.place(&app, ""), "app/1 c");
+}
+
+#[test]
 fn tasks_move_only_to_nodes_that_have_their_files() {
     let app = binding(replicated("app", 2), "/srv/media", true);
     let empty = Arc::new(["/srv/media".to_owned()].into());

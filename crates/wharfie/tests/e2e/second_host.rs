@@ -1,5 +1,6 @@
 //! A file that works on one host works in a cluster.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
@@ -152,6 +153,43 @@ fn services_stay_with_what_they_need_of_their_host() {
 }
 
 #[test]
+fn a_restart_after_a_join_replaces_no_container() {
+    let compose =
+        "services: {app: {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s}}";
+    let Some(cluster) = Cluster::standalone(2, "first", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    // Node ids are random. With several stacks, the first host is likely to coordinate one of them.
+    let stacks = ["a", "b", "c", "d"];
+    for stack in stacks {
+        h1.ok(["-p", stack, "up", "-d"]);
+    }
+    let running = || {
+        let listed = h1
+            .host
+            .engine()
+            .api("GET", "/containers/json", None)
+            .unwrap();
+        let containers = listed.as_array().unwrap().iter();
+        BTreeSet::from_iter(containers.map(|c| c["Id"].to_string()))
+    };
+    let before = running();
+    assert_eq!(before.len(), stacks.len());
+    h2.join(h1);
+    cluster.wait_until_all_up();
+    h1.stop_agent();
+    h1.start_agent();
+    cluster.wait_until_all_up();
+    wait_until(|| {
+        let status = h1.run("status");
+        ensure!(status.stdout.contains("All is well"), "{status}");
+        Ok(())
+    });
+    assert_eq!(running(), before);
+}
+
+#[test]
 fn a_repeated_down_leaves_a_copy_that_the_stack_has_not_used() {
     let compose = "
 services:
@@ -250,6 +288,7 @@ fn long_a_site_loses_no_request_when_it_moves_to_a_second_host() {
     without_a_lost_request(h1, || {
         h2.join(h1);
         cluster.wait_until_all_up();
+        h1.ok("plan").never_says("its network is recreated");
         h1.ok("up -d --wait").says(["Rollout web"]);
         assert_eq!(h1.resources("networks"), ["site_default"]);
         h1.ok("up -d").says(["Nothing to do"]);

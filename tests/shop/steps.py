@@ -50,6 +50,11 @@ class Gate(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("", 9091), Gate).serve_forever()
 """
 
+TOOL = """
+services:
+  admin: {image: shop/web, init: true, command: python3 -m http.server 80, ports: ['127.0.0.1:4000:80']}
+"""
+
 PAUSE_SECONDS = (1, 3, 5, 10)
 
 # The proxy repeats no POST, and each client has one open at a time.
@@ -297,6 +302,28 @@ def undrain(shop: Shop) -> None:
     host.wharfie("node", "undrain", *(node["Name"] for node in host.listing("node", "ls") if node["Drained"]))
     with shop.untouched("db"):
         spread_replicas(shop)
+
+
+@step
+def loopback_port(shop: Shop) -> None:
+    """A tool that only its host can reach stays there through a drain."""
+    host = host_without_database(shop)
+    tool = ("-p", "tool", "-f", "tool.yaml")
+
+    def check() -> None:
+        expect([c.service for c in host.containers()] == ["admin"], f"{host.containers()} run on {host.name}")
+        expect("admin is still on" in host.wharfie("status", code=None), "`status` does not name the tool")
+        host.run("curl", "-fsS", "--noproxy", "*", "-o", "/dev/null", "http://127.0.0.1:4000/")
+
+    (shop.lab.project / "tool.yaml").write_text(TOOL)
+    host.wharfie(*tool, "up", "-d", "--wait")
+    with shop.untouched("admin", "db"):
+        host.wharfie("node", "drain", host.name)
+        eventually(check)
+        host.wharfie("node", "undrain", host.name)
+    host.wharfie(*tool, "down")
+    (shop.lab.project / "tool.yaml").unlink()
+    spread_replicas(shop)
 
 
 @step

@@ -12,6 +12,10 @@ use wharfie_core::rollout::USER_PAUSE;
 
 use super::Status;
 
+/// Time after which a task that runs again after one restart is no problem. Its agent notices that only at its next
+/// observation, which may be late enough for a notification.
+const RECOVERY_MS: i64 = 20_000;
+
 impl Status {
     /// Tasks that their Engine restarts or that are unhealthy, with a description, by stack and task.
     fn unwell_tasks(&self) -> BTreeMap<(&str, String), String> {
@@ -155,7 +159,7 @@ impl Status {
                     self.failing_task(name, task, text, None),
                 );
             }
-            for trouble in &stack.troubles {
+            for trouble in stack.troubles.iter().filter(|t| !has_recovered(t, now)) {
                 tasks.insert(
                     (name, trouble.task.clone()),
                     self.troubled_task(name, trouble, now),
@@ -181,6 +185,11 @@ impl Status {
             })
         })
     }
+}
+
+fn has_recovered(trouble: &Trouble, now: i64) -> bool {
+    let has_run = trouble.since.is_some_and(|at| now - at >= RECOVERY_MS);
+    has_run && trouble.attempts == 1 && !trouble.failed
 }
 
 fn paused_rollout(stack: &StackInfo, service: &String, why: &str) -> Condition {
@@ -219,6 +228,18 @@ mod tests {
             failing: vec![serde_json::from_value(outcome).unwrap()],
             ..Status::default()
         }
+    }
+
+    #[test]
+    fn one_restart_is_over_before_a_receiver_would_be_told() {
+        let mut status = status(&json!([]), &json!([]));
+        let trouble =
+            json!({"task": "web/1", "attempts": 1, "reason": "it exited", "next": 0, "since": 0});
+        status.stacks[0].troubles = vec![serde_json::from_value(trouble).unwrap()];
+        assert_eq!(status.stack_conditions(19_000).len(), 1);
+        assert_eq!(status.stack_conditions(20_000), []);
+        status.stacks[0].troubles[0].attempts = 2;
+        assert_eq!(status.stack_conditions(20_000).len(), 1);
     }
 
     #[test]

@@ -135,6 +135,16 @@ pub(crate) fn retry_at(
         .or_else(date)
 }
 
+/// The answer of a plain HTTP server reads as a damaged record of TLS.
+fn explain_handshake(error: std::io::Error) -> std::io::Error {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(rustls::Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType)) => {
+            std::io::Error::other("the server does not speak HTTPS at that port")
+        }
+        _ => error,
+    }
+}
+
 /// Sends a request to the server in its URL, over TLS if there is a connector.
 pub(crate) async fn send<B>(
     tls: Option<TlsConnector>,
@@ -165,7 +175,10 @@ where
         None => Box::new(connect(&host, port, reach).await?),
     };
     let stream: BoxedStream = match tls {
-        Some(tls) => Box::new(tls.connect(ServerName::try_from(host)?, stream).await?),
+        Some(tls) => {
+            let connected = tls.connect(ServerName::try_from(host)?, stream).await;
+            Box::new(connected.map_err(explain_handshake)?)
+        }
         None => stream,
     };
     let without_user = authority.as_str().rsplit('@').next().unwrap_or_default();

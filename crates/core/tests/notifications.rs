@@ -340,6 +340,66 @@ fn a_muted_problem_is_sent_only_if_it_outlasts_the_mute() {
 }
 
 #[test]
+fn the_mute_of_a_node_covers_the_effects_of_its_loss_until_they_outlast_it() {
+    let mut scene = Scene::with(&[Code::TaskUnplaced, Code::TaskFailing, Code::RouteClosed]);
+    scene.lose("h3");
+    let mute = Mute {
+        node: Some("h3".into()),
+        until: 5 * HOUR * 1_000,
+        ..Mute::default()
+    };
+    scene.audience.receiver.set_mute(Some(mute), 0);
+    assert_eq!(scene.pass(HOUR), ["began route-closed"]);
+    scene.end(Code::NodeDown);
+    scene.end(Code::TaskUnplaced);
+    assert_eq!(scene.pass(MINUTE), NOTHING);
+    assert_eq!(scene.pass(6 * HOUR), ["began task-failing"]);
+}
+
+#[test]
+fn an_unrelated_problem_does_not_hold_back_the_return_of_a_node() {
+    let mut scene = Scene::with(&[Code::ReceiverMissing]);
+    scene.lose("h3");
+    assert_eq!(
+        scene.pass(MINUTE),
+        ["began node-down, began receiver-missing"]
+    );
+    scene.end(Code::NodeDown);
+    assert_eq!(scene.pass(20), ["ended node-down"]);
+}
+
+#[test]
+fn a_new_receiver_hears_nothing_of_a_problem_that_was_over() {
+    let mut scene = Scene::with(&[Code::JobFailed]);
+    scene.pass(MINUTE);
+    scene.end(Code::JobFailed);
+    scene.audience.receiver.since = scene.now;
+    assert_eq!(scene.pass(HOUR), NOTHING);
+}
+
+#[test]
+fn alertmanager_is_told_when_an_event_is_acknowledged() {
+    let mut scene = Scene::with(&[Code::RolledBack]);
+    scene.audience.receiver.mode = Mode::Alerts;
+    assert_eq!(scene.pass(30), ["began rolled-back"]);
+    scene.end(Code::RolledBack);
+    assert_eq!(scene.pass(HOUR), ["ended rolled-back"]);
+}
+
+#[test]
+fn the_flags_of_a_receiver_repeat_its_limits() {
+    let mut receiver = Audience::default().receiver;
+    assert_eq!(receiver.flags(), "");
+    receiver.filter.stacks.insert("blog".to_owned());
+    receiver.filter.codes.insert(Code::Deployed);
+    receiver.filter.severity = Some(Severity::Info);
+    assert_eq!(
+        receiver.flags(),
+        " --stack blog --code deployed --severity info"
+    );
+}
+
+#[test]
 fn what_has_passed_during_a_mute_is_not_sent_when_a_user_ends_it() {
     let mut scene = Scene::with(&[Code::JobFailed]);
     let mute = Mute {

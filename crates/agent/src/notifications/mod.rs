@@ -32,6 +32,11 @@ fn reach_of(receiver: &Receiver) -> Reach {
     }
 }
 
+fn how_to_replace(name: &str, receiver: &Receiver) -> String {
+    let flags = receiver.flags();
+    format!("`wharfie notify add {name} URL{flags}` replaces its address")
+}
+
 impl NotificationManager {
     pub(crate) fn new(
         context: Arc<Context>,
@@ -81,16 +86,15 @@ impl NotificationManager {
     /// Shows in `status` why a receiver refuses messages, or ends that.
     async fn note_refusal(&self, name: &str, why: Option<String>) {
         let (objects, key) = (&self.context.cache.objects, refusal_of(name));
-        let Some(why) = why.filter(|_| objects.of(&RECEIVER).contains_key(name)) else {
+        let Some((why, receiver)) = why.zip(objects.of(&RECEIVER).get(name).cloned()) else {
             return self.context.resolve(&key).await;
         };
         // Reasons may have the time in them, so only the first is stored.
         if !objects.of(&CONDITION).contains_key(&key) {
             let node = self.context.nodes.me().name;
             let text = format!("notifications from {node} do not reach the receiver {name}: {why}");
-            let fix = format!(
-                "fix the cause, then `wharfie notify test {name}`. `wharfie notify add {name} URL` replaces its address"
-            );
+            let replace = how_to_replace(name, &receiver);
+            let fix = format!("fix the cause, then `wharfie notify test {name}`. {replace}");
             let subject = Subject::Receiver(name.to_owned());
             self.context
                 .raise(

@@ -13,7 +13,7 @@ use wharfie_core::notifications::{
     ADDRESS_SECRET, Filter, Message, Mode, Mute, NOTIFICATIONS_LEVEL, Receiver, Refusal,
 };
 
-use super::{NotificationManager, reach_of};
+use super::{NotificationManager, how_to_replace, reach_of};
 use crate::context::{now, refusal_of};
 use crate::error::AgentError;
 use crate::handler::{Routes, reply};
@@ -55,6 +55,21 @@ fn refused(name: &str, refusal: &Refusal) -> AgentError {
 /// Refuses what is wrong in any state of the cluster, and what is for admins.
 fn check_request(who: &Principal, name: &str, request: &AddReceiver) -> Result<(), AgentError> {
     let is_filtered = request.filter != Filter::default();
+    if let Some(why) = request
+        .filter
+        .contradiction()
+        .filter(|_| !request.filter.codes.contains(&Code::Unknown))
+    {
+        return Err(AgentError::invalid(why));
+    }
+    let is_invalid = |stack: &&String| {
+        stack.is_empty() || wharfie_compose::normalize_project_name(stack) != **stack
+    };
+    if let Some(stack) = request.filter.stacks.iter().find(is_invalid) {
+        return Err(AgentError::invalid(format!(
+            "{stack:?} cannot be the name of a stack"
+        )));
+    }
     let invalid = match request.heartbeat_ms {
         _ if !wharfie_compose::is_receiver_name(name) => {
             format!(
@@ -62,14 +77,6 @@ fn check_request(who: &Principal, name: &str, request: &AddReceiver) -> Result<(
             )
         }
         _ if request.filter.codes.contains(&Code::Unknown) => UNKNOWN_CODE.to_owned(),
-        _ if request
-            .filter
-            .codes
-            .iter()
-            .any(|code| Some(code.severity()) < request.filter.severity) =>
-        {
-            "one of the codes has a lower severity, and would never be sent".to_owned()
-        }
         Some(..MIN_HEARTBEAT_MS) => format!(
             "heartbeats are at least {} s apart",
             MIN_HEARTBEAT_MS / 1_000
@@ -176,26 +183,20 @@ impl NotificationManager {
         let unknown = receiver.filter.stacks.iter().filter(|stack| {
             context.cache.stack(stack).is_none() || context.may_change_stack(who, stack).is_err()
         });
-        let replaced = before.filter(|before| before.filter != receiver.filter);
+        let earlier = before.map(Receiver::flags);
+        let replaced = earlier.filter(|flags| !flags.is_empty() && *flags != receiver.flags());
         Ok(ignored
-            .chain(replaced.map(|_| format!("{name} existed, and its earlier limits are replaced")))
+            .chain(replaced.map(|flags| format!("{name} existed, and no longer has{flags}")))
             .chain(unknown.map(|stack| format!("there is no stack {stack} yet")))
             .collect())
     }
 
     async fn test(&self, who: &Principal, name: &str) -> Result<(), AgentError> {
+        let receiver = self.receiver(who, name)?;
         let sent = self
-            .send(
-                name,
-                &self.receiver(who, name)?,
-                &Message::test(name, now()),
-            )
+            .send(name, &receiver, &Message::test(name, now()))
             .await;
-        sent.map_err(|refusal| {
-            refused(name, &refusal).help(format!(
-                "`wharfie notify add {name} URL` replaces its address"
-            ))
-        })?;
+        sent.map_err(|refusal| refused(name, &refusal).help(how_to_replace(name, &receiver)))?;
         self.note_refusal(name, None).await;
         Ok(())
     }

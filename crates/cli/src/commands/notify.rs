@@ -168,15 +168,16 @@ fn read_line(path: &Path) -> Result<String, Failure> {
     Ok(line.to_owned())
 }
 
-/// The named receivers, or all. Fails before anything is changed if one does not exist.
-async fn chosen(agent: &Client, names: &[String]) -> Result<Vec<String>, Failure> {
-    let all = Vec::from_iter(
-        agent
-            .call(routes::RECEIVER_LS)
-            .await?
-            .into_iter()
-            .map(|r| r.name),
-    );
+/// The named receivers, or all. Fails before anything is changed if one does not exist, or is a heartbeat that is to be muted.
+async fn chosen(agent: &Client, names: &[String], mutes: bool) -> Result<Vec<String>, Failure> {
+    let listed = agent.call(routes::RECEIVER_LS).await?.into_iter();
+    let (heartbeats, all): (Vec<_>, Vec<_>) =
+        listed.partition(|info| mutes && matches!(info.receiver.mode, Mode::Heartbeat(_)));
+    if let Some(info) = heartbeats.iter().find(|info| names.contains(&info.name)) {
+        let what = format!("{} is a heartbeat, and reports no problems", info.name);
+        return Err(Failure::failed(what).help("pause the check at its monitoring service"));
+    }
+    let all = Vec::from_iter(all.into_iter().map(|info| info.name));
     match names.iter().find(|name| !all.contains(name)) {
         Some(name) => Err(Failure::failed(format!("there is no receiver {name}"))
             .help("`wharfie notify ls` lists them")),
@@ -199,7 +200,7 @@ impl Notify {
             What::Unmute(unmute) => ("unmute", &unmute.names),
             What::Rm(rm) => ("remove", &rm.names),
         };
-        let names = chosen(&agent, names).await?;
+        let names = chosen(&agent, names, matches!(self.what, What::Mute(_))).await?;
         if context.dry_run() {
             return output::line(&format!("{verb} {}", names.join(", ")));
         }
@@ -252,6 +253,10 @@ impl Mute {
 
 impl Add {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
+        // The agent checks other names. This one would be no part of the request's path.
+        if self.name.is_empty() {
+            return Err(Failure::usage("the receiver needs a name".to_owned()));
+        }
         let request = AddReceiver {
             address: Address {
                 url: match self.url.as_deref() {

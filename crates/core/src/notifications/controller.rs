@@ -4,7 +4,7 @@
 //! message is composed when it is sent, from all that its receiver does not know yet. So another node can take over at
 //! any time, and a receiver that was away gets one message.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use wharfie_time::{Backoff, Millis, millis};
@@ -49,6 +49,24 @@ fn onset(code: Code) -> Millis {
     }
 }
 
+/// Whether the loss of a node can cause a condition, and its return can end it.
+fn may_follow_loss(code: Code) -> bool {
+    let is_unrelated = matches!(
+        code,
+        Code::NodeDown
+            | Code::EngineDown
+            | Code::StoreUnwritable
+            | Code::DiskNearlyFull
+            | Code::ClockSkew
+            | Code::BootFailed
+            | Code::RouteClosed
+            | Code::CertificateFailed
+            | Code::ReceiverRefuses
+            | Code::ReceiverMissing
+    );
+    code.lifetime() == Lifetime::WhileTrue && !is_unrelated
+}
+
 /// A condition that is worth a message.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alert {
@@ -56,6 +74,9 @@ pub struct Alert {
     pub condition: Condition,
     /// When it became an alert. The effects of a lost node share this time with it.
     opened: Millis,
+    /// The nodes whose loss it counts as an effect of.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    lost_nodes: BTreeSet<String>,
     /// When the condition has ended.
     ended: Option<Millis>,
     /// How often it has returned soon after an end.
@@ -79,6 +100,7 @@ impl Alert {
         Self {
             condition,
             opened: now,
+            lost_nodes: BTreeSet::new(),
             ended: None,
             returns: 0,
             sent: BTreeMap::new(),
@@ -101,20 +123,37 @@ impl Alert {
         self.ended.is_none()
     }
 
+    /// The node whose loss it is about.
+    fn down_node(&self) -> Option<&String> {
+        match (&self.condition.subject, self.condition.code) {
+            (Subject::Node(name), Code::NodeDown) => Some(name),
+            _ => None,
+        }
+    }
+
+    fn is_muted(&self, audience: &Audience, now: Millis) -> bool {
+        let at = self.ended.unwrap_or(now);
+        let mut nodes = self.lost_nodes.iter();
+        audience.is_muted(&self.condition, at)
+            || !self.lost_nodes.is_empty() && nodes.all(|node| audience.is_node_muted(node, at))
+    }
+
     /// What a receiver has yet to learn of it.
     fn due(&self, audience: &Audience, now: Millis) -> Option<Change> {
         let added = audience.receiver.since;
         let is_current =
             |sent: &&Sent| sent.at >= added && (self.ended.is_some() || !sent.is_final);
         let sent = self.sent.get(&audience.name).filter(is_current);
-        let is_muted = audience.is_muted(&self.condition, self.ended.unwrap_or(now));
+        // An event that is acknowledged has not recovered, but Alertmanager lists it until it is told.
+        let has_end = self.condition.code.lifetime() == Lifetime::WhileTrue
+            || audience.receiver.mode == Mode::Alerts;
         match (self.ended, sent) {
             _ if !audience.hears(&self.condition) => None,
-            // An event that is acknowledged has not recovered.
-            (Some(_), Some(_)) if self.condition.code.lifetime() != Lifetime::WhileTrue => None,
-            (Some(_), Some(sent)) => (!sent.is_final).then_some(Change::Ended),
-            _ if is_muted => None,
-            (Some(ended), None) => (ended >= added).then_some(Change::Passed),
+            (Some(_), Some(sent)) => (has_end && !sent.is_final).then_some(Change::Ended),
+            _ if self.is_muted(audience, now) => None,
+            // The end of a condition is noticed late, so it may have been over when the receiver was added.
+            (Some(ended), None) => (self.opened >= added || ended >= added + 2 * CHECK_INTERVAL_MS)
+                .then_some(Change::Passed),
             (None, None) => Some(Change::Began),
             (None, Some(sent)) if now >= sent.at + DAY_MS => Some(Change::Lasts),
             (None, Some(_)) => Some(Change::Unchanged),
@@ -239,6 +278,7 @@ impl Notifier {
         let opened = self.open_alerts(&current, facts, now);
         if !facts.is_minority {
             self.end_alerts(&current, facts, now);
+            self.detach_from_returned_nodes(now);
             self.forget_alerts(facts.audiences, now);
         }
         let mut alerts = self.alerts.clone();
@@ -359,8 +399,16 @@ impl Notifier {
             .iter()
             .any(|(_, c, age)| c.code == Code::NodeDown && is_ripe(c, *age));
         candidates.retain(|(_, condition, age)| has_lost_node || is_ripe(condition, *age));
+        let losses = candidates
+            .iter()
+            .filter(|(_, c, _)| c.code == Code::NodeDown);
+        let losses = losses.filter_map(|(_, c, _)| facts.absence(&c.subject));
+        let lost_nodes = BTreeSet::from_iter(losses.map(|absence| absence.node.clone()));
         let opened = candidates.into_iter().map(|(key, condition, _)| {
             let mut alert = Alert::open(condition.clone(), now);
+            if may_follow_loss(condition.code) {
+                alert.lost_nodes.clone_from(&lost_nodes);
+            }
             if let Some(former) = self.alerts.get(key) {
                 alert.returns = former.returns + 1;
                 alert.sent.clone_from(&former.sent);
@@ -392,6 +440,16 @@ impl Notifier {
             } else {
                 self.absent_since.insert(key.clone(), since);
             }
+        }
+    }
+
+    /// A problem that lasts long after a node's return is no effect of its loss.
+    fn detach_from_returned_nodes(&mut self, now: Millis) {
+        let is_recent = |alert: &&Alert| alert.ended.is_none_or(|at| now < at + UNSETTLED_MS);
+        let losses = self.alerts.values().filter(is_recent);
+        let lost = BTreeSet::from_iter(losses.filter_map(Alert::down_node).cloned());
+        for alert in self.alerts.values_mut().filter(|alert| alert.is_open()) {
+            alert.lost_nodes.retain(|node| lost.contains(node));
         }
     }
 
@@ -428,8 +486,11 @@ fn awaits_others(alert: &Alert, alerts: &Alerts, audience: &Audience, now: Milli
     let waited = now - last_end.unwrap_or(now);
     group().any(|other| {
         let code = other.condition.code;
-        let is_cause = code == Code::NodeDown && alert.condition.code != Code::NodeDown;
-        let limit = if is_cause { HOUR_MS } else { 2 * MINUTE_MS };
+        let limit = match (alert.down_node(), other.down_node()) {
+            (None, Some(_)) if may_follow_loss(alert.condition.code) => HOUR_MS,
+            (Some(_), None) if !may_follow_loss(code) => 0,
+            _ => 2 * MINUTE_MS,
+        };
         other.ended.is_none() && code.lifetime() == Lifetime::WhileTrue && waited < limit
     })
 }

@@ -6,7 +6,7 @@ use wharfie_compose::job::format_instant;
 use wharfie_time::Millis;
 
 use super::destination::Endpoint;
-use super::message::{Item, Message, one_line};
+use super::message::{Change, Item, Message, one_line};
 use crate::condition::Severity;
 
 /// Discord takes 2,000 characters. The rest is room for the code block.
@@ -14,7 +14,7 @@ const DISCORD_BYTES: usize = 1_900;
 /// ntfy takes 4,096 bytes, and Telegram as many characters. Slack and Mattermost take more, but split or fold it.
 const CHAT_BYTES: usize = 3_800;
 const WEBHOOK_BYTES: usize = 60_000;
-/// Alertmanager resolves an alert that is not sent again within this time, such as one that was acknowledged.
+/// Alertmanager resolves an alert that is not sent again within this time, such as one about a deploy.
 const ALERT_LIFETIME_MS: Millis = 5 * 60_000;
 const MAX_REASON_BYTES: usize = 200;
 
@@ -84,7 +84,9 @@ fn alert(item: &Item, now: Millis) -> Value {
         labels["stack"] = stack.into();
     }
     // Alertmanager passes on no alert that has never been active.
-    let ends = item.ended.filter(|_| item.is_resolved());
+    let ends = item
+        .ended
+        .filter(|_| item.is_resolved() || item.change == Change::Ended);
     let ends = ends.unwrap_or(now + ALERT_LIFETIME_MS);
     json!({
         "labels": labels,

@@ -75,6 +75,28 @@ impl Filter {
         is_listed && condition.severity >= self.severity.unwrap_or(lowest)
     }
 
+    /// Why a code in the list would never be sent.
+    #[must_use]
+    pub fn contradiction(&self) -> Option<String> {
+        self.codes.iter().find_map(|code| {
+            let why = match *code {
+                _ if Some(code.severity()) < self.severity => "has a lower severity",
+                Code::NodeDown
+                | Code::EngineDown
+                | Code::StoreUnwritable
+                | Code::DiskNearlyFull
+                | Code::ClockSkew
+                | Code::ReceiverRefuses
+                    if !self.accepts_stack(None) =>
+                {
+                    "concerns no stack"
+                }
+                _ => return None,
+            };
+            Some(format!("{code} {why}, and would never be sent"))
+        })
+    }
+
     fn accepts_stack(&self, stack: Option<&str>) -> bool {
         let is_for_all = self.stacks.is_empty() && !self.opt_in;
         is_for_all || stack.is_some_and(|stack| self.stacks.contains(stack))
@@ -107,6 +129,25 @@ impl Mute {
 }
 
 impl Receiver {
+    /// The flags of `wharfie notify add` that give a receiver the same limits, each after a space.
+    #[must_use]
+    pub fn flags(&self) -> String {
+        let Filter {
+            stacks,
+            opt_in,
+            codes,
+            severity,
+        } = &self.filter;
+        let mut flags = Vec::from_iter(stacks.iter().map(|stack| format!(" --stack {stack}")));
+        flags.extend(opt_in.then(|| " --opt-in".to_owned()));
+        flags.extend(codes.iter().map(|code| format!(" --code {code}")));
+        flags.extend(severity.map(|severity| format!(" --severity {}", severity.name())));
+        if let Mode::Heartbeat(ms) = self.mode {
+            flags.push(format!(" --heartbeat {}s", ms / 1_000));
+        }
+        flags.concat()
+    }
+
     /// Adds a mute in place of one for the same problems. Without one, all mutes end.
     pub fn set_mute(&mut self, mute: Option<Mute>, now: Millis) {
         let Some(mute) = mute else {
@@ -170,5 +211,11 @@ impl Audience {
     pub(super) fn is_muted(&self, condition: &Condition, at: Millis) -> bool {
         let mut mutes = self.receiver.mutes.iter();
         mutes.any(|mute| at < mute.until && mute.covers(condition))
+    }
+
+    /// Whether all problems of a node are muted.
+    pub(super) fn is_node_muted(&self, node: &str, at: Millis) -> bool {
+        let mut mutes = self.receiver.mutes.iter().filter(|mute| at < mute.until);
+        mutes.any(|mute| mute.node.as_deref() == Some(node) && mute.code.is_none())
     }
 }

@@ -233,6 +233,15 @@ fn conditions_stay_until_their_printed_fix_is_followed() {
     h1.fails(1, "ack stie");
     h1.fails(2, "notify mute --code node-dwn")
         .says(["node-down"]);
+    h1.fails(
+        2,
+        "notify add x http://127.0.0.1:9/ --stack site --code node-down",
+    )
+    .says(["node-down concerns no stack"]);
+    h1.fails(2, "notify add x http://127.0.0.1:9/ --stack Site")
+        .says(["cannot be the name of a stack"]);
+    h1.fails(2, ["notify", "add", "", "http://127.0.0.1:9/"])
+        .says(["needs a name"]);
     h1.fails(1, "secret rm notify:team")
         .says(["wharfie notify rm team"]);
 

@@ -109,8 +109,6 @@ fn long_an_image_transfer_survives_the_loss_of_a_source() {
     assert_eq!(image_content(h2, &FILES), right);
     // Slow links leave time for a fault in the middle of the transfer.
     let slow = |node: &Node| node.host.throttle(Some(4_000_000)).unwrap();
-    slow(h1);
-    slow(h2);
 
     let ends: [[fn(&Node); 2]; 2] = [
         [Node::kill_agent, Node::start_agent],
@@ -118,6 +116,10 @@ fn long_an_image_transfer_survives_the_loss_of_a_source() {
     ];
     for [end, begin] in ends {
         wait_for_holders(h3, &["h1", "h2"]);
+        // A busy machine may take seconds to cut a link.
+        for source in [h1, h2] {
+            source.host.throttle(Some(500_000)).unwrap();
+        }
         let mut pull = h3.start("image pull only/one:1");
         // Each of the two nodes sends one layer.
         wait_until(|| {
@@ -132,6 +134,7 @@ fn long_an_image_transfer_survives_the_loss_of_a_source() {
         end(h1);
         let all: u64 = staged_layers(h3).iter().sum();
         assert!(all < 2 * LAYER && pull.is_running(), "too late: {all}");
+        slow(h2);
         pull.wait_for_exit().has_code(0).says(["h1: "]);
         assert_eq!(image_content(h3, &FILES), right);
         assert!(staged_layers(h3).is_empty());

@@ -536,6 +536,11 @@ fn long_a_lost_volume_replaces_no_copy_and_a_stopped_agent_causes_no_failover() 
         .engine()
         .api("POST", "/volumes/create", Some(&empty))
         .unwrap();
+    // The service waits for the missing volume until the agent has heard of this one.
+    wait_until(|| {
+        let report = &h1.agent_get("/v1/nodes")?[0]["report"];
+        check(report["volumes"].to_string().contains("calm_data"))
+    });
     h1.fails(1, "up -d")
         .says(["calm_data was removed and created again"]);
     wait_until(|| check(next.run("volume promote --yes calm_data").status.success()));

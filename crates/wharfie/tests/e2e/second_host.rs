@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::ensure;
 
+use crate::boot_files::wait_for_status;
 use crate::cluster::{Cluster, Node};
 use crate::stack::{agent_env, wait_until};
 
@@ -102,34 +103,30 @@ fn services_stay_with_what_they_need_of_their_host() {
         )
         .has_code(0);
     };
-    let wait_for_status = |texts: &[&str]| {
-        wait_until(|| {
-            let status = h1.run("status");
-            ensure!(
-                texts.iter().all(|text| status.stdout.contains(text)),
-                "{status}"
-            );
-            Ok(())
-        });
-    };
     add_film(h1);
     h1.ok("up -d");
     let before = h1.ids();
 
     h2.join(h1);
     cluster.wait_until_all_up();
-    wait_for_status(&[
-        "local, tools stay on h1",
-        "after the next `up`, picky waits: no node satisfies node.labels.gpu == yes",
-    ]);
+    wait_for_status(
+        h1,
+        &[
+            "local, tools stay on h1",
+            "after the next `up`, picky waits: no node satisfies node.labels.gpu == yes",
+        ],
+    );
     assert_eq!(h1.ids(), before);
 
     h1.ok("node drain --volumes h1")
         .says(["tied_data stays with local"]);
-    wait_for_status(&[
-        "local is still on h1",
-        "media is still on h1: it waits for another node with files in /srv/media",
-    ]);
+    wait_for_status(
+        h1,
+        &[
+            "local is still on h1",
+            "media is still on h1: it waits for another node with files in /srv/media",
+        ],
+    );
     wait_until(|| {
         ensure!(h2.names() == ["tied-web-1"], "{:?}", h2.names());
         Ok(())
@@ -181,11 +178,7 @@ fn a_restart_after_a_join_replaces_no_container() {
     h1.stop_agent();
     h1.start_agent();
     cluster.wait_until_all_up();
-    wait_until(|| {
-        let status = h1.run("status");
-        ensure!(status.stdout.contains("All is well"), "{status}");
-        Ok(())
-    });
+    wait_for_status(h1, &["All is well"]);
     assert_eq!(running(), before);
 }
 

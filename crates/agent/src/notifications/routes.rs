@@ -184,9 +184,13 @@ impl NotificationManager {
             context.cache.stack(stack).is_none() || context.may_change_stack(who, stack).is_err()
         });
         let earlier = before.map(Receiver::flags);
-        let replaced = earlier.filter(|flags| !flags.is_empty() && *flags != receiver.flags());
+        let replaced = earlier.filter(|flags| *flags != receiver.flags());
+        let replaced = replaced.map(|flags| {
+            let limits = if flags.is_empty() { " none" } else { &flags };
+            format!("{name} existed, and its earlier limits are replaced. They were:{limits}")
+        });
         Ok(ignored
-            .chain(replaced.map(|flags| format!("{name} existed, and no longer has{flags}")))
+            .chain(replaced)
             .chain(unknown.map(|stack| format!("there is no stack {stack} yet")))
             .collect())
     }

@@ -104,9 +104,10 @@ test-sites: $(BUILD) ## run clusters across clouds and homes behind NAT, with de
 	@scripts/prerequisites test
 	$(PYTHON) -m tests.sites $(SITES)
 
-test-volumes: $(BUILD) ## recover snapshots of real databases, and try copies with full and damaged disks (VOLUMES="--help" for options)
+test-volumes: $(BUILD) ## recover snapshots and verify backups of real databases, with faults of disks and storages (VOLUMES="--help" for options)
 	@scripts/prerequisites volumes
-	$(PYTHON) -m tests.volumes $(VOLUMES)
+	@scripts/peers restic
+	WHARFIE_RESTIC=$(PEERS)/bin/restic $(PYTHON) -m tests.volumes $(VOLUMES)
 
 test-stock: STOCK ?= --keep-going
 test-stock: $(BUILD) ## run a cluster on two stock Debian 13 servers in QEMU (PROFILE=release; STOCK=--help lists steps and options)

@@ -39,6 +39,9 @@ services:
       timeout: 10s
       start_period: 5m
     stop_grace_period: 1m
+    # Runs on each backup that is verified, once `data` has backups.
+    x-wharfie:
+      verify: psql -U shop -Atc 'SELECT count(*) FROM orders'
 
   cache:
     image: shop/redis

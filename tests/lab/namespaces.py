@@ -246,6 +246,10 @@ class Lab:
 
     def start(self, engines: list[str], hosts: int = 3) -> None:
         self.create(engines, hosts)
+        self.start_agents()
+
+    def start_agents(self) -> None:
+        """Makes the hosts one cluster."""
         for host in self.hosts.values():
             host.start_agent()
         first, *others = self.hosts.values()

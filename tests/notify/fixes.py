@@ -5,6 +5,8 @@ All must be well afterwards. A test of `wharfie-core` fails if a code has no fun
 
 import json
 import os
+import re
+import shlex
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -18,7 +20,11 @@ from tests.notify.case import Case
 STEPS: dict[str, Callable[[Lab], None]] = {}
 CRASH = {"command": ["sh", "-c", "echo no config; exit 3"]}
 SERVER = {"command": ["sh", "-c", "mkdir -p /w; echo ok >/w/index.html; exec httpd -f -h /w"]}
-DATA = {"volumes": ["data:/data"], "network_mode": "none"}
+DATA = {
+    "volumes": ["data:/data"],
+    "network_mode": "none",
+    "command": ["sh", "-c", "touch /data/first; exec sleep infinity"],
+}
 IMAGE = "127.0.0.1:5000/app:1"
 UPDATED = {
     "image": IMAGE,
@@ -72,11 +78,10 @@ def fill_state_disk(case: Case, free: int) -> Path:
     return filler
 
 
-def prepare_backup(case: Case) -> LabHost:
+def prepare_backup(case: Case, **settings: object) -> LabHost:
     (host,) = case.start()
-    host.wharfie("secret", "recovery-key")
-    host.wharfie("secret", "create", "shop/backup-password", "--random", "32")
-    case.write(DATA, volume(backup={"to": str(case.lab.directory / "storage")}))
+    case.write(DATA | settings, volume(backup={"to": str(case.lab.directory / "storage")}))
+    (case.lab.project / "sheet").write_text(host.wharfie("volume", "setup-backups"))
     return host
 
 
@@ -342,6 +347,7 @@ def standby_stale(case: Case) -> None:
     case.appears()
     case.follow("volume promote", h2, "--yes")
     h1.power_on()
+    h2.wharfie("ack", "--all")
 
 
 @row
@@ -350,6 +356,104 @@ def standby_incomplete(case: Case) -> None:
     case.up(DATA, volume(standby=1, every="5s", failover="auto"))
     eventually(lambda: (case.appears(), case.advises("set `failover: manual`")))
     case.up(DATA, volume(standby=1, every="5s", failover="manual"))
+
+
+@row
+def volume_replaced(case: Case) -> None:
+    host = prepare_backup(case)
+    host.wharfie("up", "-d")
+    case.wait_until_well()
+    host.wharfie("exec", "-T", "app", "rm", "/data/first")
+    case.appears()
+    case.follow("volume restore", host, "--yes")
+
+
+@row
+def volume_uncovered(case: Case) -> None:
+    settings = {"image": "keeper", "command": ["sh", "-c", "touch /data/first /state/order; exec sleep infinity"]}
+    host = prepare_backup(case, **settings)
+    host.run("docker", "build", "--tag", "keeper", "-", stdin="FROM busybox\nVOLUME /state\n")
+    host.wharfie("up", "-d")
+    case.appears()
+    case.advises("add `- /state` to the `volumes` of app")
+    case.up(DATA | settings | {"volumes": ["data:/data", "/state"]}, volume(backup={"to": f"{case.lab.directory}/storage"}))
+
+
+@row
+def btrfs_failed(case: Case) -> None:
+    case.start()
+    case.up(DATA, volume(btrfs="900t"))
+    case.appears()
+    case.advises("remove `x-wharfie.btrfs`")
+    case.up(DATA, volume())
+
+
+@row
+def freeze_long(case: Case) -> None:
+    (host,) = case.start()
+    busy = {"command": ["sh", "-c", "head -c 300M /dev/urandom >/data/a; touch /data/b; while touch /data/a; do sleep 0.2; done"]}
+    budget = 60_000
+
+    def copy() -> None:
+        """Comes nearer to a freeze that takes half of the time that it may."""
+        nonlocal budget
+        case.up(DATA | busy, volume(freeze=f"{budget}ms"))
+        host.wharfie("exec", "-T", "app", "test", "-e", "/data/b")
+        frozen = re.findall(r"frozen for (\d+) ms", host.wharfie("volume", "snapshot", "data", code=None))
+        budget = 2 * int(frozen[0]) if frozen else 2 * budget
+        expect("freeze-long" in json.dumps(host.listing("status")), "the freeze is short")
+
+    eventually(copy)
+    case.appears()
+    case.advises("`x-wharfie: {btrfs: 1g}`")
+    case.up(DATA | busy, volume(btrfs="1g"))
+    eventually(lambda: expect("btrfs" in host.wharfie("exec", "-T", "app", "df", "-T", "/data"), "it is not migrated"))
+
+
+@row
+def snapshot_failed(case: Case) -> None:
+    (host,) = case.start()
+    case.up(DATA | {"x-wharfie": {"before-snapshot": "test -e /ready"}}, volume(snapshots={"schedule": "@every 2s"}))
+    case.appears()
+    host.wharfie("exec", "-T", "app", "touch", "/ready")
+    case.follow("volume snapshot")
+
+
+@row
+def backup_foreign(case: Case) -> None:
+    host = prepare_backup(case)
+    host.wharfie("up", "-d")
+    case.wait_until_well()
+    host.wipe()
+    sheet = (case.lab.project / "sheet").read_text().replace("\nwharfie ", f"\n{shlex.join(host.wharfie_command())} ")
+    run(["sh", "-ec", sheet], cwd=case.lab.project)
+    case.appears()
+    case.follow("volume backup")
+
+
+@row
+def verify_failed(case: Case) -> None:
+    host = prepare_backup(case, healthcheck={"test": "true", "interval": "1s"}, **{"x-wharfie": {"verify": "ls /data/b"}})
+    host.wharfie("up", "-d")
+    case.wait_until_well()
+    host.wharfie("volume", "verify", "data", code=1)
+    case.appears()
+    host.wharfie("exec", "-T", "app", "touch", "/data/b")
+    case.follow("volume backup")
+    case.follow("volume verify")
+
+
+@row
+def verify_skipped(case: Case) -> None:
+    storage, host = case.lab.directory / "storage", prepare_backup(case)
+    host.wharfie("up", "-d")
+    case.wait_until_well()
+    host.wharfie("volume", "backup", "data")
+    away = storage.rename(storage.with_name("away"))
+    host.wharfie("volume", "verify", "data", code=1)
+    case.appears()
+    away.rename(storage)
+    case.follow("volume verify")
 
 
 @row

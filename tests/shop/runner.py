@@ -60,7 +60,10 @@ def run_in_new_lab(steps: list[Step], options: argparse.Namespace) -> Step | Non
     try:
         shop = Shop(lab)
         try:
-            lab.start(options.engine)
+            lab.create(options.engine, 4)
+            shop.spare = lab.hosts.pop("h4")
+            shop.spare.power_off()
+            lab.start_agents()
             for step in steps:
                 run_step(shop, step)
         except Exception as error:

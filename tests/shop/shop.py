@@ -70,6 +70,8 @@ class Shop:
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
         self.traffic = Customers(lab)
+        # A host without power that is in no cluster.
+        self.spare: LabHost
         # The version with which every replica must answer.
         self.version = "1"
         self.may_fail: list[Exemption] = []

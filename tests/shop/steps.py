@@ -14,6 +14,7 @@ import json
 import math
 import os
 import re
+import shlex
 import subprocess
 import sys
 import tempfile
@@ -37,6 +38,16 @@ NOT_DURING_THE_TEST = f'cron: "0 {(time.gmtime().tm_hour + 12) % 24} * * *"'
 OFTEN = 'cron: "@every 15s"'
 
 PLAIN_VOLUME = "\n  data:\n  dumps:"
+INVOICES = """name: invoices
+services:
+  archive:
+    image: busybox
+    pull_policy: never
+    init: true
+    command: sleep infinity
+    volumes: ["./data:/data"]
+    x-wharfie: {standby: 1, every: 2s}
+"""
 WITH_STANDBY = "\n  data: {x-wharfie: {standby: 1, every: 5s, failover: auto}}\n  dumps:"
 
 ORDERS = "SELECT count(*) || ' with ' || md5(string_agg(id || product, '' ORDER BY id)) AS orders FROM orders"
@@ -566,8 +577,42 @@ def failover(shop: Shop) -> None:
         old.power_on()
         eventually(lambda: expect(other.listing("volume", "snapshots"), "the old host has kept nothing"))
         eventually(shop.check_status)
-    (kept,) = other.listing("volume", "snapshots")
+    (kept,) = other.listing("volume", "snapshots", "shop_data")
     expect((kept["Node"], kept["Cause"]) == (old.name, "unreplicated"), f"the snapshot is {kept}")
+    shop.traffic.start(old)
+    spread_replicas(shop)
+
+
+@step
+def standby_of_a_directory(shop: Shop) -> None:
+    """A second stack keeps invoices in ./data. They are on the standby when their host loses power."""
+    old = host_without_database(shop)
+    other = shop.hosts(but=old)[0]
+    file = shop.lab.project / "invoices" / "compose.yaml"
+    file.parent.mkdir()
+    file.write_text(INVOICES)
+    stack = ("--file", str(file))
+    # Each host has a /srv of its own.
+    old.wharfie(*stack, "--project-directory", "/srv/invoices", "up", "-d")
+    old.wharfie("-p", "invoices", "exec", "-T", "archive", "sh", "-c", "echo paid >/data/1")
+    written = time.monotonic()
+
+    def has_copy() -> None:
+        (found,) = (one for one in json.loads(other.ask_agent("/v1/data-sets")) if one["stack"] == "invoices")
+        expect(any(one["age_ms"] / 1000 + 1 < time.monotonic() - written for one in found["copies"]), f"{found}")
+
+    eventually(has_copy)
+    shop.traffic.stop(old)
+    with shop.untouched("db"), shop.outage(OPEN_REQUEST, per_node=1):
+        old.power_off()
+        eventually(lambda: other.wharfie("volume", "promote", "--yes", "/srv/invoices/data"))
+        shop.acknowledge("failover")
+    invoice = eventually(lambda: other.wharfie("-p", "invoices", "exec", "-T", "archive", "cat", "/data/1"))
+    expect(invoice == "paid\n", f"the invoice is {invoice!r}")
+    with shop.untouched("db"):
+        old.power_on()
+        eventually(lambda: other.wharfie("status", "--quiet"))
+        other.wharfie("-p", "invoices", "down", "-v")
     shop.traffic.start(old)
     spread_replicas(shop)
 
@@ -641,22 +686,48 @@ def replace_dead_host(shop: Shop) -> None:
             del shop.lab.hosts[dead.name]
 
 
+def set_up_backups(shop: Shop, storage: Storage) -> str:
+    """Returns the sheet."""
+    host, project = shop.hosts()[0], shop.lab.project
+    (project / "password").write_text(PASSWORD)
+    (project / "credentials").write_text("\n".join(storage.credentials))
+    backup = f"backup: {{to: '{storage.repository}', keep: {{last: 2}}}}"
+    shop.edit("compose.yaml", PLAIN_VOLUME, f"\n  data: {{x-wharfie: {{{backup}}}}}\n  dumps:")
+    sheet = host.wharfie("volume", "setup-backups", "--env", "credentials", "--password", "password")
+    host.wharfie("up", "-d")
+    eventually(shop.check_status)
+    host.wharfie("volume", "backup", "data")
+    return sheet
+
+
+def follow_sheet(host: LabHost, sheet: str, flags: str = "") -> None:
+    command = shlex.join(host.wharfie_command())
+    script = re.sub("^wharfie (.*)", lambda found: f"{command} {found[1]} {flags}", sheet, flags=re.MULTILINE)
+    run(["sh", "-ec", script], cwd=host.lab.project)
+
+
+def drill(shop: Shop, storage: Storage, sheet: str) -> None:
+    """A spare host restores the shop while production runs, and leaves its backups alone."""
+    spare, before = shop.spare, storage.restic("snapshots", "--no-lock", "--json")
+    spare.power_on()
+    follow_sheet(spare, sheet)
+    count = ("exec", "-T", "db", "psql", "-At", "-U", "shop", "-c", "SELECT count(*) FROM orders")
+    expect(int(eventually(lambda: spare.wharfie(*count))) > 0, "the drill has no orders")
+    eventually(lambda: expect("--take-over" in spare.wharfie("status", code=1), "the drill has not tried a backup"))
+    expect(storage.restic("snapshots", "--no-lock", "--json") == before, "the drill has changed the backups")
+    spare.power_off()
+
+
 @step
 def disaster(shop: Shop) -> None:
-    """All hosts are wiped, and the shop returns from S3."""
+    """The backups in S3 are verified, and tried in a drill. Then all hosts are wiped, and the shop returns."""
     first, *others = shop.hosts()
-    project = shop.lab.project
     with Storage(shop.lab) as storage:
         with shop.untouched():
-            (project / "password").write_text(PASSWORD)
-            (project / "credentials").write_text("\n".join(storage.credentials))
-            first.wharfie("secret", "create", "shop/backup-password", "password")
-            first.wharfie("secret", "create", "shop/backup-env", "credentials")
-            (project / "recovery.key").write_text(first.wharfie("secret", "recovery-key"))
-            backup = f"backup: {{to: '{storage.repository}', keep: {{last: 2}}}}"
-            shop.edit("compose.yaml", PLAIN_VOLUME, f"\n  data: {{x-wharfie: {{{backup}}}}}\n  dumps:")
-            first.wharfie("up", "-d")
-            eventually(shop.check_status)
+            sheet = set_up_backups(shop, storage)
+            verified = first.wharfie("volume", "verify", "data", code=None)
+            expect(re.search(r"verify of db has passed: [1-9]", verified), f"the backup has no orders: {verified}")
+            drill(shop, storage, sheet)
             with ThreadPoolExecutor() as pool:
                 requests = storage.uploads()
                 interrupted = pool.submit(first.wharfie, "volume", "backup", "shop_data")
@@ -681,8 +752,7 @@ def disaster(shop: Shop) -> None:
         for host in others:
             host.wharfie("join", first.wharfie("token").strip())
         logged = {host.name: len(host.log.read_text()) for host in shop.hosts()}
-        arguments = ("restore", storage.repository, "--key", "recovery.key")
-        run(first.wharfie_command(*arguments, environment=storage.environment), cwd=project)
+        follow_sheet(first, sheet, "--take-over")
         with shop.outage("the shop starts"):
             eventually(shop.check_status)
             orders = shop.sql(ORDERS)

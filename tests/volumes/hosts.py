@@ -37,9 +37,14 @@ def load_image(host: LabHost) -> None:
     host.run("docker", "import", str(archive), IMAGE)
 
 
-def deploy(host: LabHost, name: str, command: list[str], **settings: object) -> None:
-    """Brings up a stack with the service `db` and the volumes `data` and `log`, on this host if they are new."""
-    service = {
+def write_stack(host: LabHost, name: str, services: dict[str, Any], volumes: dict[str, Any]) -> None:
+    """`volumes` has the settings under `x-wharfie` of each."""
+    stack = {"name": name, "services": services, "volumes": {key: {"x-wharfie": of} for key, of in volumes.items()}}
+    (host.lab.project / "compose.yaml").write_text(json.dumps(stack))
+
+
+def database(command: list[str]) -> dict[str, Any]:
+    return {
         "image": IMAGE,
         "pull_policy": "never",
         "command": command,
@@ -48,10 +53,35 @@ def deploy(host: LabHost, name: str, command: list[str], **settings: object) -> 
         "stop_signal": "SIGINT",
         "volumes": ["/usr:/usr:ro", "data:/data", "log:/log"],
     }
-    stack = {"name": name, "services": {"db": service}, "volumes": {"data": {"x-wharfie": settings}, "log": {}}}
-    host.lab.project.mkdir(exist_ok=True)
-    (host.lab.project / "compose.yaml").write_text(json.dumps(stack))
+
+
+def deploy(host: LabHost, name: str, command: list[str], **settings: object) -> None:
+    """Brings up a stack with the service `db` and the volumes `data` and `log`, on this host if they are new."""
+    write_stack(host, name, {"db": database(command)}, {"data": settings, "log": {}})
     host.wharfie("up", "-d")
+
+
+def sleeper(*mounts: str, on: LabHost | None = None, **attributes: object) -> dict[str, Any]:
+    """A service that has written a file to /data."""
+    placement = {"constraints": [f"node.hostname == {on.name}"] if on else []}
+    return {
+        "image": "busybox",
+        "pull_policy": "never",
+        "command": ["sh", "-c", "[ -e /data/first ] || date >/data/first; exec sleep infinity"],
+        "init": True,
+        "restart": "unless-stopped",
+        "volumes": list(mounts),
+        "deploy": {"placement": placement},
+        **attributes,
+    }
+
+
+def shell(host: LabHost, script: str, service: str = "db") -> str:
+    return eventually(lambda: host.wharfie("exec", "-T", service, "sh", "-c", script))
+
+
+def wait_until_well(host: LabHost) -> None:
+    eventually(lambda: host.wharfie("status"))
 
 
 def writer(name: str, *arguments: str) -> list[str]:
@@ -146,15 +176,18 @@ def on_file_system(kind: str) -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def cluster(file_system: str) -> Iterator[list[LabHost]]:
-    """Three hosts. A failure prints the logs of their agents."""
+def cluster(file_system: str, prepare: Callable[[LabHost], None] = lambda _: None) -> Iterator[list[LabHost]]:
+    """Three hosts. `prepare` gets each before its agent starts. A failure prints the logs of the agents."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with on_file_system(file_system):
         lab = Lab()
         try:
             lab.directory.chmod(0o755)
             lab.project.mkdir()
-            lab.start([])
+            lab.create([], 3)
+            for host in lab.hosts.values():
+                prepare(host)
+            lab.start_agents()
             load_image(lab.hosts["h1"])
             yield list(lab.hosts.values())
             expect(all("panicked" not in host.log.read_text() for host in lab.hosts.values()), "an agent has panicked")

@@ -16,6 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 POSTGRES = str(max(Path("/usr/lib/postgresql").glob("*/bin")))
+# A database that exists is only served.
+IS_NEW = not any(Path("/data").glob("*"))
 ACCOUNTS = 2000
 SLOTS, SLOT_BYTES = 256, 64 << 10
 TABLES = [
@@ -36,6 +38,8 @@ def transfer(n: int) -> list[str]:
 
 
 def write_forever(write: Callable[[int], object]) -> None:
+    while not IS_NEW:
+        time.sleep(1000)
     acknowledged = os.open("/tmp/acknowledged", os.O_CREAT | os.O_WRONLY)
     for n in itertools.count(1):
         write(n)
@@ -56,7 +60,8 @@ def through_client(*command: str) -> None:
         client.stdin.write(";\n".join([*statements, "SELECT 1;\n"]))
         assert client.stdout.readline() == "1\n"
 
-    execute(["BEGIN", *TABLES, "COMMIT"])
+    if IS_NEW:
+        execute(["BEGIN", *TABLES, "COMMIT"])
     write_forever(lambda n: execute(transfer(n)))
 
 
@@ -84,9 +89,10 @@ def create_postgres(scale: str, *settings: str) -> list[str]:
 
 def postgres() -> None:
     # Small buffers and frequent checkpoints, so that all files change all the time.
-    subprocess.Popen(
-        create_postgres("1", "-c", "shared_buffers=4MB", "-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB")
-    )
+    server = create_postgres("1", "-c", "shared_buffers=4MB", "-c", "max_wal_size=32MB", "-c", "min_wal_size=32MB")
+    if not IS_NEW:
+        os.execvp(server[0], server)
+    subprocess.Popen(server)
     wait_for("pg_isready")
     subprocess.Popen(["pgbench", "--no-vacuum", "--client", "2", "--rate", "200", "--time", "1000000"])
     through_client("psql", "-qAt")
@@ -100,7 +106,9 @@ def postgres_alone() -> None:
 def mariadb() -> None:
     become_nobody("/data", "/log")
     options = ["--no-defaults", "--datadir=/data", "--innodb-log-group-home-dir=/log", "--innodb-log-file-size=8M"]
-    subprocess.run(["mariadb-install-db", *options, "--auth-root-authentication-method=normal", "--force"], check=True)
+    if IS_NEW:
+        install = ["mariadb-install-db", *options, "--auth-root-authentication-method=normal", "--force"]
+        subprocess.run(install, check=True)
     subprocess.Popen(
         ["/usr/sbin/mariadbd", *options, "--socket=/tmp/db", "--skip-networking", "--innodb-buffer-pool-size=8M"]
     )
@@ -119,9 +127,9 @@ def mariadb() -> None:
 
 def sqlite() -> None:
     database = sqlite3.connect("/data/db", isolation_level=None)
-    database.executescript(
-        ";".join(["PRAGMA journal_mode=WAL", "PRAGMA wal_autocheckpoint=20", "BEGIN", *TABLES, "COMMIT"])
-    )
+    if IS_NEW:
+        settings = ["PRAGMA journal_mode=WAL", "PRAGMA wal_autocheckpoint=20"]
+        database.executescript(";".join([*settings, "BEGIN", *TABLES, "COMMIT"]))
     write_forever(lambda n: database.executescript(";".join(transfer(n))))
 
 

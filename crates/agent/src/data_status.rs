@@ -1,12 +1,13 @@
 //! The state of the data sets of all stacks, for `status`, the metrics and notifications.
 
-use wharfie_api::data::{DataProblem, DataSetInfo, StandbyCopy};
+use wharfie_api::data::{DataProblem, DataSetInfo, StandbyCopy, Verified};
+use wharfie_core::Stack;
 use wharfie_core::data::{self, DataSet, Problem};
 use wharfie_core::protection::{self, is_path, tie_name};
 use wharfie_core::snapshot::StackEntry;
 
 use crate::context::{Context, now};
-use crate::kinds::BACKUP_STATE;
+use crate::kinds::{BACKUP_STATE, VERIFICATION};
 use crate::volume_ties::tied_to;
 
 /// The state of a data set.
@@ -65,8 +66,21 @@ pub(crate) fn all(context: &Context, all: bool) -> Vec<DataStatus> {
             .collect(),
         false => protected_sets(context),
     };
-    sets.retain(|set| all || set.protection.standby() > 0 || set.protection.backup().is_some());
+    sets.retain(|set| all || set.protection.promises_copies());
     sets.into_iter().map(|set| status(context, set)).collect()
+}
+
+/// The sets of a stack that is down.
+pub(crate) fn of_down(context: &Context, stack: &Stack) -> Vec<DataSetInfo> {
+    let describe = |set| {
+        let mut info = status(context, set).info;
+        if info.node.is_empty() && info.members.iter().any(|member| is_path(member)) {
+            info.node.clone_from(&stack.home);
+        }
+        info.problems.clear();
+        info
+    };
+    data::sets(stack).into_iter().map(describe).collect()
 }
 
 fn status(context: &Context, set: DataSet) -> DataStatus {
@@ -88,6 +102,11 @@ fn status(context: &Context, set: DataSet) -> DataStatus {
             .as_ref()
             .and_then(|backup| data::backup_problem(&set, backup, state, now)),
     );
+    let verifications = context.cache.objects.of(&VERIFICATION);
+    let verification = verifications.get(&backup_key(&set)).zip(backup.as_ref());
+    let verification = verification.filter(|(known, backup)| known.repository == backup.repository);
+    problems.extend(verification.and_then(|(known, backup)| known.problem(&set, backup)));
+    let passed = verification.and_then(|(known, _)| known.passed);
     let copies = term
         .into_iter()
         .flat_map(|term| data::copies(&snapshot, term, now));
@@ -109,7 +128,12 @@ fn status(context: &Context, set: DataSet) -> DataStatus {
         standby: set.protection.standby(),
         automatic_failover: set.protection.is_automatic(),
         copies: copies.collect(),
-        backup_age_ms: state.and_then(|state| Some((now - state.succeeded?).max(0))),
+        backup_age_ms: state.and_then(|state| Some((now - state.last_with_data()?).max(0))),
+        verified: passed.map(|passed| Verified {
+            age_ms: (now - passed.at).max(0),
+            took_ms: passed.took_ms,
+            has_started: passed.has_started,
+        }),
         repository: backup.map(|backup| backup.repository),
         problems: described.collect(),
     };

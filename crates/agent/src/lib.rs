@@ -237,6 +237,7 @@ impl Agent {
             lan,
             stacks,
             data: data.reports.subscribe(),
+            data_conditions: data.conditions.subscribe(),
             route_errors,
             ended_runs: agent.jobs.ended_runs.subscribe(),
         };

@@ -15,6 +15,9 @@ use crate::Fault;
 pub struct WhichDataSets {
     /// Also list those without standby copies and backups.
     pub all: bool,
+    /// Also list those of stacks that are down, as their last version had them.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub down: bool,
 }
 
 /// Volumes and paths of a stack that are copied together.
@@ -40,8 +43,37 @@ pub struct DataSetInfo {
     pub repository: Option<String>,
     /// Age of the last backup, in milliseconds.
     pub backup_age_ms: Option<i64>,
+    /// The last verification of a backup that has passed.
+    pub verified: Option<Verified>,
     /// What is wrong.
     pub problems: Vec<DataProblem>,
+}
+
+/// A backup that was restored as a test.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct Verified {
+    /// Time since then, in milliseconds.
+    pub age_ms: i64,
+    /// How long it took, in milliseconds.
+    pub took_ms: i64,
+    /// Whether services were started on it.
+    pub has_started: bool,
+}
+
+impl Verified {
+    /// For example "restored and started 2 days ago, in 41 s".
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let done = if self.has_started {
+            "restored and started"
+        } else {
+            "restored"
+        };
+        let seconds = (self.took_ms + 999) / 1000;
+        format!("{done} {} ago, in {seconds} s", describe_age(self.age_ms))
+    }
 }
 
 impl DataSetInfo {
@@ -61,12 +93,20 @@ impl DataSetInfo {
                 describe_age(copy.age_ms)
             )
         });
-        copies
-            .chain(
-                self.backup_age_ms
-                    .map(|age| format!("a backup ({} old)", describe_age(age))),
-            )
-            .collect()
+        let backup = self
+            .describe_backup()
+            .map(|text| format!("a backup ({text})"));
+        copies.chain(backup).collect()
+    }
+
+    /// The age of its last backup, and the last verification.
+    #[must_use]
+    pub fn describe_backup(&self) -> Option<String> {
+        let age = describe_age(self.backup_age_ms?);
+        Some(match self.verified {
+            Some(verified) => format!("{age} old; {}", verified.describe()),
+            None => format!("{age} old"),
+        })
     }
 }
 
@@ -110,7 +150,7 @@ pub struct SnapshotInfo {
     pub node: String,
     /// The instant that it shows, in milliseconds since 1970.
     pub taken: i64,
-    /// Why it exists: `manual`, `replaced`, `unreplicated`, `moved`, `standby`, `update` or `backup`.
+    /// Why it exists: `manual`, `scheduled`, `replaced`, `unreplicated`, `moved`, `standby`, `update` or `backup`.
     pub cause: String,
     /// Size of its files, if that is known.
     pub bytes: Option<u64>,
@@ -119,7 +159,7 @@ pub struct SnapshotInfo {
 }
 
 /// Names a data set.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 pub struct OfDataSet {
     /// One of its volumes or paths.
@@ -127,6 +167,17 @@ pub struct OfDataSet {
     /// For a snapshot: whether it precedes an automatic update. Such snapshots do not push out those of users.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_for_update: bool,
+}
+
+impl OfDataSet {
+    /// Names the set with a volume or path.
+    #[must_use]
+    pub fn new(volume: impl Into<String>) -> Self {
+        Self {
+            volume: volume.into(),
+            is_for_update: false,
+        }
+    }
 }
 
 /// Names a snapshot or a backup of a data set.
@@ -137,6 +188,51 @@ pub struct OfSnapshot {
     pub volume: String,
     /// The id.
     pub id: String,
+}
+
+/// Names a part of a snapshot or backup, or another place for it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct RestorePart {
+    /// The volume or path whose copy it is.
+    pub volume: String,
+    /// Id of the snapshot or backup.
+    pub id: String,
+    /// Whether it is a backup.
+    pub is_backup: bool,
+    /// A file or directory, relative to the volume. By default all of it.
+    pub path: Option<String>,
+    /// Name of a new volume that gets the files. By default they replace those in the volume itself.
+    pub to: Option<String>,
+}
+
+/// The repositories of a stack, and new credentials for them.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct SetUpBackups {
+    /// restic's names of the repositories.
+    pub repositories: Vec<String>,
+    /// Their password. By default the stack's, or a new one.
+    pub password: Option<String>,
+    /// Lines of `NAME=value` for their storage. By default the stack's.
+    pub environment: Option<String>,
+}
+
+/// What a restore needs besides the recovery key.
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct BackupSheet {
+    /// The password of the repositories.
+    pub password: String,
+    /// The variables for their storage.
+    pub environment: BTreeMap<String, String>,
+    /// Whether the cluster has a recovery key.
+    pub has_recovery_key: bool,
+    /// Why some nodes could make no backup.
+    pub warnings: Vec<String>,
 }
 
 /// `POST /v1/restore/repository`: brings stacks back from a repository, with their data.
@@ -155,6 +251,12 @@ pub struct RestoreRepository {
     /// The stack to restore; by default all.
     #[serde(default)]
     pub stack: Option<String>,
+    /// Id of the backup to restore, with those of its stack that are nearest in time. By default the latest.
+    #[serde(default)]
+    pub backup: Option<String>,
+    /// Whether this cluster goes on with the backups. Otherwise it leaves the repository as it is.
+    #[serde(default)]
+    pub takes_over: bool,
 }
 
 /// A line of the answer to a request about data.
@@ -184,14 +286,26 @@ pub enum DataProgress {
     },
 }
 
-/// The variables that restic gets besides the repository and its password. Others could make it run programs, or read the
-/// host's files.
+/// The variables that restic gets besides the repository, its password and [`RESTIC_FILE_VARIABLES`]. Others could make it run
+/// programs.
 #[rustfmt::skip]
-pub const RESTIC_VARIABLES: [&str; 30] = [
-    "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION",
-    "AZURE_ACCOUNT_NAME", "AZURE_ACCOUNT_KEY", "AZURE_ACCOUNT_SAS", "B2_ACCOUNT_ID", "B2_ACCOUNT_KEY",
+pub const RESTIC_VARIABLES: [&str; 48] = [
+    "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN", "AWS_DEFAULT_REGION", "AWS_REGION", "AWS_PROFILE",
+    "RESTIC_AWS_ASSUME_ROLE_ARN", "RESTIC_AWS_ASSUME_ROLE_SESSION_NAME", "RESTIC_AWS_ASSUME_ROLE_EXTERNAL_ID", "RESTIC_AWS_ASSUME_ROLE_REGION",
+    "AZURE_ACCOUNT_NAME", "AZURE_ACCOUNT_KEY", "AZURE_ACCOUNT_SAS", "AZURE_ENDPOINT_SUFFIX", "AZURE_CLIENT_ID", "AZURE_CLIENT_SECRET",
+    "AZURE_TENANT_ID", "B2_ACCOUNT_ID", "B2_ACCOUNT_KEY",
     "GOOGLE_PROJECT_ID", "GOOGLE_ACCESS_TOKEN", "RESTIC_REST_USERNAME", "RESTIC_REST_PASSWORD",
-    "OS_AUTH_URL", "OS_REGION_NAME", "OS_USERNAME", "OS_PASSWORD", "OS_TENANT_ID", "OS_TENANT_NAME", "OS_USER_DOMAIN_NAME",
-    "OS_PROJECT_NAME", "OS_PROJECT_DOMAIN_NAME", "OS_APPLICATION_CREDENTIAL_ID", "OS_APPLICATION_CREDENTIAL_SECRET",
-    "ST_AUTH", "ST_USER", "ST_KEY", "RESTIC_COMPRESSION", "HTTPS_PROXY", "NO_PROXY",
+    "OS_AUTH_URL", "OS_REGION_NAME", "OS_USERNAME", "OS_USER_ID", "OS_PASSWORD", "OS_TENANT_ID", "OS_TENANT_NAME", "OS_USER_DOMAIN_NAME",
+    "OS_USER_DOMAIN_ID", "OS_PROJECT_NAME", "OS_PROJECT_DOMAIN_NAME", "OS_PROJECT_DOMAIN_ID", "OS_APPLICATION_CREDENTIAL_ID",
+    "OS_APPLICATION_CREDENTIAL_NAME", "OS_APPLICATION_CREDENTIAL_SECRET", "OS_STORAGE_URL", "OS_AUTH_TOKEN",
+    "ST_AUTH", "ST_USER", "ST_KEY", "RESTIC_COMPRESSION", "RESTIC_PACK_SIZE", "HTTP_PROXY", "HTTPS_PROXY", "NO_PROXY",
+];
+
+/// restic's variables that name a file of the node.
+pub const RESTIC_FILE_VARIABLES: [&str; 5] = [
+    "AWS_SHARED_CREDENTIALS_FILE",
+    "GOOGLE_APPLICATION_CREDENTIALS",
+    "RESTIC_CACERT",
+    "RESTIC_TLS_CLIENT_CERT",
+    "SSL_CERT_FILE",
 ];

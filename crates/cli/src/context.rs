@@ -118,6 +118,11 @@ impl Context {
             .unwrap_or_else(|| Client::new(self.socket()))
     }
 
+    /// Whether the agent is that of a context, and so may be on another machine.
+    pub(crate) fn is_remote(&self) -> bool {
+        self.remote.is_some()
+    }
+
     /// The stack that `-p` names.
     pub(crate) fn named_stack(&self) -> Option<String> {
         self.global.project_name.clone()

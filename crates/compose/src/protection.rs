@@ -1,9 +1,11 @@
 //! Checks the texts in the settings for standby copies, snapshots and backups.
 
 use crate::job::Schedule;
-use crate::units::parse_duration;
+use crate::units::{parse_bytes, parse_duration};
 
 const SECOND_NS: i64 = 1_000_000_000;
+/// `mkfs.btrfs` needs about half of this.
+const MIN_FILE_SYSTEM_BYTES: i64 = 256 << 20;
 /// The prefixes of restic's back ends.
 const BACK_ENDS: [&str; 9] = [
     "azure:", "b2:", "gs:", "local:/", "rclone:", "rest:", "s3:", "sftp:", "swift:",
@@ -21,6 +23,14 @@ pub(crate) fn is_schedule(text: &str) -> bool {
     Schedule::parse(text, "").is_ok()
 }
 
+pub(crate) fn is_schedule_or_never(text: &str) -> bool {
+    text == "never" || is_schedule(text)
+}
+
+pub(crate) fn is_file_system_size(text: &str) -> bool {
+    parse_bytes(text).is_ok_and(|bytes| bytes >= MIN_FILE_SYSTEM_BYTES)
+}
+
 /// Whether a text begins like restic's name of a repository that is not a plain directory.
 #[must_use]
 pub fn has_back_end(text: &str) -> bool {
@@ -28,7 +38,8 @@ pub fn has_back_end(text: &str) -> bool {
 }
 
 /// Whether a text names a repository, without a password: everybody who sees a stack sees its settings.
-pub(crate) fn is_repository(text: &str) -> bool {
+#[must_use]
+pub fn is_repository(text: &str) -> bool {
     let authority = text
         .split_once("://")
         .and_then(|(_, rest)| rest.split('/').next());

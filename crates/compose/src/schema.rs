@@ -798,7 +798,7 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 34] = [
+static X_WHARFIE: [Field; 35] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
@@ -836,6 +836,7 @@ static X_WHARFIE: [Field; 34] = [
     f("standby", STANDBY),
     f("update-labels", Choice(&["watchtower"])),
     f("updates", Short(short::updates, &UPDATES)),
+    f("verify", Command).merge(Merge::Replace),
     f("volumes", Choice(&["stay", "fresh"])),
     f("wait-for", Shape::Object(&WAIT_FOR)),
     f("when-isolated", Choice(&["keep", "stop"])),
@@ -958,6 +959,13 @@ static X_WHARFIE_VOLUME: Object = closed(
     "x-wharfie of a volume",
     &[
         f("backup", Shape::Object(&BACKUP)),
+        f(
+            "btrfs",
+            Matching(
+                protection::is_file_system_size,
+                "a size of at least 256m, such as 40g",
+            ),
+        ),
         f("every", INTERVAL),
         f("failover", FAILOVER),
         f("freeze", FREEZE),
@@ -983,7 +991,11 @@ const KEPT: Shape = Int(1, 1_000_000);
 
 static SNAPSHOTS: Object = closed(
     "snapshots",
-    &[f("keep", Int(1, 1000)), f("max-age", INTERVAL)],
+    &[
+        f("keep", Int(1, 1000)),
+        f("max-age", INTERVAL),
+        f("schedule", CRON),
+    ],
 );
 
 static BACKUP: Object = closed(
@@ -1000,6 +1012,8 @@ static BACKUP: Object = closed(
             ),
         )
         .required(),
+        f("verify", Matching(protection::is_schedule_or_never, "a schedule such as \"@weekly\", or never. A command goes into `x-wharfie.verify` of its service")),
+        f("verify-services", OneOrMany(&Text)).merge(Merge::Replace),
     ],
 );
 

@@ -190,10 +190,26 @@ codes! {
     StandbyStale = "standby-stale", Warning, WhileTrue;
     /// A volume waits for its first copy, or cannot fail over as its settings ask.
     StandbyIncomplete = "standby-incomplete", Warning, WhileTrue;
+    /// A volume is empty or another directory, and replaces no copy.
+    VolumeReplaced = "volume-replaced", Critical, WhileTrue;
+    /// A service with copies writes to an anonymous volume of its image.
+    VolumeUncovered = "volume-uncovered", Warning, WhileTrue;
+    /// A volume does not get the btrfs file system that it asks for.
+    BtrfsFailed = "btrfs-failed", Warning, WhileTrue;
+    /// The copies of a volume freeze its containers for so long that they will soon fail.
+    FreezeLong = "freeze-long", Warning, WhileTrue;
+    /// A scheduled snapshot has failed.
+    SnapshotFailed = "snapshot-failed", Warning, WhileTrue;
+    /// Another cluster writes the backups of a stack, so this one makes none.
+    BackupForeign = "backup-foreign", Critical, WhileTrue;
     /// A backup or the check of its repository has failed or is overdue.
     BackupFailed = "backup-failed", Critical, WhileTrue;
     /// A volume waits for its first backup.
     BackupMissing = "backup-missing", Warning, WhileTrue;
+    /// A backup cannot be restored, or its service does not work on it.
+    VerifyFailed = "verify-failed", Critical, WhileTrue;
+    /// The verification of a backup cannot run.
+    VerifySkipped = "verify-skipped", Warning, WhileTrue;
     /// The proxy cannot reach the tasks behind a route.
     RouteFailing = "route-failing", Critical, WhileTrue;
     /// A route is closed, because of its settings or its host name.

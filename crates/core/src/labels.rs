@@ -39,6 +39,8 @@ pub const TASK: &str = "io.wharfie.task";
 pub const POD: &str = "io.wharfie.pod";
 /// On containers of jobs: the task of the run. These containers are one-off ones.
 pub const RUN: &str = "io.wharfie.run";
+/// On the containers and the network in which a backup is verified: the name of its volume.
+pub const VERIFY: &str = "io.wharfie.verify";
 /// The revision of the service: [`crate::shared::revision`].
 pub const REVISION: &str = "io.wharfie.revision";
 /// On containers of tasks: the [fingerprint](crate::builds::fingerprint) of the build that they run.

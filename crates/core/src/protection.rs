@@ -8,8 +8,11 @@ use wharfie_time::Millis;
 
 use crate::extension;
 
-const KEYS: [&str; 8] = [
+/// The one setting that is not shared by the volumes of a set.
+const BTRFS: &str = "btrfs";
+const KEYS: [&str; 9] = [
     "backup",
+    BTRFS,
     "every",
     "failover",
     "freeze",
@@ -40,10 +43,24 @@ pub struct Backup {
     pub check: Schedule,
     /// How many backups are kept for each period. Without any, all are.
     pub keep: Vec<(&'static str, u64)>,
+    /// When the latest backup is restored and started as a test. `None` is never.
+    pub verify: Option<Schedule>,
+    /// The services that are started for that, if the file names them.
+    pub verified_services: Option<Vec<String>>,
 }
 
 fn duration(value: &Value) -> Option<Millis> {
     Some(parse_duration(value.as_str()?).ok()? / 1_000_000)
+}
+
+fn bytes(value: &Value) -> Option<u64> {
+    let parsed = || u64::try_from(parse_bytes(value.as_str()?).ok()?).ok();
+    value.as_u64().or_else(parsed)
+}
+
+fn texts(value: &Value) -> Option<Vec<String>> {
+    let words = value.as_array()?.iter().filter_map(Value::as_str);
+    Some(words.map(str::to_owned).collect())
 }
 
 impl Protection {
@@ -76,7 +93,7 @@ impl Protection {
     pub(crate) fn merge(&mut self, other: Self) -> Option<String> {
         let mut differing = None;
         for (key, value) in other.0 {
-            if *self.0.entry(&key).or_insert_with(|| value.clone()) != value {
+            if *self.0.entry(&key).or_insert_with(|| value.clone()) != value && key != BTRFS {
                 differing = Some(key);
             }
         }
@@ -137,9 +154,36 @@ impl Protection {
     /// Most bytes that a standby gets in a second, after compression. 0 is no limit.
     #[must_use]
     pub fn rate(&self) -> u64 {
-        let rate = self.get("rate");
-        let parsed = || u64::try_from(parse_bytes(rate.as_str()?).ok()?).ok();
-        rate.as_u64().or_else(parsed).unwrap_or(DEFAULT_RATE_BYTES)
+        bytes(self.get("rate")).unwrap_or(DEFAULT_RATE_BYTES)
+    }
+
+    /// The size of the btrfs file system that a volume asks for. It means nothing for a set.
+    pub(crate) fn btrfs_bytes(&self) -> Option<u64> {
+        bytes(self.get(BTRFS))
+    }
+
+    /// When snapshots are taken without a command.
+    #[must_use]
+    pub fn snapshot_schedule(&self) -> Option<Schedule> {
+        Schedule::parse(self.get("snapshots")["schedule"].as_str()?, "").ok()
+    }
+
+    /// Whether the set has standby copies or backups.
+    #[must_use]
+    pub fn promises_copies(&self) -> bool {
+        self.standby() > 0 || self.has("backup")
+    }
+
+    /// Whether a setting needs [`crate::data::VERIFY_LEVEL`].
+    pub(crate) fn needs_verify_level(&self) -> bool {
+        let backup = self.get("backup");
+        let settings = [
+            self.get(BTRFS),
+            &self.get("snapshots")["schedule"],
+            &backup["verify"],
+            &backup["verify-services"],
+        ];
+        settings.iter().any(|value| !value.is_null())
     }
 
     /// How many snapshots a node keeps.
@@ -170,6 +214,9 @@ impl Protection {
             schedule: schedule("schedule", "@daily")?,
             check: schedule("check", "@weekly")?,
             keep: keep.collect(),
+            // `never` is no schedule.
+            verify: schedule("verify", "@weekly"),
+            verified_services: texts(&backup["verify-services"]),
         })
     }
 }
@@ -205,20 +252,10 @@ pub fn has_standby(project: &Project, service: &Service) -> bool {
     })
 }
 
-/// The command that runs in a service's containers `before-snapshot` or `after-snapshot`.
+/// The command that runs in a service's containers `before-snapshot`, `after-snapshot`, or to `verify` a backup.
 #[must_use]
 pub fn hook(service: &Service, name: &str) -> Option<Vec<String>> {
-    let words = service
-        .extensions
-        .get(extension::KEY)?
-        .get(name)?
-        .as_array()?;
-    let words: Vec<String> = words
-        .iter()
-        .filter_map(Value::as_str)
-        .map(str::to_owned)
-        .collect();
-    Some(words).filter(|words| !words.is_empty())
+    texts(service.extensions.get(extension::KEY)?.get(name)?).filter(|words| !words.is_empty())
 }
 
 /// Whether a member of a data set is a path of the host, and not the name of a volume.

@@ -294,7 +294,11 @@ impl Engine {
     }
 
     /// Paths that an image declares as volumes.
-    pub(crate) async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, Error> {
+    ///
+    /// # Errors
+    /// The Engine cannot be reached or has no such image.
+    #[compiled_here]
+    pub async fn image_volumes(&self, reference: &str) -> Result<Vec<String>, Error> {
         let image = self.docker.inspect_image(reference).await;
         let image = image
             .map_err(|e| Error::from_engine(format!("cannot inspect image {reference}"), e))?;

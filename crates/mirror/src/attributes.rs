@@ -14,8 +14,14 @@ use rustix::io::Errno;
 
 use crate::index::Attributes;
 
-/// Extended attributes that belong to a host or to its file system, and not to the data.
-const OF_THE_HOST: [&[u8]; 3] = [b"security.selinux", b"system.nfs4_acl", b"btrfs."];
+/// Extended attributes that belong to a host or to its file system, and not to the data. XFS lists each ACL a second time,
+/// in its own format.
+const OF_THE_HOST: [&[u8]; 4] = [
+    b"security.selinux",
+    b"system.nfs4_acl",
+    b"btrfs.",
+    b"trusted.SGI_ACL_",
+];
 /// `XATTR_SIZE_MAX` and `XATTR_LIST_MAX` of the kernel.
 const MAX_XATTR_BYTES: usize = 64 << 10;
 
@@ -37,6 +43,10 @@ pub(crate) fn fd_path(fd: BorrowedFd<'_>) -> PathBuf {
     format!("/proc/self/fd/{}", fd.as_raw_fd()).into()
 }
 
+fn is_data(name: &[u8]) -> bool {
+    !name.is_empty() && !OF_THE_HOST.iter().any(|own| name.starts_with(own))
+}
+
 fn extended_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
     let mut list = vec![0; 256];
     let length = match llistxattr(path, &mut list[..]) {
@@ -48,9 +58,10 @@ fn extended_names(path: &Path) -> io::Result<Vec<Vec<u8>>> {
         length => length?,
     };
     let names = list[..length].split(|byte| *byte == 0);
-    let is_data =
-        |name: &&[u8]| !name.is_empty() && !OF_THE_HOST.iter().any(|own| name.starts_with(own));
-    let mut names: Vec<Vec<u8>> = names.filter(is_data).map(<[u8]>::to_vec).collect();
+    let mut names: Vec<Vec<u8>> = names
+        .filter(|name| is_data(name))
+        .map(<[u8]>::to_vec)
+        .collect();
     names.sort();
     Ok(names)
 }
@@ -117,7 +128,8 @@ pub(crate) fn set(at: At<'_>, file_type: FileType, attributes: &Attributes) -> i
             lremovexattr(&path, name.as_slice())?;
         }
     }
-    for (name, value) in &attributes.extended {
+    // Released versions send the ACLs of XFS twice.
+    for (name, value) in attributes.extended.iter().filter(|(name, _)| is_data(name)) {
         lsetxattr(&path, name.as_slice(), value, XattrFlags::empty()).map_err(|e| {
             let name = String::from_utf8_lossy(name);
             io::Error::new(

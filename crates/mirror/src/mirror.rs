@@ -94,7 +94,9 @@ impl Mirror {
         })
     }
 
-    pub(crate) fn file(&self, name: &str) -> PathBuf {
+    /// The path of a file or directory beside the trees. Callers may keep their own there.
+    #[must_use]
+    pub fn file(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 

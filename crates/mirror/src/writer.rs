@@ -292,8 +292,8 @@ impl Sink for Writer {
                 self.without_clones.push(device);
                 return Ok(None);
             }
-            // btrfs refuses files without copy-on-write, as databases often have them.
-            Err(Errno::INVAL | Errno::PERM | Errno::TXTBSY) => return Ok(None),
+            // btrfs refuses files without copy-on-write, as databases often have them. OpenZFS 2.3 refuses fresh data.
+            Err(Errno::INVAL | Errno::PERM | Errno::TXTBSY | Errno::AGAIN) => return Ok(None),
             Err(e) => return Err(e.into()),
         }
         let name = self.enter(path)?;

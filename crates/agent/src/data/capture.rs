@@ -1,6 +1,9 @@
 //! Makes a mirror show a data set as a power cut would have left it.
 //!
 //! Most is copied while the services run. Then their containers are frozen, and what has changed meanwhile is copied.
+//!
+//! A volume on [btrfs](super::btrfs) is not read during the freeze: it gets a snapshot of its file system, which is copied
+//! afterwards. The other members of its set wait for that in a second mirror.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,17 +14,19 @@ use std::time::{Duration, Instant, SystemTime};
 use tracing::debug;
 use wharfie_compose::units::format_duration;
 use wharfie_core::State;
-use wharfie_core::data::DataSet;
+use wharfie_core::condition::Code;
+use wharfie_core::data::{DataSet, content};
 use wharfie_core::heal::Millis;
 use wharfie_core::protection::{hook, is_path};
 use wharfie_host::freezer::Freezer;
 use wharfie_host::{Engine, ExecOptions, LocalVolume};
 use wharfie_mirror::{Mirror, Scan, Source, Stamps};
+use wharfie_time::millis;
 
 use super::freeze::while_frozen;
 use super::link::{Priority, on_thread};
 use super::store::copy_name;
-use super::{DataManager, Progress, tasks};
+use super::{DataManager, Progress, btrfs, tasks};
 use crate::context::now;
 use crate::error::AgentError;
 
@@ -31,6 +36,9 @@ const MAX_WARM_PASSES: usize = 3;
 const MAX_FREEZES: usize = 3;
 /// Time for a command before or after a snapshot.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(3_600);
+
+/// Name of that second mirror, in the directory of the first.
+pub(super) const STAGING: &str = "staging";
 
 /// Where the members of a set are on this host.
 #[derive(Default)]
@@ -46,6 +54,14 @@ pub(super) struct Captured {
     pub(super) taken: Millis,
     pub(super) frozen: Duration,
     pub(super) volumes: Vec<LocalVolume>,
+}
+
+/// The result of a freeze.
+struct Frozen {
+    taken: Millis,
+    frozen: Duration,
+    stamps: Option<Stamps>,
+    snapshots: Vec<btrfs::Snapshot>,
 }
 
 /// The running containers that use a set.
@@ -134,7 +150,7 @@ pub(super) async fn locate(engine: &Engine, members: &[String]) -> Result<Locate
 }
 
 /// Copies while the services run. Returns whether anything may have changed.
-fn warm_up(
+pub(super) fn warm_up(
     mirror: &Mirror,
     writers: &Writers,
     sources: &[Source],
@@ -192,55 +208,111 @@ impl DataManager {
     ) -> Result<Captured, AgentError> {
         let (engine, store) = (self.context.engine()?, self.store().await?);
         let (sources, volumes) = self.sources_of(set).await?;
-        let budget = Duration::from_millis(set.protection.freeze().unsigned_abs());
         let failed = |e| cannot_copy(set, &e);
         let (began, writers) = (now(), Writers::find(&engine, &set.members).await?);
+        let is_instant = |source: &Source| source.path.starts_with(store.btrfs());
+        let (instant, plain): (Vec<Source>, Vec<Source>) =
+            sources.into_iter().partition(is_instant);
         // At the end of a move the tasks are stopped, and one pass is enough.
         let is_last_pass =
             is_consistent && priority == Priority::Normal && writers.processes.is_empty();
-        let (warm_mirror, warm_sources) = (Arc::clone(mirror), sources.clone());
-        let warm = move || warm_up(&warm_mirror, &writers, &warm_sources, is_consistent, budget);
-        if !is_last_pass && !on_thread(priority, warm).await.map_err(failed)? {
+        let (first, budget) = (Arc::clone(mirror), budget(set));
+        let (warm_instant, warm_plain) = (instant.clone(), plain.clone());
+        let warm = move || {
+            if warm_instant.is_empty() {
+                let has_changed =
+                    is_last_pass || warm_up(&first, &writers, &warm_plain, is_consistent, budget)?;
+                return Ok(has_changed.then_some(first));
+            }
+            let all = writers.scan(&[warm_instant.as_slice(), &warm_plain].concat())?;
+            if is_consistent && first.is_up_to_date(&all)? {
+                return Ok(None);
+            }
+            let staging = Mirror::open(&first.file(STAGING))?;
+            warm_up(&staging, &writers, &warm_plain, false, budget)?;
+            Ok(Some(Arc::new(staging)))
+        };
+        let Some(target) = on_thread(priority, warm).await.map_err(failed)? else {
             return Ok(Captured {
                 taken: began,
                 frozen: Duration::ZERO,
                 volumes,
             });
+        };
+        let Frozen {
+            taken,
+            frozen,
+            stamps,
+            snapshots,
+        } = self.freeze_and_copy(set, &target, &plain, &instant).await?;
+        if !instant.is_empty() {
+            let (mirror, staging) = (Arc::clone(mirror), Arc::clone(&target));
+            let copy = move || {
+                let mut sources = staging.as_scan()?.sources;
+                sources.extend(snapshots.iter().map(btrfs::Snapshot::source));
+                mirror.update(&Scan { sources, stamps })
+            };
+            on_thread(priority, copy).await.map_err(failed)?;
         }
+        let long_freeze = content::long_freeze(set, millis(frozen), target.bytes()?);
+        self.show(set, Code::FreezeLong, long_freeze);
+        debug!(
+            data = set.name(),
+            frozen_ms = frozen.as_millis(),
+            took_ms = now() - began,
+            "captured"
+        );
+        Ok(Captured {
+            taken,
+            frozen,
+            volumes,
+        })
+    }
+
+    /// Freezes the containers of a set, to update a mirror with some of its members and to take snapshots of the others.
+    async fn freeze_and_copy(
+        &self,
+        set: &DataSet,
+        mirror: &Arc<Mirror>,
+        plain: &[Source],
+        instant: &[Source],
+    ) -> Result<Frozen, AgentError> {
+        let (engine, budget) = (self.context.engine()?, budget(set));
         for _ in 0..MAX_FREEZES {
             let _alone = self.freezing.lock().await;
             let writers = Writers::find(&engine, &set.members).await?;
-            let (mirror, sources, before) = (Arc::clone(mirror), sources.clone(), writers.clone());
-            let (taken, state_dir) = (now(), self.context.state_dir());
+            let (target, before) = (Arc::clone(mirror), writers.clone());
+            let (plain, instant) = (plain.to_vec(), instant.to_vec());
+            let state_dir = self.context.state_dir();
             let frozen = on_thread(Priority::Normal, move || {
-                let scan = before.scan(&sources)?;
-                while_frozen(&before.freezers, budget, &state_dir, || {
-                    mirror.update(&scan).map(drop)
-                })
+                instant.iter().try_for_each(btrfs::flush)?;
+                let (taken, scan) = (now(), before.scan(&plain)?);
+                let mut snapshots = Vec::new();
+                let frozen = while_frozen(&before.freezers, budget, &state_dir, || {
+                    for source in &instant {
+                        snapshots.push(btrfs::Snapshot::take(source)?);
+                    }
+                    target.update(&scan).map(drop)
+                })?;
+                Ok(frozen.map(|frozen| Frozen {
+                    taken,
+                    frozen,
+                    stamps: scan.stamps,
+                    snapshots,
+                }))
             });
             let frozen = frozen.await;
             self.check_is_whole(set)?;
-            if Writers::find(&engine, &set.members).await? != writers {
+            let has_same_writers = Writers::find(&engine, &set.members).await? == writers;
+            match frozen {
                 // The error of a copy leaves the mirror to be opened again. That of a cgroup that is gone does no harm.
-                match frozen {
-                    Err(e) if e.kind() != io::ErrorKind::Other => return Err(failed(e)),
-                    _ => continue,
+                Err(e) if has_same_writers || e.kind() != io::ErrorKind::Other => {
+                    return Err(cannot_copy(set, &e));
                 }
+                Ok(Some(frozen)) if has_same_writers => return Ok(frozen),
+                Ok(None) if has_same_writers => return Err(over_budget(set, mirror.bytes()?)),
+                _ => {}
             }
-            let frozen = frozen
-                .map_err(failed)?
-                .ok_or_else(|| over_budget(set, &store.0))?;
-            debug!(
-                data = set.name(),
-                frozen_ms = frozen.as_millis(),
-                took_ms = now() - began,
-                "captured"
-            );
-            return Ok(Captured {
-                taken,
-                frozen,
-                volumes,
-            });
         }
         Err(AgentError::failed(format!(
             "cannot copy {}: its containers keep starting and stopping",
@@ -250,7 +322,7 @@ impl DataManager {
     }
 
     /// Data that is half replaced must not become a copy.
-    fn check_is_whole(&self, set: &DataSet) -> Result<(), AgentError> {
+    pub(super) fn check_is_whole(&self, set: &DataSet) -> Result<(), AgentError> {
         let state = self.state();
         let mut replaced = state
             .installs
@@ -262,6 +334,19 @@ impl DataManager {
             ))),
             None => Ok(()),
         }
+    }
+
+    /// Captures a set in a mirror that is not kept up to date afterwards.
+    pub(super) async fn capture_once(
+        &self,
+        set: &DataSet,
+        mirror: &Arc<Mirror>,
+        priority: Priority,
+    ) -> Result<Captured, AgentError> {
+        let captured = self.capture(set, mirror, false, priority).await?;
+        let staging = mirror.file(STAGING);
+        on_thread(priority, move || wharfie_mirror::remove(&staging)).await?;
+        Ok(captured)
     }
 
     /// Captures a set in a new mirror, between the commands that its services have for that.
@@ -276,7 +361,7 @@ impl DataManager {
             self.run_hooks(set, "before-snapshot", progress).await?;
             progress.at("copying");
             let mirror = Arc::new(on_thread(priority, move || Mirror::open(&directory)).await?);
-            let captured = self.capture(set, &mirror, false, priority).await?;
+            let captured = self.capture_once(set, &mirror, priority).await?;
             Ok::<_, AgentError>((mirror, captured))
         };
         let captured = captured.await;
@@ -342,9 +427,15 @@ pub(super) fn cannot_copy(set: &DataSet, e: &io::Error) -> AgentError {
     AgentError::failed(format!("cannot copy {}: {e}", set.name()))
 }
 
-fn over_budget(set: &DataSet, store: &std::path::Path) -> AgentError {
+pub(super) fn budget(set: &DataSet) -> Duration {
+    Duration::from_millis(set.protection.freeze().unsigned_abs())
+}
+
+fn over_budget(set: &DataSet, bytes: u64) -> AgentError {
     let budget = format_duration(set.protection.freeze() * 1_000_000);
-    let root = store.parent().unwrap_or(store).display();
-    AgentError::failed(format!("no copy of {} was made: its containers would be frozen for more than {budget}", set.name()))
-        .help(format!("raise `x-wharfie.freeze`, or put {root} on XFS or btrfs, where changed files need not be read meanwhile"))
+    AgentError::failed(format!(
+        "no copy of {} was made: its containers would be frozen for more than {budget}",
+        set.name()
+    ))
+    .help(content::how_to_shorten_freeze(bytes))
 }

@@ -53,7 +53,7 @@ impl DataManager {
     async fn check_new(
         &self,
         stack: &str,
-        member: &str,
+        member: &String,
         sets: &[DataSet],
     ) -> Result<(), AgentError> {
         let node = self.context.nodes.me().name;
@@ -66,7 +66,7 @@ impl DataManager {
             .is_some()
         {
             let give_up = if is_path(member) {
-                format!("`mkdir {member}`")
+                format!("`mkdir {member}` and `wharfie volume accept {member}`")
             } else {
                 format!("`wharfie volume rm {member}`")
             };
@@ -77,9 +77,11 @@ impl DataManager {
                 "`wharfie volume promote {member}` starts from a copy. To start empty: {give_up}"
             )));
         }
-        let set = sets
-            .iter()
-            .find(|set| set.members.iter().any(|m| m == member));
+        // A volume is gone for good, while a path may be on a disk that is not mounted.
+        if !is_path(member) {
+            self.forget_content(std::slice::from_ref(member)).await?;
+        }
+        let set = sets.iter().find(|set| set.members.contains(member));
         let Some((set, backup)) = set.and_then(|set| Some((set, set.protection.backup()?))) else {
             return Ok(());
         };
@@ -145,6 +147,16 @@ impl DataGuard for DataManager {
         if let Some(text) = terms.find_map(|term| self.obstacle(&term)) {
             return Some(Need::Data(text));
         }
+        let mut volumes = service
+            .volumes
+            .iter()
+            .filter_map(|m| project.volumes.get(&m.source));
+        if let Some(volume) = volumes.find(|volume| self.is_unmounted(&volume.name)) {
+            let name = &volume.name;
+            return Some(Need::Data(format!(
+                "the btrfs file system of {name} to be mounted"
+            )));
+        }
         let state = self.state();
         if state.installs.is_empty() && state.refusals.is_empty() {
             return None;
@@ -188,11 +200,35 @@ impl DataGuard for DataManager {
     }
 
     fn guards(&self, stack: &str, service: &str) -> bool {
+        let migrates = |set: &DataSet| set.services.contains(service) && !set.btrfs.is_empty();
         !self.terms_of(stack, service).is_empty()
+            || self.pending_update(stack, service).is_some()
+            || self.current_sets(stack).iter().any(migrates)
+    }
+
+    fn forget_refusals(&self, project: &Project) {
+        let services = project.services.values();
+        let members =
+            Vec::from_iter(services.flat_map(|service| data::members_of(project, service)));
+        self.state()
+            .refusals
+            .retain(|member, _| !members.contains(member));
+    }
+
+    fn nodes_without_restic(&self) -> BoxFuture<'_, Vec<String>> {
+        Box::pin(self.nodes_without_restic())
     }
 
     fn start(self: Arc<Self>, stack: String, service: String, start: Start) -> Start {
         Box::pin(async move {
+            self.migrate_before_start(&stack, &service).await;
+            let completed = self.complete_update_snapshot(&stack, &service).await;
+            completed.map_err(|e| {
+                let why = e.text();
+                wharfie_host::Error::Local(format!(
+                    "{service} is not updated without a snapshot: {why}"
+                ))
+            })?;
             let mut permits = Vec::new();
             for term in self.terms_of(&stack, &service) {
                 let permit = self.permit_start(&term).await;
@@ -206,6 +242,15 @@ impl DataGuard for DataManager {
 }
 
 impl DataManager {
+    /// The sets of a stack with settings. [`Self::sets`] may not have those of a request yet.
+    pub(super) fn current_sets(&self, stack: &str) -> Vec<DataSet> {
+        let entry = self.context.cache.stack(stack);
+        let entry = entry.filter(|entry| protection::is_used_in(&entry.stack.project));
+        entry
+            .map(|entry| data::sets(&entry.stack))
+            .unwrap_or_default()
+    }
+
     /// Whether the user has created a volume or a path that was missing.
     fn has_appeared(&self, member: &str) -> bool {
         if is_path(member) {

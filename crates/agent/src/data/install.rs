@@ -55,7 +55,7 @@ pub(super) fn new_snapshot(
     }
 }
 
-fn exists(path: &Path) -> bool {
+pub(super) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
@@ -64,7 +64,7 @@ fn is_empty(path: &Path) -> bool {
 }
 
 /// Renames a file or directory. Returns false if it is a mount point, or on another file system.
-fn try_rename(from: &Path, to: &Path) -> io::Result<bool> {
+pub(super) fn try_rename(from: &Path, to: &Path) -> io::Result<bool> {
     match fs::rename(from, to) {
         Err(e)
             if matches!(

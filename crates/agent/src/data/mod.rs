@@ -4,12 +4,18 @@
 //! [`install`], which puts a copy in the place of the data.
 
 mod backup;
+mod before_update;
+mod btrfs;
 mod capture;
+mod content;
 mod freeze;
 mod guard;
 mod install;
 pub(crate) mod link;
+mod restore_part;
 mod routes;
+mod schedule;
+mod snapshot_transfer;
 mod snapshots;
 mod standby;
 mod store;
@@ -29,7 +35,9 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tracing::warn;
 use wharfie_api::data::DataProgress;
+use wharfie_core::condition::{Code, Condition};
 use wharfie_core::data::DataSet;
+use wharfie_core::data::content::Known;
 use wharfie_core::report::DataReport;
 
 use crate::context::{Context, with_replica};
@@ -44,7 +52,7 @@ pub(crate) use routes::routes;
 pub(crate) use standby::Delivery;
 pub(crate) use store::WorkDirectory;
 
-/// Interval of the check for backups that are due.
+/// Interval of the check for scheduled work.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for snapshots to remove, and for a restore that has not been finished.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -63,6 +71,13 @@ pub(crate) struct DataManager {
     installing: tokio::sync::Mutex<()>,
     /// One backup runs at a time.
     backing_up: tokio::sync::Mutex<()>,
+    verifying: tokio::sync::Mutex<()>,
+    setting_up: tokio::sync::Mutex<()>,
+    /// Held while a container waits for the migration of its volume, and for the snapshot of its update.
+    migrating: tokio::sync::Mutex<()>,
+    completing: tokio::sync::Mutex<()>,
+    /// What is wrong with the data on this node, by the name of the set, the member and the code.
+    pub(crate) conditions: watch::Sender<BTreeMap<(String, String, Code), Condition>>,
     /// This node's part of the report.
     pub(crate) reports: watch::Sender<BTreeMap<String, DataReport>>,
 }
@@ -75,8 +90,18 @@ struct State {
     installs: BTreeMap<String, install::Install>,
     /// Why volumes and paths were not created empty, and when that was found.
     refusals: BTreeMap<String, (Instant, String)>,
-    /// Names of the sets whose scheduled backup is running or waiting.
-    backups: BTreeSet<String>,
+    /// The kinds of scheduled work that are running or waiting, with the names of their sets.
+    scheduled: BTreeSet<(&'static str, String)>,
+    /// By volume or path.
+    known: BTreeMap<String, Known>,
+    /// How often Wharfie or a user has put other data in the place of a volume or a path.
+    replacements: u64,
+    /// The snapshots that wait for an update, by the name of their set.
+    updates: BTreeMap<String, before_update::Pending>,
+    /// The volumes whose btrfs images are being worked on.
+    migrations: BTreeSet<String>,
+    /// Who may create a repository now, and since when.
+    turns: BTreeMap<String, (String, Instant)>,
 }
 
 /// Tells a client what is being done.
@@ -107,6 +132,8 @@ impl DataManager {
         freeze::thaw_left_over(&context.state_dir());
         let state = State {
             installs: stored(&context, install::PREFIX)?,
+            known: stored(&context, content::PREFIX)?,
+            updates: stored(&context, before_update::PREFIX)?,
             ..State::default()
         };
         let manager = Arc::new(Self {
@@ -118,11 +145,17 @@ impl DataManager {
             freezing: Default::default(),
             installing: Default::default(),
             backing_up: Default::default(),
+            verifying: Default::default(),
+            setting_up: Default::default(),
+            migrating: Default::default(),
+            completing: Default::default(),
+            conditions: watch::Sender::default(),
             reports: watch::Sender::default(),
         });
         manager.refresh_sets();
         manager.open_replicas()?;
         standby::offer(&manager);
+        snapshot_transfer::offer(&manager);
         stacks.data_guard.get_or_init(|| Arc::clone(&manager) as _);
         Ok(manager)
     }
@@ -159,6 +192,8 @@ impl DataManager {
         let mut work: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         work.push(Box::pin(Arc::clone(&self).clean_up()));
         work.push(Box::pin(Arc::clone(&self).begin_lineages()));
+        work.push(Box::pin(Arc::clone(&self).keep_btrfs()));
+        work.push(Box::pin(Arc::clone(&self).inspect_sets()));
         let (mut changes, mut terms) = (self.context.cache.changes(), self.context.cache.terms());
         changes.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
@@ -166,7 +201,10 @@ impl DataManager {
         loop {
             tokio::select! {
                 _ = checks.tick(), if !self.sets().is_empty() => {
-                    work.extend(self.sets().iter().filter_map(|set| self.due_backup(set)));
+                    for set in self.own_sets() {
+                        let due = [self.due_backup(&set), self.due_verification(&set), self.due_snapshot(&set)];
+                        work.extend(due.into_iter().flatten());
+                    }
                 }
                 Ok(()) = changes.changed() => {
                     let former = std::mem::replace(&mut terms, self.context.cache.terms());
@@ -182,10 +220,18 @@ impl DataManager {
 
     async fn clean_up(self: Arc<Self>) {
         loop {
-            if self.store.initialized()
-                && let Err(e) = self.finish_installs().await.and(self.prune().await)
-            {
-                warn!("{}", e.text());
+            if self.store.initialized() {
+                let installed = self.finish_installs().await;
+                let _ = self
+                    .context
+                    .engine
+                    .subscribe()
+                    .wait_for(Option::is_some)
+                    .await;
+                let removed = self.remove_abandoned_sandboxes().await;
+                if let Err(e) = installed.and(removed).and(self.prune().await) {
+                    warn!("{}", e.text());
+                }
             }
             tokio::time::sleep(CLEAN_INTERVAL).await;
         }

@@ -7,21 +7,22 @@ use axum::response::{IntoResponse, Response};
 use axum::{RequestExt, Router};
 use serde::de::DeserializeOwned;
 use wharfie_api::data::{
-    DataProgress, DataSetInfo, OfDataSet, OfSnapshot, RestoreRepository, SnapshotInfo,
-    WhichDataSets,
+    DataProgress, DataSetInfo, OfDataSet, OfSnapshot, RestorePart, RestoreRepository, SetUpBackups,
+    SnapshotInfo, WhichDataSets,
 };
 use wharfie_api::routes::{self, OnNode};
 use wharfie_core::data::lease;
 use wharfie_core::data::retention::Cause;
-use wharfie_core::data::{self, DATA_LEVEL, DataSet};
-use wharfie_spawn::join_all;
+use wharfie_core::data::{self, DataSet};
 
+use super::backup::{Occasion, RepositoryCheck, Turn};
 use super::{DataManager, Progress};
 use crate::data_status;
 use crate::error::AgentError;
 use crate::forward::read_or_forward;
 use crate::handler::{ActiveRequest, Routes, reply, stream_lines};
 use crate::json::Json;
+use crate::kinds::STACK;
 
 type Manager = State<Arc<DataManager>>;
 type Outcome = Result<Vec<SnapshotInfo>, AgentError>;
@@ -30,7 +31,9 @@ type Outcome = Result<Vec<SnapshotInfo>, AgentError>;
 pub(crate) fn routes(manager: &Arc<DataManager>) -> Router {
     Routes::new(manager)
         .serve(routes::DATA_SET_LS, list_sets)
-        .serve(routes::SNAPSHOT_LS, list_snapshots)
+        .serve(routes::SNAPSHOT_LS, async |State(manager): Manager| {
+            reply(manager.all_snapshots().await)
+        })
         .serve(routes::SNAPSHOT_LS_OWN, async |State(manager): Manager| {
             reply(manager.own_snapshots().await)
         })
@@ -38,7 +41,24 @@ pub(crate) fn routes(manager: &Arc<DataManager>) -> Router {
         .serve(routes::SNAPSHOT_RESTORE, restore_snapshot)
         .serve(routes::SNAPSHOT_RM, remove_snapshot)
         .serve(routes::VOLUME_PROMOTE, promote)
-        .serve(routes::VOLUME_BACKUP, back_up)
+        .serve(routes::VOLUME_ACCEPT, accept)
+        .serve(
+            routes::VOLUME_BACKUP,
+            async |request: StackRequest<OfDataSet>| back_up(request, Occasion::Command),
+        )
+        .serve(
+            routes::VOLUME_BACKUP_TAKE_OVER,
+            async |request: StackRequest<OfDataSet>| back_up(request, Occasion::TakeOver),
+        )
+        .serve(routes::VOLUME_VERIFY, verify)
+        .serve(routes::VOLUME_RESTORE_PART, restore_part)
+        .serve(routes::BACKUP_SETUP, set_up_backups)
+        .serve(routes::REPOSITORY_LS, list_repository)
+        .serve(
+            routes::REPOSITORY_TURN,
+            async |State(manager): Manager, Json(turn): Json<Turn>| Json(manager.grant_turn(turn)),
+        )
+        .serve(routes::REPOSITORY_CHECK, check_repository)
         .serve(routes::VOLUME_BACKUP_LS, list_backups)
         .serve(routes::VOLUME_BACKUP_RESTORE, restore_backup)
         .serve(routes::RESTORE_REPOSITORY, restore_repository)
@@ -56,6 +76,22 @@ impl DataManager {
                 AgentError::failed(format!("no service of stack {stack} uses {volume}"))
                     .help("`wharfie volume ls` lists the volumes")
             })
+    }
+
+    /// The same, also if the stack is down.
+    async fn find_set_or_last(&self, stack: &str, volume: &String) -> Result<DataSet, AgentError> {
+        let missing = match self.find_set(stack, volume) {
+            Ok(set) => return Ok(set),
+            Err(missing) => missing,
+        };
+        let last = self.stacks.before_down(stack).await?;
+        let mut sets = last.iter().flat_map(data::sets);
+        sets.find(|set| set.members.contains(volume)).ok_or(missing)
+    }
+
+    async fn restorable_set(&self, stack: &str, volume: &String) -> Result<DataSet, AgentError> {
+        let set = self.find_set_or_last(stack, volume).await?;
+        self.check_is_here(&set).map(|()| set)
     }
 
     /// Fails unless the data of a set is on this node.
@@ -130,42 +166,25 @@ impl<B: DeserializeOwned + Send> FromRequest<Arc<DataManager>> for StackRequest<
     }
 }
 
-async fn list_sets(
-    State(manager): Manager,
-    Query(which): Query<WhichDataSets>,
-) -> Json<Vec<DataSetInfo>> {
-    Json(
-        data_status::all(&manager.context, which.all)
-            .into_iter()
-            .map(|status| status.info)
-            .collect(),
-    )
-}
-
-/// The snapshots of the nodes that answer.
-async fn list_snapshots(State(manager): Manager) -> Response {
-    let nodes = &manager.context.nodes;
-    let mut others = nodes.remaining();
-    others.retain(|node| {
-        !node.me
-            && node.may_answer()
-            && nodes.report_of(node).is_some_and(|r| r.level >= DATA_LEVEL)
-    });
-    let answers = join_all(
-        others
-            .iter()
-            .map(|node| nodes.ask(node, routes::SNAPSHOT_LS_OWN, &())),
-    )
-    .await;
-    let lists: Result<Vec<Vec<SnapshotInfo>>, _> = answers
-        .into_iter()
-        .chain([manager.own_snapshots().await])
-        .collect();
-    reply(lists.map(|lists| {
-        let mut all = lists.concat();
-        all.sort_by_key(|snapshot| std::cmp::Reverse(snapshot.taken));
-        all
-    }))
+async fn list_sets(State(manager): Manager, Query(which): Query<WhichDataSets>) -> Response {
+    let context = &manager.context;
+    let all = data_status::all(context, which.all).into_iter();
+    let mut all: Vec<DataSetInfo> = all.map(|status| status.info).collect();
+    let deleted = if which.down {
+        context.replica.deleted_keys()
+    } else {
+        Vec::new()
+    };
+    for key in deleted.iter().filter(|key| key.kind == STACK.name) {
+        match manager.stacks.before_down(&key.name).await {
+            Ok(last) => all.extend(
+                last.iter()
+                    .flat_map(|stack| data_status::of_down(context, stack)),
+            ),
+            Err(failure) => return reply(Err::<(), _>(failure)),
+        }
+    }
+    Json(all).into_response()
 }
 
 async fn take_snapshot(
@@ -182,7 +201,11 @@ async fn take_snapshot(
         } else {
             Cause::Manual
         };
-        Ok(vec![manager.take_snapshot(&set, cause, &progress).await?])
+        let snapshot = manager.take_snapshot(&set, cause, &progress).await?;
+        if body.is_for_update {
+            manager.await_update(&set, &snapshot.id).await?;
+        }
+        Ok(vec![snapshot])
     })
 }
 
@@ -194,7 +217,7 @@ async fn restore_snapshot(
     }: StackRequest<OfSnapshot>,
 ) -> Response {
     stream(manager, async move |manager, progress| {
-        let set = manager.own_set(&stack, &body.volume)?;
+        let set = manager.restorable_set(&stack, &body.volume).await?;
         manager
             .restore_snapshot(&set, &body.volume, &body.id, &progress)
             .await
@@ -227,16 +250,65 @@ async fn promote(
     })
 }
 
-async fn back_up(
-    StackRequest {
-        manager,
-        stack,
-        body,
-    }: StackRequest<OfDataSet>,
+async fn accept(request: StackRequest<OfDataSet>) -> Response {
+    stream(request.manager, async move |manager, progress| {
+        let set = manager.own_set(&request.stack, &request.body.volume)?;
+        manager.accept(&set, &progress).await.map(|()| Vec::new())
+    })
+}
+
+fn back_up(request: StackRequest<OfDataSet>, occasion: Occasion) -> Response {
+    stream(request.manager, async move |manager, progress| {
+        let set = manager.own_set(&request.stack, &request.body.volume)?;
+        Ok(Vec::from_iter(
+            manager.back_up(&set, occasion, &progress).await?,
+        ))
+    })
+}
+
+async fn verify(request: StackRequest<OfSnapshot>) -> Response {
+    stream(request.manager, async move |manager, progress| {
+        let set = manager.own_set(&request.stack, &request.body.volume)?;
+        Ok(vec![
+            manager
+                .verify_backup(&set, &request.body.id, &progress)
+                .await?,
+        ])
+    })
+}
+
+async fn restore_part(request: StackRequest<RestorePart>) -> Response {
+    stream(request.manager, async move |manager, progress| {
+        let set = manager
+            .restorable_set(&request.stack, &request.body.volume)
+            .await?;
+        manager.restore_part(&set, &request.body, &progress).await
+    })
+}
+
+async fn set_up_backups(
+    State(manager): Manager,
+    Path(stack): Path<String>,
+    Json(request): Json<SetUpBackups>,
 ) -> Response {
-    stream(manager, async move |manager, progress| {
-        let set = manager.own_set(&stack, &body.volume)?;
-        Ok(vec![manager.back_up(&set, &progress).await?])
+    // It goes on if the client disconnects.
+    let done = wharfie_spawn::spawn(async move { manager.set_up_backups(&stack, request).await });
+    reply(
+        done.await
+            .unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))),
+    )
+}
+
+async fn check_repository(State(manager): Manager, Json(check): Json<RepositoryCheck>) -> Response {
+    reply(manager.check_repository(&check).await)
+}
+
+async fn list_repository(
+    State(manager): Manager,
+    Json(request): Json<RestoreRepository>,
+) -> Response {
+    stream(manager, |manager, _| async move {
+        manager.list_repository(&request).await
     })
 }
 
@@ -248,7 +320,7 @@ async fn list_backups(
     }: StackRequest<OfDataSet>,
 ) -> Response {
     stream(manager, async move |manager, _| {
-        let set = manager.find_set(&stack, &body.volume)?;
+        let set = manager.find_set_or_last(&stack, &body.volume).await?;
         manager.backups(&set, &body.volume).await
     })
 }
@@ -261,7 +333,7 @@ async fn restore_backup(
     }: StackRequest<OfSnapshot>,
 ) -> Response {
     stream(manager, async move |manager, progress| {
-        let set = manager.own_set(&stack, &body.volume)?;
+        let set = manager.restorable_set(&stack, &body.volume).await?;
         manager
             .restore_backup(&set, &body.volume, &body.id, &progress)
             .await

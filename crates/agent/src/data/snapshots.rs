@@ -1,11 +1,15 @@
 //! Snapshots on this node: takes, lists, restores and removes them.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tracing::info;
 use wharfie_api::data::SnapshotInfo;
-use wharfie_core::data::DataSet;
+use wharfie_core::condition::Code;
 use wharfie_core::data::retention::{self, Cause, Snapshot};
+use wharfie_core::data::{DataSet, Problem};
 use wharfie_host::LocalVolume;
 use wharfie_mirror::{Mirror, spare_bytes};
 
@@ -15,6 +19,9 @@ use super::store::Store;
 use super::{DataManager, Progress, tasks};
 use crate::context::now;
 use crate::error::AgentError;
+
+/// Pause after a scheduled snapshot that has failed.
+const RETRY_PAUSE: Duration = Duration::from_secs(60);
 
 impl DataManager {
     pub(super) fn describe(&self, store: &Store, snapshot: Snapshot) -> SnapshotInfo {
@@ -45,7 +52,7 @@ impl DataManager {
             .collect())
     }
 
-    async fn find_snapshot(
+    pub(super) async fn find_snapshot(
         &self,
         stack: &str,
         volume: &String,
@@ -68,28 +75,131 @@ impl DataManager {
         cause: Cause,
         progress: &Progress,
     ) -> Result<SnapshotInfo, AgentError> {
-        let (store, work) = (self.store().await?, self.work_directory().await?);
-        let directory = work.path.join("mirror");
+        let work = self.work_directory().await?;
         let (mirror, captured) = self
-            .capture_with_hooks(set, directory.clone(), Priority::Normal, progress)
+            .capture_with_hooks(set, work.path.join("mirror"), Priority::Normal, progress)
             .await?;
         let mut snapshot = new_snapshot(&set.stack, &set.members, &set.protection, cause);
         snapshot.taken = captured.taken;
-        let own_store = store.clone();
-        let added = on_thread(Priority::Normal, move || {
-            snapshot.bytes = Some(mirror.bytes()?);
-            mirror.sync()?;
-            own_store
-                .add_snapshot(&directory, &snapshot)
-                .map(|()| snapshot)
-        });
-        let snapshot = added.await?;
+        let added = self.add_snapshot(mirror, snapshot).await?;
         progress.note(format!(
             "the containers were frozen for {} ms",
             captured.frozen.as_millis()
         ));
+        self.show(set, Code::SnapshotFailed, None);
         self.prune().await?;
-        Ok(self.describe(&store, snapshot))
+        Ok(added)
+    }
+
+    /// Turns a mirror in a work directory into a snapshot.
+    pub(super) async fn add_snapshot(
+        &self,
+        mirror: Arc<Mirror>,
+        mut snapshot: Snapshot,
+    ) -> Result<SnapshotInfo, AgentError> {
+        let store = self.store().await?;
+        let own_store = store.clone();
+        let added = on_thread(Priority::Normal, move || {
+            snapshot.bytes = Some(mirror.bytes()?);
+            mirror.sync()?;
+            own_store.add_snapshot(&mirror.file(""), &snapshot)?;
+            Ok(snapshot)
+        });
+        Ok(self.describe(&store, added.await?))
+    }
+
+    /// Waits for the next instant of a set's schedule, and takes a snapshot. One that was missed is made up for once.
+    pub(super) fn due_snapshot(self: &Arc<Self>, set: &DataSet) -> Option<BoxFuture<'static, ()>> {
+        set.protection.snapshot_schedule()?;
+        self.scheduled("snapshot", set, |manager, set| {
+            Box::pin(async move {
+                let mut sets = manager.sets.subscribe();
+                tokio::select! {
+                    () = manager.take_scheduled_snapshot(&set) => {}
+                    _ = sets.wait_for(|sets| !sets.contains(&set)) => {}
+                }
+            })
+        })
+    }
+
+    async fn take_scheduled_snapshot(self: &Arc<Self>, set: &DataSet) {
+        let all = self.own_snapshots().await.unwrap_or_default();
+        let is_scheduled = |found: &&SnapshotInfo| {
+            found.cause == Cause::Scheduled.as_str()
+                && found.stack == set.stack
+                && found.members == set.members
+        };
+        let last = all
+            .iter()
+            .find(is_scheduled)
+            .map_or(now(), |found| found.taken.min(now()));
+        let due = set
+            .protection
+            .snapshot_schedule()
+            .and_then(|schedule| schedule.after(last));
+        while due.is_none_or(|due| now() < due) || self.is_starting(set) {
+            tokio::time::sleep(super::CHECK_INTERVAL).await;
+        }
+        while self.is_own(set) {
+            // The containers must be thawed, and the command after the snapshot must run, whatever happens to this future.
+            let (manager, own_set) = (Arc::clone(self), set.clone());
+            let taken = wharfie_spawn::spawn(async move {
+                // An empty volume would push the good snapshots out.
+                manager.check_content(&own_set).await?;
+                manager
+                    .take_snapshot(&own_set, Cause::Scheduled, &Progress::default())
+                    .await
+            });
+            let Ok(Err(failure)) = taken.await else {
+                return;
+            };
+            let name = set.name();
+            let problem = Problem {
+                code: Code::SnapshotFailed,
+                text: format!(
+                    "the scheduled snapshot of {name} has failed: {}",
+                    failure.what
+                ),
+                fix: format!(
+                    "{}. Then `wharfie volume snapshot {name}`",
+                    failure.help.as_deref().unwrap_or("fix the cause")
+                ),
+            };
+            self.show(set, Code::SnapshotFailed, Some(problem));
+            tokio::time::sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Copies a snapshot of any node into a new mirror, and returns its members.
+    pub(super) async fn copy_snapshot(
+        &self,
+        stack: &str,
+        (volume, id): (&String, &str),
+        to: PathBuf,
+        progress: &Progress,
+    ) -> Result<Vec<String>, AgentError> {
+        let not_removed = self.installing.lock().await;
+        let snapshot = match self.find_snapshot(stack, volume, id).await {
+            Ok(snapshot) => snapshot,
+            Err(missing) => {
+                drop(not_removed);
+                let fetched = self
+                    .fetch_snapshot(stack, (volume, id), to, progress)
+                    .await?;
+                return fetched.ok_or(missing);
+            }
+        };
+        progress.at("copying the snapshot");
+        let from = self.store().await?.snapshot(id);
+        let copied = on_thread(Priority::Normal, move || {
+            let original = Mirror::open(&from)?;
+            original.verify(&mut Default::default(), None)?;
+            Mirror::open(&to)?.update(&original.as_scan()?)
+        });
+        copied
+            .await
+            .map_err(|e| AgentError::failed(format!("snapshot {id} was not restored: {e}")))?;
+        Ok(snapshot.members)
     }
 
     /// Replaces a set with a snapshot, which stays. Returns the snapshot of what it has replaced.
@@ -100,50 +210,23 @@ impl DataManager {
         id: &str,
         progress: &Progress,
     ) -> Result<Vec<SnapshotInfo>, AgentError> {
-        let (store, work) = (self.store().await?, self.work_directory().await?);
+        let work = self.work_directory().await?;
         let copy = work.path.join("mirror");
-        let members = {
-            let _not_removed = self.installing.lock().await;
-            let snapshot = self.find_snapshot(&set.stack, volume, id).await?;
-            progress.at("copying the snapshot");
-            let (from, to) = (store.snapshot(id), copy.clone());
-            let copied = on_thread(Priority::Normal, move || {
-                let original = Mirror::open(&from)?;
-                original.verify(&mut Default::default(), None)?;
-                Mirror::open(&to)?.update(&original.as_scan()?)
-            });
-            copied
-                .await
-                .map_err(|e| AgentError::failed(format!("snapshot {id} was not restored: {e}")))?;
-            snapshot.members
-        };
+        let members = self
+            .copy_snapshot(&set.stack, (volume, id), copy.clone(), progress)
+            .await?;
         self.replace(set, &members, copy, Vec::new(), progress)
             .await
     }
 
-    /// Stops the tasks of a set, replaces those of its members that a copy has, and starts the tasks again.
-    pub(super) async fn replace(
+    /// Stops the tasks of a set, and calls `work` with the ids of their containers while nothing starts or copies them.
+    async fn stop_for<'a, T>(
         &self,
         set: &DataSet,
-        members: &[String],
-        copy: PathBuf,
-        volumes: Vec<LocalVolume>,
         progress: &Progress,
-    ) -> Result<Vec<SnapshotInfo>, AgentError> {
-        let (engine, store) = (self.context.engine()?, self.store().await?);
-        let (members, left): (Vec<String>, Vec<String>) = set
-            .members
-            .iter()
-            .cloned()
-            .partition(|m| members.contains(m));
-        left.iter().for_each(|member| {
-            progress.note(format!("{member} is not in the copy, and stays as it is"))
-        });
-        let synced = copy.clone();
-        on_thread(Priority::Normal, move || {
-            wharfie_mirror::sync_file_system(&synced)
-        })
-        .await?;
+        work: impl FnOnce(Vec<String>) -> BoxFuture<'a, Result<T, AgentError>>,
+    ) -> Result<T, AgentError> {
+        let engine = self.context.engine()?;
         // A standby must not get a mix of old and new data.
         let replica = self.replica_of(set);
         let _no_copy = match &replica {
@@ -160,18 +243,63 @@ impl DataManager {
             tasks::start(&self.stacks, &engine, &stopped).await;
             return Err(failure);
         }
-        progress.at("replacing the data");
-        let replaced = new_snapshot(&set.stack, &members, &set.protection, Cause::Replaced);
-        let replaced = self
-            .install_from_work(Install {
+        work(stopped).await
+    }
+
+    /// Does some work while the tasks of a set are stopped.
+    pub(super) async fn while_stopped<T: Send>(
+        &self,
+        set: &DataSet,
+        progress: &Progress,
+        work: BoxFuture<'_, Result<T, AgentError>>,
+    ) -> Result<T, AgentError> {
+        let engine = self.context.engine()?;
+        self.stop_for(set, progress, |stopped| {
+            Box::pin(async move {
+                let done = work.await;
+                tasks::start(&self.stacks, &engine, &stopped).await;
+                done
+            })
+        })
+        .await
+    }
+
+    /// Stops the tasks of a set, replaces those of its members that a copy has, and starts the tasks again.
+    pub(super) async fn replace(
+        &self,
+        set: &DataSet,
+        members: &[String],
+        copy: PathBuf,
+        volumes: Vec<LocalVolume>,
+        progress: &Progress,
+    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+        let store = self.store().await?;
+        let (members, left): (Vec<String>, Vec<String>) = set
+            .members
+            .iter()
+            .cloned()
+            .partition(|m| members.contains(m));
+        left.iter().for_each(|member| {
+            progress.note(format!("{member} is not in the copy, and stays as it is"))
+        });
+        let synced = copy.clone();
+        on_thread(Priority::Normal, move || {
+            wharfie_mirror::sync_file_system(&synced)
+        })
+        .await?;
+        let replaced = self.stop_for(set, progress, |stopped| {
+            progress.at("replacing the data");
+            Box::pin(self.install_from_work(Install {
                 from: copy,
-                replaced,
+                replaced: new_snapshot(&set.stack, &members, &set.protection, Cause::Replaced),
                 volumes,
                 stopped,
-            })
-            .await?;
+            }))
+        });
         Ok(Vec::from_iter(
-            replaced.map(|snapshot| self.describe(&store, snapshot)),
+            replaced
+                .await?
+                .map(|snapshot| self.describe(&store, snapshot)),
         ))
     }
 

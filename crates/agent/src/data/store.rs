@@ -94,6 +94,17 @@ impl Store {
         })
     }
 
+    /// The directory with the images of btrfs, and their mount points. The Engine removes the data behind the link of a
+    /// volume only if its path begins like that of the Engine's own `volumes`.
+    pub(super) fn btrfs(&self) -> PathBuf {
+        self.0.with_file_name("volumes-btrfs")
+    }
+
+    /// Where the Engine looks for the data of a volume.
+    pub(super) fn mountpoint_of(&self, volume: &str) -> PathBuf {
+        self.0.with_file_name("volumes").join(volume).join("_data")
+    }
+
     pub(super) fn snapshot(&self, id: &str) -> PathBuf {
         self.0.join("snapshots").join(id)
     }

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use wharfie_core::condition::{Code, Condition, Subject};
-use wharfie_core::data::Problem;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::Ledger;
 use wharfie_core::jobs::alarm::{self, Notice, Problems, Receiver};
@@ -87,11 +86,15 @@ fn add_data_problems(context: &Context, problems: &mut Problems) {
             .iter()
             .flat_map(|service| alarm::receivers(&stack.project, service));
         let receivers: Vec<Receiver> = receivers.collect();
-        let is_failure =
-            |problem: &Problem| matches!(problem.code, Code::StandbyStale | Code::BackupFailed);
-        for problem in status.problems.into_iter().filter(is_failure) {
+        for problem in status.problems {
+            // Released versions have these two events.
+            let event = match problem.code {
+                Code::StandbyStale => Code::StandbyStale,
+                Code::BackupFailed | Code::BackupForeign | Code::VerifyFailed => Code::BackupFailed,
+                _ => continue,
+            };
             let notice = Notice {
-                event: problem.code.name(),
+                event: event.name(),
                 subject: status.set.name().to_owned(),
                 text: problem.text,
             };

@@ -9,6 +9,7 @@ use wharfie_cluster::{NodeId, Record, Replica};
 use wharfie_core::assignment::{self, Assignment};
 use wharfie_core::boot::files::{self, ClusterFile};
 use wharfie_core::condition::Condition;
+use wharfie_core::data::verification::Verification;
 use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
 use wharfie_core::git::{Deployment, PollFindings, Repository};
@@ -141,6 +142,9 @@ kinds! {
     /// The backups of a data set so far, by `stack/volume`.
     BACKUP_STATE: BackupState = "volume-backup",
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// The verifications of those backups, by `stack/volume`.
+    VERIFICATION: Verification = "volume-verification",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// The nodes of a service's tasks, by `stack/service`.
     ASSIGNMENT: Assignment = assignment::ASSIGNMENT,
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |name| Wakes::Stack(stack_of(name).to_owned()) };
@@ -268,7 +272,7 @@ mod tests {
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "condition alert pending-event git-deployment git-poll image-update node volume term volume-backup assignment rollout slice vip address stack-file sleep request-key"
+            "condition alert pending-event git-deployment git-poll image-update node volume term volume-backup volume-verification assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

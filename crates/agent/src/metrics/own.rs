@@ -60,10 +60,12 @@ const JOB_METRICS: [Column<JobFigures>; 8] = [
 ];
 
 #[rustfmt::skip]
-const VOLUME_METRICS: [Column<DataSetInfo>; 4] = [
+const VOLUME_METRICS: [Column<DataSetInfo>; 6] = [
     ("wharfie_volume_standby_copies_desired", "Standby copies that the volume should have.", |v| Some(v.standby.into())),
     ("wharfie_volume_standby_copies", "Complete copies on nodes that answer.", |v| Some(v.copies.iter().filter(|c| c.reachable).count().into())),
     ("wharfie_volume_backup_age_seconds", "Age of the last backup.", |v| v.backup_age_ms.map(Value::milliseconds)),
+    ("wharfie_volume_verified_age_seconds", "Time since a backup was last restored and started as a test.", |v| Some(Value::milliseconds(v.verified?.age_ms))),
+    ("wharfie_volume_verified_duration_seconds", "How long that took.", |v| Some(Value::milliseconds(v.verified?.took_ms))),
     ("wharfie_volume_problems", "Problems with its copies and backups.", |v| Some(v.problems.len().into())),
 ];
 

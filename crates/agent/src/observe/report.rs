@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
+use wharfie_core::data::VERIFY_LEVEL;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
-use wharfie_core::transit::TRANSIT_LEVEL;
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
 
@@ -212,6 +212,8 @@ async fn observe_loop(
             .filter_map(|s| s.shown());
         let shown = Vec::from_iter(shown);
         new.conditions = observer.route_errors.borrow().clone();
+        new.conditions
+            .extend(observer.data_conditions.borrow().values().cloned());
         new.conditions.extend(
             shown
                 .iter()
@@ -339,7 +341,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: TRANSIT_LEVEL,
+        level: VERIFY_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

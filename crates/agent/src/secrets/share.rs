@@ -16,6 +16,7 @@ use wharfie_core::assignment::Assignments;
 use wharfie_core::data::{self, BACKUP_ENVIRONMENT, BACKUP_PASSWORD};
 use wharfie_core::ingress::CERTIFICATE;
 use wharfie_core::notifications::ADDRESS_SECRET;
+use wharfie_core::protection;
 use wharfie_core::secrets::{self, Kind, own_name, scope, scope_of};
 use wharfie_core::{ClusterSnapshot, Stack, git};
 use wharfie_spawn::spawn_blocking;
@@ -72,10 +73,7 @@ impl SecretManager {
                 .iter()
                 .any(|key| of == scope(Kind::Secret, &own_name(name, key)))
             {
-                let sets = data::sets(&entry.stack)
-                    .into_iter()
-                    .filter(|set| set.protection.backup().is_some());
-                readers.extend(sets.flat_map(|set| data::eligible_nodes(&snapshot, &set)));
+                readers.extend(backup_readers(&entry.stack, &snapshot));
             }
             let slots = secrets::used_slots(project).into_iter().filter(|slot| {
                 let object = slot.0.objects(project).get(&slot.1);
@@ -186,6 +184,28 @@ impl SecretManager {
         let snapshot = self.context.snapshot();
         let unshared = self.unshared(stack, assignments, &snapshot);
         self.share(unshared).await
+    }
+
+    /// Makes the credentials of a stack's backups readable for the nodes that may have to restore them.
+    pub(crate) async fn share_backup_credentials(self: &Arc<Self>, stack: &Stack) -> Shared {
+        if !protection::is_used_in(&stack.project) {
+            return Shared::default();
+        }
+        let readers = backup_readers(stack, &self.context.snapshot());
+        let unshared = [BACKUP_PASSWORD, BACKUP_ENVIRONMENT]
+            .into_iter()
+            .filter_map(|key| {
+                let name = own_name(&stack.project.name, key);
+                let content = self.object(Kind::Secret, &name)?.content;
+                let nodes =
+                    BTreeSet::from_iter(readers.difference(&self.holders(&content)).cloned());
+                (!nodes.is_empty()).then(|| ShareSecret {
+                    scope: scope(Kind::Secret, &name),
+                    content,
+                    nodes,
+                })
+            });
+        self.share(unshared.collect()).await
     }
 
     /// Encrypts the keys of contents for more nodes. Returns the objects to write, and the contents that this node cannot
@@ -335,6 +355,14 @@ impl SecretManager {
             .ask::<bool>(node, routes::SECRET_COMPARE, &request);
         same.await.unwrap_or(false)
     }
+}
+
+/// The nodes that may read the credentials of a stack's backups.
+fn backup_readers(stack: &Stack, snapshot: &ClusterSnapshot) -> BTreeSet<String> {
+    let sets = data::sets(stack).into_iter();
+    let sets = sets.filter(|set| set.protection.backup().is_some());
+    sets.flat_map(|set| data::credential_readers(snapshot, &set))
+        .collect()
 }
 
 /// Why a content cannot be decrypted now.

@@ -1,18 +1,22 @@
 //! What stacks have to know about protected data. The module `data` is above this one, and answers through [`DataGuard`].
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use wharfie_compose::model::{Project, Service};
-use wharfie_core::data::{self, BACKUP_PASSWORD, DATA_LEVEL};
+use wharfie_core::data::{self, BACKUP_PASSWORD, DATA_LEVEL, DataSet, VERIFY_LEVEL, content};
 use wharfie_core::needs::Need;
 use wharfie_core::secrets::own_name;
-use wharfie_core::{Plan, Stack, protection};
+use wharfie_core::{Plan, Stack, names, protection};
 use wharfie_host::{Engine, Error};
 
 use super::StackManager;
 use super::apply::{Extent, observe};
 use crate::error::AgentError;
+
+/// Time in which an Engine has to describe an image.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The start of a container.
 pub(crate) type Start = BoxFuture<'static, Result<(), Error>>;
@@ -31,6 +35,12 @@ pub(crate) trait DataGuard: Send + Sync {
 
     /// Whether the containers of a service may start only through [`Self::start`].
     fn guards(&self, stack: &str, service: &str) -> bool;
+
+    /// Makes [`Self::check_plan`] decide anew about the data of a project.
+    fn forget_refusals(&self, project: &Project);
+
+    /// Names of the nodes that say that they lack restic.
+    fn nodes_without_restic(&self) -> BoxFuture<'_, Vec<String>>;
 
     /// Starts a container while no other node can take its data over.
     fn start(self: Arc<Self>, stack: String, service: String, start: Start) -> Start;
@@ -66,7 +76,7 @@ impl StackManager {
     }
 
     /// Refuses a stack whose data could not be protected as its file says.
-    pub(super) fn check_protection(&self, stack: &Stack) -> Result<(), AgentError> {
+    pub(super) async fn check_protection(&self, stack: &Stack) -> Result<(), AgentError> {
         let name = &stack.project.name;
         if !protection::is_used_in(&stack.project) {
             return Ok(());
@@ -80,23 +90,96 @@ impl StackManager {
             ))
             .help("upgrade all nodes first: `wharfie node upgrade`"));
         }
-        if data::sets(stack)
-            .iter()
-            .all(|set| set.protection.backup().is_none())
-        {
-            return Ok(());
+        if data::needs_verify_level(stack) {
+            let settings = "`verify`, `btrfs` and `snapshots.schedule`";
+            self.context.check_level(VERIFY_LEVEL, settings, false)?;
         }
-        let password = own_name(name, BACKUP_PASSWORD);
+        let sets = data::sets(stack);
+        for set in sets.iter().filter(|set| set.protection.promises_copies()) {
+            self.check_image_volumes(&stack.project, set).await?;
+        }
+        if sets.iter().any(|set| set.protection.backup().is_some()) {
+            self.check_backups(name).await?;
+        }
+        Ok(())
+    }
+
+    /// Names all that the backups of a stack lack.
+    async fn check_backups(&self, stack: &str) -> Result<(), AgentError> {
+        let password = own_name(stack, BACKUP_PASSWORD);
+        let (mut missing, mut commands) = (Vec::new(), Vec::new());
         if !self.secrets.exists(&password) {
-            return Err(AgentError::failed(format!("stack {name} asks for backups, and there is no secret {password}")).help(format!(
-                "`wharfie secret create {password} FILE` creates it. Keep the password outside of the cluster too: no backup opens without it"
-            )));
+            missing.push(format!("the secret {password}"));
+            commands.push(format!("`wharfie secret create {password} FILE`"));
         }
         if !self.secrets.has_recovery_key() {
-            return Err(AgentError::failed(format!(
-                "the backups of stack {name} include its secrets, which needs a recovery key"
-            ))
-            .help("`wharfie secret recovery-key` creates it"));
+            missing.push("a recovery key".to_owned());
+            commands.push("`wharfie secret recovery-key`".to_owned());
+        }
+        if missing.is_empty() {
+            return Ok(());
+        }
+        let mut help = format!(
+            "`wharfie volume setup-backups` creates the secrets, checks the storage, and prints what a restore needs. By hand: {}",
+            commands.join(" and ")
+        );
+        // Alone this refuses nothing: the data may never be on those nodes.
+        if let Some(guard) = self.data_guard.get()
+            && let nodes @ [_, ..] = guard.nodes_without_restic().await.as_slice()
+        {
+            missing.push(format!("restic on {}", nodes.join(", ")));
+            help = format!("install the package `restic` there. Then {help}");
+        }
+        let missing = missing.join(" and ");
+        Err(AgentError::failed(format!("the backups of stack {stack} need {missing}")).help(help))
+    }
+
+    /// Refuses an image whose `VOLUME` would hide a part of a set from its copies. If no node has the image yet, the node with
+    /// the data reports it later.
+    async fn check_image_volumes(
+        &self,
+        project: &Project,
+        set: &DataSet,
+    ) -> Result<(), AgentError> {
+        let nodes = &self.context.nodes;
+        for service in set
+            .services
+            .iter()
+            .filter_map(|name| project.any_service(name))
+        {
+            let image = names::image(project, service);
+            let build = project.builds.get(&service.name);
+            let mut having = nodes.remaining();
+            having.retain(|node| {
+                let report = nodes.report_of(node).unwrap_or_default();
+                let mut images = report.images.iter();
+                node.me
+                    || node.may_answer()
+                        && images.any(|i| build.is_some_and(|b| b.fingerprint == i.fingerprint))
+            });
+            having.sort_by_key(|node| !node.me);
+            let mut targets = Vec::new();
+            for node in having.iter().take(2) {
+                let read = async {
+                    let engine = self.context.engine_on(node).await.ok()?;
+                    let reference = match build {
+                        Some(build) => engine.find_build(&image, build).await.ok()??.0,
+                        None => image.clone(),
+                    };
+                    engine.image_volumes(&reference).await.ok()
+                };
+                if let Ok(Some(found)) = tokio::time::timeout(IMAGE_TIMEOUT, read).await {
+                    targets = found;
+                    break;
+                }
+            }
+            if let Some(target) = targets
+                .iter()
+                .find(|t| content::hides_data(project, set, service, t))
+            {
+                let problem = content::uncovered(&service.name, target);
+                return Err(AgentError::failed(problem.text).help(problem.fix));
+            }
         }
         Ok(())
     }

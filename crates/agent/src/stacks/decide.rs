@@ -144,7 +144,7 @@ impl StackManager {
         let mut networks = Puts::new();
         if let (Change::Put(_), Some(stack)) = (&requested.change, &after) {
             if is_up {
-                self.check_protection(stack).map_err(one)?;
+                self.check_protection(stack).await.map_err(one)?;
                 self.networks.check_own_ports(stack, before).map_err(one)?;
                 self.check_data(&snapshot, stack).await.map_err(one)?;
                 networks = self.check_routes(stack).map_err(one)?;

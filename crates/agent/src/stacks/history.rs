@@ -112,6 +112,15 @@ impl StackManager {
         }
     }
 
+    /// The last version of a stack that is down, while the history has it.
+    pub(crate) async fn before_down(&self, name: &str) -> Result<Option<Stack>, AgentError> {
+        if self.context.cache.stack(name).is_some() {
+            return Ok(None);
+        }
+        let mut versions = self.versions(name).await?.into_iter();
+        Ok(versions.find_map(|(version, stack)| if version.lost { None } else { stack }))
+    }
+
     /// The versions of a stack, the latest first.
     async fn versions(
         &self,

@@ -47,6 +47,10 @@ impl StackManager {
                 if intent.brings_up()
                     || matches!(intent, Intent::Start { .. } | Intent::Restart { .. }) =>
             {
+                // A user who repeats the command gets the refusal again, and not a service that waits.
+                if let Some(guard) = self.data_guard.get() {
+                    guard.forget_refusals(project);
+                }
                 super::needs::hold_back(self, project, local, wharfie_core::needs::stated)
             }
             _ => Default::default(),

@@ -29,6 +29,9 @@ impl StackManager {
         let Some(stack) = state.controller.stack.clone() else {
             return Ok(());
         };
+        for why in self.secrets.share_backup_credentials(&stack).await.waiting {
+            warn!(stack = worker.name, "{why}");
+        }
         if stack.project.secrets.is_empty() && stack.project.configs.is_empty() {
             return Ok(());
         }

@@ -38,6 +38,7 @@ impl VolumeMove<'_> {
             })?;
         let workers = tasks::workers_using(self.stacks, &self.names);
         self.check(&mut tasks::lock_stacks(&workers).await).await?;
+        let _moving = replica.begin_move();
         let mut copies = replica.lock_urgently().await;
         let delivery = Delivery {
             is_move: true,
@@ -84,7 +85,7 @@ impl VolumeMove<'_> {
             manager.save_progress(self.progress_key(), None).await?;
             return Err(failure);
         }
-        let snapshot = DataManager::former_data_id(&replica);
+        let snapshot = data.former_data_id(&replica);
         // The term has moved the set. Without these assignments, the coordinators write them.
         if let Err(e) = self
             .commit(&mut locked)

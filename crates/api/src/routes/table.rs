@@ -363,6 +363,22 @@ routes! {
         /// Replaces volumes with a backup
         VOLUME_BACKUP_RESTORE: Post "/v1/stacks/{name}/backups/restore" [OnNode] (OfSnapshot) -> lines(DataProgress)
             = "volume restore backup";
+        /// Restores a file or directory of a snapshot or backup, or restores into a new volume
+        VOLUME_RESTORE_PART: Post "/v1/stacks/{name}/restore-part" [OnNode] (RestorePart) -> lines(DataProgress)
+            = "volume restore part";
+        /// Makes a backup although another cluster has written the last one, and goes on with the stack's backups
+        VOLUME_BACKUP_TAKE_OVER: Post "/v1/stacks/{name}/backups/take-over" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume backup take-over";
+        /// Restores a backup beside production, and starts its services. An empty id is the latest one.
+        VOLUME_VERIFY: Post "/v1/stacks/{name}/backups/verify" [OnNode] (OfSnapshot) -> lines(DataProgress)
+            = "volume verify" .needs(Need::Data);
+        /// Lets a volume that is empty or another directory replace its copies
+        VOLUME_ACCEPT: Post "/v1/stacks/{name}/accept-volume" [OnNode] (OfDataSet) -> lines(DataProgress)
+            = "volume accept" .needs(Need::Data);
+        /// Checks and creates the repositories of a stack, stores their credentials, and returns those
+        BACKUP_SETUP: Post "/v1/stacks/{name}/backups/setup" (SetUpBackups) -> json(BackupSheet) = "volume setup-backups";
+        /// The backups in a repository. The recovery key is not used.
+        REPOSITORY_LS: Post "/v1/restore/repository/list" (RestoreRepository) -> lines(DataProgress) = "restore list" .read_only();
         /// Brings stacks back from a repository, with their data
         RESTORE_REPOSITORY: Post "/v1/restore/repository" (RestoreRepository) -> lines(DataProgress) = "restore repository";
     }
@@ -527,6 +543,10 @@ routes! {
         JOB_BALLOT: Post "/v1/job-ballots" -> private() = "node request" .needs(Need::Node);
         /// Votes on which node may write to a volume
         DATA_VOTE: Post "/v1/data-votes" -> private() = "node request" .needs(Need::Node);
+        /// Lets one node at a time create a repository
+        REPOSITORY_TURN: Post "/v1/repositories/turn" -> private() = "node request" .needs(Need::Node);
+        /// Whether this node has restic, and opens a repository
+        REPOSITORY_CHECK: Post "/v1/repositories/check" -> private() = "node request" .needs(Need::Node);
         /// Snapshots on this node
         SNAPSHOT_LS_OWN: Post "/v1/snapshots/own" -> private() = "node request" .needs(Need::Node);
         /// Output of a task on this node

@@ -5,15 +5,16 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use clap::Args;
-use wharfie_api::data::{RESTIC_VARIABLES, RestoreRepository, SnapshotInfo};
+use wharfie_api::data::{RESTIC_FILE_VARIABLES, RESTIC_VARIABLES, RestoreRepository, SnapshotInfo};
 use wharfie_api::secrets::{self, MAX_BACKUP_BYTES};
 use wharfie_api::{routes, time};
 use wharfie_client::failure::Failure;
 use wharfie_compose::protection::has_back_end;
 
 use super::restored::wait_until_started;
-use super::volume_copies::follow;
+use super::volume_copies::{all_sets, check_version, follow, resolve};
 use crate::context::Context;
+use crate::output::table::Table;
 use crate::{input, output};
 
 /// Longest recovery key that is read, with the text around it.
@@ -34,7 +35,8 @@ pub(crate) struct Backup {
 /// Restores a backup into this cluster or host, and brings its stacks up.
 ///
 /// From a restic repository with backups of volumes, it brings stacks back with their data and images, on
-/// this node. It takes the password and the credentials from the same variables as restic.
+/// this node. It takes the password and the credentials from the same variables as restic. The restored
+/// stacks make no backups without --take-over, so a drill changes nothing in the repository.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie restore cluster.backup --key recovery.key\n  wharfie restore cluster.backup < recovery.key\n  RESTIC_PASSWORD_FILE=password wharfie restore s3:https://s3.example.org/shop --key recovery.key"
@@ -49,6 +51,15 @@ pub(crate) struct Restore {
     /// Overwrite stacks, secrets and configs that exist under the same names
     #[arg(long)]
     replace: bool,
+    /// List the backups in the repository, and restore nothing
+    #[arg(long, conflicts_with_all = ["backup", "take_over"])]
+    list: bool,
+    /// Restore this backup of the repository, with those of its stack that are nearest in time [default: the latest]
+    #[arg(long, value_name = "ID")]
+    backup: Option<String>,
+    /// Go on with the backups in the repository, because the cluster that wrote them is gone
+    #[arg(long)]
+    take_over: bool,
 }
 
 /// Reads a recovery key from a file or standard input.
@@ -71,7 +82,21 @@ pub(super) fn read_key(file: &str) -> Result<String, Failure> {
 }
 
 impl Backup {
+    /// Fails if the name of the file is that of a volume.
+    async fn check_is_no_volume(&self, context: &Context) -> Result<(), Failure> {
+        // An older agent has no list.
+        let sets = all_sets(context).await.unwrap_or_default();
+        let found = resolve(context, &self.file, &sets, |set| (&set.stack, &set.members));
+        if matches!(found, Ok(None)) {
+            return Ok(());
+        }
+        let name = &self.file;
+        Err(Failure::usage(format!("{name} is a volume, and this command writes the cluster's state, without any volumes"))
+            .help(format!("`wharfie volume backup {name}` backs up the volume. For the state, name another file, such as cluster.backup")))
+    }
+
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        self.check_is_no_volume(context).await?;
         if context.dry_run() {
             return Ok(output::lines([format!("write {}", self.file)])?);
         }
@@ -131,12 +156,28 @@ impl Restore {
             return Err(Failure::usage("--replace is not for repositories")
                 .help("`wharfie volume restore --backup VOLUME` replaces the data of a stack"));
         }
-        if context.dry_run() {
+        if context.dry_run() && !self.list {
             return output::line(&format!("restore {}", self.file));
         }
+        if self.list || self.backup.is_some() {
+            check_version(context, "", "--list and --backup").await?;
+        }
+        // The files of this machine mean nothing to an agent on another one.
+        let files = if context.is_remote() {
+            &[]
+        } else {
+            RESTIC_FILE_VARIABLES.as_slice()
+        };
+        let absolute = |path: String| Some(std::path::absolute(path).ok()?.display().to_string());
+        let files = files
+            .iter()
+            .filter_map(|name| Some((name, absolute(std::env::var(name).ok()?)?)));
         let variables = RESTIC_VARIABLES
             .iter()
-            .filter_map(|name| Some(((*name).to_owned(), std::env::var(name).ok()?)));
+            .filter_map(|name| Some((name, std::env::var(name).ok()?)));
+        let variables = variables
+            .chain(files)
+            .map(|(name, value)| ((*name).to_owned(), value));
         let request = RestoreRepository {
             repository: match has_back_end(&self.file) {
                 true => self.file.clone(),
@@ -144,9 +185,38 @@ impl Restore {
             },
             password: read_password()?,
             environment: variables.collect(),
-            key: read_key(&self.key)?,
+            key: if self.list {
+                String::new()
+            } else {
+                read_key(&self.key)?
+            },
             stack: context.named_stack(),
+            backup: self.backup.clone(),
+            takes_over: self.take_over,
         };
+        if self.list {
+            let mut table = Table::new(0, ["ID", "STACK", "VOLUMES", "TAKEN"]);
+            for backup in follow(context, routes::REPOSITORY_LS, &request, (&self.file, "")).await?
+            {
+                table.row([
+                    backup.id,
+                    backup.stack,
+                    backup.members.join(", "),
+                    time::show(backup.taken),
+                ]);
+            }
+            return Ok(output::print(&table.render())?);
+        }
+        if !self.take_over {
+            // An older agent would write to the repository, and remove the backups of production.
+            let checked =
+                check_version(context, "", "a restore that leaves the repository alone").await;
+            checked.map_err(|e| {
+                e.help(
+                    "upgrade it, or add --take-over if the cluster that wrote the backups is gone",
+                )
+            })?;
+        }
         let used = follow(
             context,
             routes::RESTORE_REPOSITORY,
@@ -163,6 +233,13 @@ impl Restore {
             )
         };
         output::lines(used.iter().map(describe))?;
+        if let Some(name) = used.iter().flat_map(|backup| &backup.members).next()
+            && !self.take_over
+        {
+            output::say(&format!(
+                "The backups of another cluster stay as they are, and this one adds none. If this is no drill: `wharfie volume backup --take-over {name}`"
+            ));
+        }
         let stacks = used.iter().map(|backup| backup.stack.as_str());
         wait_until_started(&context.agent(), &stacks.collect()).await
     }
@@ -170,6 +247,12 @@ impl Restore {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         if has_back_end(&self.file) || Path::new(&self.file).join("snapshots").is_dir() {
             return self.restore_repository(context).await;
+        }
+        if self.list || self.backup.is_some() || self.take_over {
+            return Err(
+                Failure::usage(format!("{} is no restic repository", self.file))
+                    .help("--list, --backup and --take-over are only for those"),
+            );
         }
         let help = "name a file that `wharfie backup` wrote without a warning";
         let backup = input::read_file(Path::new(&self.file), MAX_BACKUP_BYTES);

@@ -13,8 +13,10 @@ use wharfie_core::data::describe_age;
 use wharfie_core::protection::is_path;
 use wharfie_core::report::AnonymousVolumes;
 
-use super::volume_copies::{self, Backup, Promote, Restore, Snapshot, Snapshots};
+use super::volume_backups::{Backup, SetupBackups, Verify};
+use super::volume_copies::{self, Accept, Promote, Snapshot, Snapshots};
 use super::volume_inventory::{VolumeInventory, rows};
+use super::volume_restore::Restore;
 use crate::context::Context;
 use crate::output::progress::State;
 use crate::output::table::Table;
@@ -43,7 +45,10 @@ enum What {
     Snapshots(Snapshots),
     Restore(Restore),
     Promote(Promote),
+    Accept(Accept),
+    SetupBackups(SetupBackups),
     Backup(Backup),
+    Verify(Verify),
 }
 
 /// Lists the volumes of all nodes.
@@ -126,7 +131,10 @@ impl Volume {
                 What::Snapshots(snapshots) => snapshots.run(context).await,
                 What::Restore(restore) => restore.run(context).await,
                 What::Promote(promote) => promote.run(context).await,
+                What::Accept(accept) => accept.run(context).await,
+                What::SetupBackups(setup) => setup.run(context).await,
                 What::Backup(backup) => backup.run(context).await,
+                What::Verify(verify) => verify.run(context).await,
             }
         };
         tokio::select! {
@@ -166,6 +174,7 @@ impl Ls {
                     "Size": r.size,
                     "Copies": r.copies.iter().map(|c| json!({"Node": c.node, "AgeSeconds": c.age_ms / 1000})).collect::<Vec<_>>(),
                     "BackupAgeSeconds": r.backup_age_ms.map(|age| age / 1000),
+                    "Verified": r.verified.map(|v| json!({"AgeSeconds": v.age_ms / 1000, "DurationSeconds": (v.took_ms + 999) / 1000, "Started": v.has_started})),
                 })
                 .to_string()
             }))?);
@@ -188,12 +197,9 @@ impl Ls {
                 .copies
                 .iter()
                 .map(|copy| format!("{} ({} old)", copy.node, describe_age(copy.age_ms)));
-            let backup = row
-                .backup_age_ms
-                .map(|age| format!("{} old", describe_age(age)));
             let copies = [
                 copies.collect::<Vec<_>>().join(", "),
-                backup.unwrap_or_default(),
+                row.backup.unwrap_or_default(),
             ];
             let mut cells = vec![row.name];
             cells.extend(several.then_some(row.node));

@@ -1,4 +1,4 @@
-//! `wharfie volume snapshot`, `snapshots`, `restore`, `promote` and `backup`.
+//! `wharfie volume snapshot`, `snapshots`, `promote` and `accept`, and what the commands for copies share.
 
 use std::io::IsTerminal;
 
@@ -11,7 +11,7 @@ use wharfie_api::data::{
 use wharfie_api::routes::{self, Lines, OnNode, Route};
 use wharfie_api::{Node, bytes, nodes, time};
 use wharfie_client::failure::Failure;
-use wharfie_core::data::describe_age;
+use wharfie_core::data::{VERIFY_LEVEL, describe_age};
 
 use crate::context::Context;
 use crate::output::progress::State;
@@ -53,28 +53,6 @@ pub(super) struct Snapshots {
     format: Listing,
 }
 
-/// Replaces a volume with a snapshot or a backup.
-///
-/// Its tasks are stopped for the exchange. What it replaces is kept as a snapshot.
-#[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  wharfie volume restore shop_data 5f3a91c2\n  wharfie volume restore shop_data              the latest snapshot that you took\n  wharfie volume restore --backup shop_data     the latest backup"
-)]
-pub(super) struct Restore {
-    /// Name of the volume, or path of the bind mount
-    #[arg(value_name = "VOLUME")]
-    volume: String,
-    /// Id of the snapshot or backup [default: the latest backup, or the latest snapshot that a user has taken]
-    #[arg(value_name = "ID")]
-    id: Option<String>,
-    /// Restore a backup from the volume's repository
-    #[arg(long)]
-    backup: bool,
-    /// Do not ask
-    #[arg(short, long)]
-    yes: bool,
-}
-
 /// Starts the services of a volume on a standby, after the volume's node has failed.
 ///
 /// What was written after the copy was made is missing there. If the old node returns, it keeps that
@@ -95,13 +73,19 @@ pub(super) struct Promote {
     yes: bool,
 }
 
-/// Makes a backup of a volume now, as `x-wharfie.backup` describes it, and prints its id.
+/// Lets a volume replace its copies although it is empty, or another directory than before.
+///
+/// Wharfie stops copying such a volume, since a disk may not be mounted. If its files are gone, it may be
+/// empty from now on.
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  wharfie volume backup shop_data")]
-pub(super) struct Backup {
+#[command(after_help = "Example:\n  wharfie volume accept shop_spool")]
+pub(super) struct Accept {
     /// Name of the volume, or path of the bind mount
     #[arg(value_name = "VOLUME")]
     volume: String,
+    /// Do not ask
+    #[arg(short, long)]
+    yes: bool,
 }
 
 /// Finds what a user means among the volumes and paths of stacks: a name, a key in a compose file, or a path.
@@ -154,12 +138,18 @@ pub(super) fn resolve<'a, T>(
 pub(super) async fn all_sets(context: &Context) -> Result<Vec<DataSetInfo>, Failure> {
     context
         .agent()
-        .call(routes::DATA_SET_LS.query(&WhichDataSets { all: true }))
+        .call(routes::DATA_SET_LS.query(&WhichDataSets {
+            all: true,
+            down: false,
+        }))
         .await
 }
 
 /// A data set, and the member that the user has named.
-async fn find_set(context: &Context, given: &str) -> Result<(DataSetInfo, String), Failure> {
+pub(super) async fn find_set(
+    context: &Context,
+    given: &str,
+) -> Result<(DataSetInfo, String), Failure> {
     let sets = all_sets(context).await?;
     let found = resolve(context, given, &sets, |set| (&set.stack, &set.members))?;
     found.map(|(set, volume)| (set.clone(), volume)).ok_or_else(|| {
@@ -167,6 +157,52 @@ async fn find_set(context: &Context, given: &str) -> Result<(DataSetInfo, String
             "run `wharfie up` first, or look for the name in `wharfie volume ls`. A bind mount counts if its service has `snapshots`, `standby` or `backup` under `x-wharfie`",
         )
     })
+}
+
+/// The same, also among the stacks that are down.
+pub(super) async fn find_set_or_last(
+    context: &Context,
+    given: &str,
+) -> Result<(DataSetInfo, String), Failure> {
+    let missing = match find_set(context, given).await {
+        Ok(found) => return Ok(found),
+        Err(missing) => missing,
+    };
+    let which = WhichDataSets {
+        all: true,
+        down: true,
+    };
+    let sets = context
+        .agent()
+        .call(routes::DATA_SET_LS.query(&which))
+        .await?;
+    let found = resolve(context, given, &sets, |set| (&set.stack, &set.members))?;
+    found
+        .map(|(set, volume)| (set.clone(), volume))
+        .ok_or(missing)
+}
+
+/// Fails if the node with an id, or else the agent, is too old for something: it would ignore that part of a request.
+pub(super) async fn check_version(
+    context: &Context,
+    node: &str,
+    what: &str,
+) -> Result<(), Failure> {
+    let nodes: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
+    let is_old = |n: &&Node| {
+        (n.me || n.id == node)
+            && n.report
+                .iter()
+                .any(|r| !r.version.is_empty() && r.level < VERIFY_LEVEL)
+    };
+    match nodes.iter().find(is_old) {
+        Some(old) => Err(Failure::failed(format!(
+            "the version of wharfie on {} is too old for {what}",
+            old.name
+        ))
+        .help("`wharfie node upgrade --all` upgrades the nodes")),
+        None => Ok(()),
+    }
 }
 
 /// Sends a request, and shows its progress.
@@ -201,7 +237,7 @@ pub(super) async fn follow<B: Serialize, Q>(
 }
 
 /// A route for a stack on a node. Without a node, the agent itself answers.
-fn on<B>(
+pub(super) fn on<B>(
     route: Route<Lines<DataProgress>, B, OnNode, 1>,
     stack: &str,
     node: &str,
@@ -212,7 +248,11 @@ fn on<B>(
 }
 
 /// Says what is about to happen, and asks. Returns false for a dry run.
-fn confirm(context: &Context, lines: &[String], is_confirmed: bool) -> Result<bool, Failure> {
+pub(super) fn confirm(
+    context: &Context,
+    lines: &[String],
+    is_confirmed: bool,
+) -> Result<bool, Failure> {
     if context.dry_run() {
         return output::lines(lines).map(|()| false).map_err(Failure::from);
     }
@@ -228,11 +268,7 @@ fn confirm(context: &Context, lines: &[String], is_confirmed: bool) -> Result<bo
     })
 }
 
-fn age(snapshot: &SnapshotInfo) -> String {
-    describe_age(wharfie_time::now() - snapshot.taken)
-}
-
-async fn backups(
+pub(super) async fn backups(
     context: &Context,
     set: &DataSetInfo,
     volume: &str,
@@ -242,10 +278,7 @@ async fn backups(
         .iter()
         .find(|node| node.id == set.node && node.may_answer())
         .map_or("", |node| &node.id);
-    let of = OfDataSet {
-        is_for_update: false,
-        volume: volume.to_owned(),
-    };
+    let of = OfDataSet::new(volume);
     follow(
         context,
         on(routes::VOLUME_BACKUP_LS, &set.stack, node),
@@ -256,7 +289,7 @@ async fn backups(
 }
 
 /// Makes a snapshot or a backup, and prints its id.
-async fn copy(
+pub(super) async fn copy(
     context: &Context,
     given: &str,
     route: Route<Lines<DataProgress>, OfDataSet, OnNode, 1>,
@@ -269,16 +302,7 @@ async fn copy(
         return output::line(&format!("{planned} {subject}"));
     }
     let route = on(route, &set.stack, &set.node);
-    let made = follow(
-        context,
-        route,
-        &OfDataSet {
-            volume,
-            is_for_update: false,
-        },
-        (&subject, verb),
-    )
-    .await?;
+    let made = follow(context, route, &OfDataSet::new(volume), (&subject, verb)).await?;
     Ok(output::lines(made.iter().map(|copy| &copy.id))?)
 }
 
@@ -289,17 +313,26 @@ impl Snapshot {
     }
 }
 
-impl Backup {
+impl Accept {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let route = routes::VOLUME_BACKUP;
-        copy(context, &self.volume, route, "back up", "Backing up").await
+        let (set, volume) = find_set(context, &self.volume).await?;
+        check_version(context, &set.node, "this command").await?;
+        let subject = set.members.join(" and ");
+        let what = format!(
+            "Take what {subject} has now for its data. It replaces the standby copies, and becomes the latest backup."
+        );
+        if confirm(context, &[what], self.yes)? {
+            let route = on(routes::VOLUME_ACCEPT, &set.stack, &set.node);
+            follow(context, route, &OfDataSet::new(volume), (&subject, "")).await?;
+        }
+        Ok(())
     }
 }
 
 impl Snapshots {
     async fn list(&self, context: &Context) -> Result<Vec<SnapshotInfo>, Failure> {
         if let Some(given) = self.volume.as_ref().filter(|_| self.backups) {
-            let (set, volume) = find_set(context, given).await?;
+            let (set, volume) = find_set_or_last(context, given).await?;
             return backups(context, &set, &volume).await;
         }
         let agent = context.agent();
@@ -377,84 +410,6 @@ impl Snapshots {
     }
 }
 
-impl Restore {
-    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let (set, volume) = find_set(context, &self.volume).await?;
-        let nodes: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
-        if let Some(node) = nodes
-            .iter()
-            .find(|node| node.id == set.node && !node.me && !node.may_answer())
-        {
-            return Err(Failure::unreachable(node.unreachable_reason()).help(format!(
-                "it has {volume}. If it is lost for good, promote a standby, or run `wharfie volume rm --force {volume}` and then restore a backup"
-            )));
-        }
-        let (word, flag, route) = match self.backup {
-            true => ("backup", "--backups ", routes::VOLUME_BACKUP_RESTORE),
-            false => ("snapshot", "", routes::SNAPSHOT_RESTORE),
-        };
-        let all = match self.backup {
-            true => backups(context, &set, &volume).await?,
-            false => context.agent().call(routes::SNAPSHOT_LS).await?,
-        };
-        // The latest of all would be what the last restore has replaced.
-        let is_meant = |found: &&SnapshotInfo| {
-            self.id
-                .as_ref()
-                .map_or(self.backup || found.cause == "manual", |id| found.id == *id)
-        };
-        let found = all
-            .iter()
-            .filter(|found| found.stack == set.stack && found.members.contains(&volume))
-            .find(is_meant);
-        let found = found.ok_or_else(|| {
-            Failure::failed(format!(
-                "{volume} has no {word} {}",
-                self.id.as_deref().unwrap_or("to restore")
-            ))
-            .help(format!(
-                "`wharfie volume snapshots {flag}{volume}` lists them"
-            ))
-        })?;
-        if let Some(node) = nodes
-            .iter()
-            .find(|node| node.id == set.node && !self.backup && node.name != found.node)
-        {
-            return Err(Failure::failed(format!(
-                "snapshot {} is on node {}, and {volume} on node {}",
-                found.id, found.node, node.name
-            ))
-            .help(format!(
-                "move the volume first: `wharfie volume move {volume} {}`",
-                found.node
-            )));
-        }
-        let subject = found.members.join(" and ");
-        let what = format!(
-            "Replace {subject} with {word} {}, which is {} old. Any present data is kept as a snapshot.",
-            found.id,
-            age(found)
-        );
-        if !confirm(context, &[what], self.yes)? {
-            return Ok(());
-        }
-        let of = OfSnapshot {
-            volume,
-            id: found.id.clone(),
-        };
-        let replaced = follow(
-            context,
-            on(route, &set.stack, &set.node),
-            &of,
-            (&subject, "Restoring"),
-        )
-        .await?;
-        Ok(output::lines(replaced.iter().map(|snapshot| {
-            format!("the replaced data is snapshot {}", snapshot.id)
-        }))?)
-    }
-}
-
 impl Promote {
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let (set, volume) = find_set(context, &self.volume).await?;
@@ -487,11 +442,13 @@ impl Promote {
                     .help("`wharfie volume ls` shows the copies")
             })?;
             lines.push(format!("Start {subject} on {}, from a copy that is {} old. Later writes are missing there.", to.name, describe_age(copy.age_ms)));
-            let is_fenced = set.automatic_failover
-                && all.len() > 2
-                && 2 * all.iter().filter(|node| node.may_answer()).count() > all.len();
-            if let Some(primary) = primary.filter(|node| !node.may_answer() && !is_fenced) {
-                lines.push(format!("Make sure that {} is switched off: if it is only cut off, its containers still write.", primary.name));
+            // Even with `failover: auto`, a primary that holds the volume has no fence.
+            if let Some(primary) = primary.filter(|node| !node.may_answer()) {
+                lines.push(format!("Make sure that {} is switched off: if it is only cut off, or its agent is stopped, its containers may still write.", primary.name));
+            } else if let Some(primary) =
+                primary.filter(|node| node.report.iter().any(|r| r.engine_away.is_some()))
+            {
+                lines.push(format!("Make sure that the containers on {} have ended: they may outlive their Engine, and still write.", primary.name));
             }
         }
         if !confirm(context, &lines, self.yes)? {
@@ -501,10 +458,7 @@ impl Promote {
         follow(
             context,
             route,
-            &OfDataSet {
-                volume,
-                is_for_update: false,
-            },
+            &OfDataSet::new(volume),
             (&format!("{subject} on {}", to.name), "Promoting"),
         )
         .await

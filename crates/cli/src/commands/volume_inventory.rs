@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use wharfie_api::data::{DataSetInfo, StandbyCopy, WhichDataSets};
+use wharfie_api::data::{DataSetInfo, StandbyCopy, Verified, WhichDataSets};
 use wharfie_api::nodes;
 use wharfie_api::routes;
 use wharfie_api::{Node, TiedVolume};
@@ -144,6 +144,9 @@ pub(super) struct Row {
     pub(super) size: Option<u64>,
     pub(super) copies: Vec<StandbyCopy>,
     pub(super) backup_age_ms: Option<i64>,
+    pub(super) verified: Option<Verified>,
+    /// The last two in words.
+    pub(super) backup: Option<String>,
 }
 
 /// The rows of the listing: the observed volumes, and the tied volumes of nodes that do not answer.
@@ -207,6 +210,7 @@ pub(super) fn rows(
             .filter(|row| row.node == node && set.members.contains(&row.name))
         {
             (row.copies, row.backup_age_ms) = (set.copies.clone(), set.backup_age_ms);
+            (row.verified, row.backup) = (set.verified, set.describe_backup());
         }
     }
     rows.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));

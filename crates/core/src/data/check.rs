@@ -48,6 +48,16 @@ pub fn check(stack: &Stack) -> Result<(), Invalid> {
     Ok(())
 }
 
+/// Whether a stack has settings that agents below [`super::VERIFY_LEVEL`] would ignore.
+#[must_use]
+pub fn needs_verify_level(stack: &Stack) -> bool {
+    let mut services = stack.project.services.values();
+    services.any(|service| protection::hook(service, "verify").is_some())
+        || sets(stack)
+            .iter()
+            .any(|set| set.protection.needs_verify_level())
+}
+
 fn check_service(project: &Project, service: &Service, sets: &[DataSet]) -> Result<(), String> {
     let local = LocalData::of(project, service).volumes;
     let mounts = service
@@ -87,6 +97,16 @@ fn check_set(project: &Project, set: &DataSet) -> Result<(), String> {
     };
     if let Some(path) = set.members.iter().find(is_too_long) {
         return Err(format!("the path {path} is too long to be copied"));
+    }
+    let verified = protection.backup().and_then(|b| b.verified_services);
+    if let Some(name) = verified
+        .iter()
+        .flatten()
+        .find(|name| project.any_service(name).is_none())
+    {
+        return Err(format!(
+            "`backup.verify-services` names {name}, which is no service"
+        ));
     }
     if protection.standby() == 0 {
         let needs_standby = ["every", "failover", "max-loss"]

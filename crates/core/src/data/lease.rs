@@ -91,6 +91,9 @@ pub struct Answer {
     pub wait_ms: Millis,
     /// The epoch of the latest term that it knows.
     pub term_epoch: u64,
+    /// Whether its grant before this request was a hold.
+    #[serde(default)]
+    pub was_held: bool,
 }
 
 /// One node's vote on one data set.
@@ -144,6 +147,7 @@ impl Voter {
             Ask::Force => continues || is_newer,
         };
         let wait_ms = (self.expires - now).max(0);
+        let was_held = self.grant.is_held;
         if is_granted && *ask != Ask::Probe {
             self.grant = Grant {
                 ballot: *ballot,
@@ -157,6 +161,7 @@ impl Voter {
             grant: self.grant.clone(),
             wait_ms,
             term_epoch: term.epoch,
+            was_held,
         }
     }
 }
@@ -171,15 +176,19 @@ pub struct Tally {
 }
 
 impl Tally {
-    /// Whether more than half of the members agree.
+    /// Number of the members that agree.
     #[must_use]
-    pub fn is_granted(&self) -> bool {
-        2 * self
-            .answers
+    pub fn agreeing(&self) -> usize {
+        self.answers
             .iter()
             .filter(|answer| answer.is_granted)
             .count()
-            > self.voters
+    }
+
+    /// Whether more than half of the members agree.
+    #[must_use]
+    pub fn is_granted(&self) -> bool {
+        2 * self.agreeing() > self.voters
     }
 
     /// Whether the primary was refused only because of takeovers that have failed: every member answers, and none knows a

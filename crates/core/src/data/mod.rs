@@ -4,24 +4,33 @@
 //! of one instant, and fails over as a whole. Its *primary* is the node that runs the services, and a *standby* is a node
 //! with a copy. A [`Term`] says which node is the primary.
 
+pub mod backups;
 mod check;
+pub mod content;
+pub mod controller;
 pub mod lease;
 pub mod retention;
+pub mod sandbox;
 mod sets;
 mod standbys;
 mod status;
 mod term;
+pub mod verification;
 
-pub use check::check;
+pub use backups::{BackupState, backup_problem};
+pub use check::{check, needs_verify_level};
 pub use sets::{DataSet, members_of, sets};
-pub use standbys::{CopyAge, copies, eligible_nodes, may_take_over, standbys};
-pub use status::{
-    BackupState, Problem, backup_problem, describe_age, failover_condition, standby_problems,
+pub use standbys::{
+    CopyAge, PrimaryState, PromotionError, Succession, check_promotion, copies, credential_readers,
+    eligible_nodes, standbys,
 };
+pub use status::{Problem, describe_age, failover_condition, standby_problems};
 pub use term::{Term, Terms};
 
 /// [`crate::report::Report::level`] of agents that make snapshots, standby copies and backups.
 pub const DATA_LEVEL: u32 = 9;
+/// The level of agents that verify backups, take snapshots on a schedule, and put volumes on btrfs.
+pub const VERIFY_LEVEL: u32 = 15;
 /// The secret of a stack with the password of its repositories.
 pub const BACKUP_PASSWORD: &str = "backup-password";
 /// The secret of a stack with the credentials of their storage, as lines of `NAME=value`.

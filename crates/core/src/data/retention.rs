@@ -23,6 +23,8 @@ pub enum Cause {
     Standby,
     /// An automatic update was about to replace the image of a service.
     Update,
+    /// `snapshots.schedule`.
+    Scheduled,
 }
 
 impl Cause {
@@ -36,6 +38,7 @@ impl Cause {
             Self::Moved => "moved",
             Self::Standby => "standby",
             Self::Update => "update",
+            Self::Scheduled => "scheduled",
         }
     }
 }

@@ -21,6 +21,8 @@ pub struct DataSet {
     pub services: BTreeSet<String>,
     /// The settings of all members and services.
     pub protection: Protection,
+    /// The volumes that ask for a btrfs file system, with its size in bytes.
+    pub btrfs: BTreeMap<String, u64>,
     /// A setting for which they have different values.
     pub(super) conflict: Option<String>,
 }
@@ -147,6 +149,12 @@ pub fn sets(stack: &Stack) -> Vec<DataSet> {
         set.members
             .sort_by(|a, b| (is_path(a), a).cmp(&(is_path(b), b)));
         set.members.dedup();
+        let size = |name: &String| Protection::of_volume(volumes.get(name)?).btrfs_bytes();
+        let sizes = set
+            .members
+            .iter()
+            .filter_map(|m| Some((m.clone(), size(m)?)));
+        set.btrfs = sizes.collect();
         set.stack.clone_from(&project.name);
         sets.extend(Some(set).filter(|set| !set.members.is_empty()));
     }

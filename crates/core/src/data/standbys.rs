@@ -140,42 +140,116 @@ pub fn standbys(
         .collect()
 }
 
-/// Whether this node should take a set over, if the voters agree. `expired_for` is how long a majority has said that the
-/// primary's lease has expired.
-#[must_use]
-pub fn may_take_over(
+/// What the other nodes think of a primary.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum PrimaryState {
+    /// It answers, and has an Engine.
+    #[default]
+    Up,
+    /// It may be booting, after a power cut of all hosts.
+    Expected,
+    /// It, or its Engine, is gone.
+    Lost,
+}
+
+/// Who takes a set over without a command.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Succession {
+    /// The state of the primary.
+    pub primary: PrimaryState,
+    /// Id of the node with the latest copy that could run the services, unless that copy is older than `max-loss`.
+    pub successor: Option<String>,
+}
+
+impl Succession {
+    /// The succession in a term.
+    #[must_use]
+    pub fn of(snapshot: &ClusterSnapshot, set: &DataSet, term: &Term, now: Millis) -> Self {
+        if !set.protection.is_automatic() || snapshot.nodes.len() < MIN_VOTERS {
+            return Self::default();
+        }
+        let readiness = |id: &str| {
+            let place = snapshot.places.iter().find(|place| place.id == id);
+            place.map(|place| &place.readiness)
+        };
+        let eligible = eligible_nodes(snapshot, set);
+        let can_run = |copy: &CopyAge<'_>| {
+            readiness(&copy.node.id) == Some(&Readiness::Ready) && eligible.contains(&copy.node.id)
+        };
+        let best = copies(snapshot, term, now).into_iter().find(can_run);
+        let best = best.filter(|copy| copy.age <= set.protection.max_loss());
+        Self {
+            primary: match readiness(&term.node) {
+                None | Some(Readiness::Gone(_)) => PrimaryState::Lost,
+                Some(Readiness::Unsure(_)) => PrimaryState::Expected,
+                Some(_) => PrimaryState::Up,
+            },
+            successor: best.map(|copy| copy.node.id.clone()),
+        }
+    }
+
+    /// Whether a node should take over, if the voters agree. `expired_for` is how long a majority has said that the
+    /// primary's lease has expired.
+    #[must_use]
+    pub fn lets_take_over(&self, node: &str, expired_for: Millis) -> bool {
+        let is_lost = match self.primary {
+            PrimaryState::Lost => true,
+            PrimaryState::Expected => false,
+            // After a partition it needs a moment to renew its lease, and then nothing is lost.
+            PrimaryState::Up => expired_for >= LEASE_MS,
+        };
+        is_lost && self.successor.as_deref() == Some(node)
+    }
+}
+
+/// Why a command must not make a node the primary.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PromotionError {
+    /// The constraints of the services rule the node out.
+    NotEligible,
+    /// The primary works, so a move would lose nothing.
+    PrimaryWorks,
+    /// The node is the primary already, without the data.
+    NoData,
+}
+
+/// Checks that a command may make the node with id `me` the primary.
+///
+/// # Errors
+/// It may not.
+pub fn check_promotion(
     snapshot: &ClusterSnapshot,
     set: &DataSet,
     term: &Term,
-    now: Millis,
-    expired_for: Millis,
-) -> bool {
-    let readiness = |id: &str| {
-        snapshot
-            .places
-            .iter()
-            .find(|place| place.id == id)
-            .map(|place| &place.readiness)
+    me: &str,
+    has_data: bool,
+) -> Result<(), PromotionError> {
+    let works = |node: &NodeSnapshot| {
+        let has_problem = reported(node, term).is_some_and(|data| !data.problem.is_empty());
+        node.id == term.node && node.has_engine() && !has_problem
     };
-    let is_lost = match readiness(&term.node) {
-        None | Some(Readiness::Gone(_)) => true,
-        // It may be booting, after a power cut of all hosts.
-        Some(Readiness::Unsure(_)) => false,
-        // After a partition it needs a moment to renew its lease, and then nothing is lost.
-        Some(_) => expired_for >= LEASE_MS,
-    };
-    if !is_lost || !set.protection.is_automatic() || snapshot.nodes.len() < MIN_VOTERS {
-        return false;
+    if !eligible_nodes(snapshot, set).contains(me) {
+        Err(PromotionError::NotEligible)
+    } else if term.node == me && !has_data {
+        Err(PromotionError::NoData)
+    } else if term.node != me && snapshot.nodes.iter().any(works) {
+        Err(PromotionError::PrimaryWorks)
+    } else {
+        Ok(())
     }
-    let eligible = eligible_nodes(snapshot, set);
-    let can_run = |copy: &&CopyAge<'_>| {
-        readiness(&copy.node.id) == Some(&Readiness::Ready) && eligible.contains(&copy.node.id)
-    };
-    let copies = copies(snapshot, term, now);
-    copies
-        .iter()
-        .find(can_run)
-        .is_some_and(|best| best.node.me && best.age <= set.protection.max_loss())
+}
+
+/// Ids of the nodes that may read the credentials of a set's backups: those that may have the data. If that is only one, a
+/// second node keeps them for the day on which it is lost.
+#[must_use]
+pub fn credential_readers(snapshot: &ClusterSnapshot, set: &DataSet) -> BTreeSet<String> {
+    let mut readers = eligible_nodes(snapshot, set);
+    let others = snapshot.nodes.iter().filter(|n| !readers.contains(&n.id));
+    let spare = others.max_by_key(|n| hash::pair(hash::text(&set.stack), hash::text(&n.id)));
+    if readers.len() < 2 {
+        readers.extend(spare.map(|node| node.id.clone()));
+    }
+    readers
 }
 
 #[cfg(test)]
@@ -272,7 +346,8 @@ mod tests {
         use Readiness::{Drained, Ready, Unsure};
         let takes_over = |failover, primary, others: &[_], expired_for| {
             let (set, term) = set_and_term(failover);
-            may_take_over(&cluster(primary, others), &set, &term, NOW, expired_for)
+            Succession::of(&cluster(primary, others), &set, &term, NOW)
+                .lets_take_over("h1", expired_for)
         };
         let recent = [(Ready, Some(299)), (Ready, None)];
         assert!(takes_over("auto", gone(), &recent, 0));

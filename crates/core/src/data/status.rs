@@ -1,6 +1,5 @@
 //! What is wrong with the copies and backups of a data set.
 
-use serde::{Deserialize, Serialize};
 use wharfie_compose::job::format_instant;
 use wharfie_compose::units::counted;
 use wharfie_time::Millis;
@@ -9,13 +8,7 @@ use super::lease::MIN_VOTERS;
 use super::standbys::{copies, reported, standbys};
 use super::{DataSet, Term};
 use crate::condition::{Code, Condition, Subject, how_to_acknowledge};
-use crate::protection::Backup;
-use crate::snapshot::ClusterSnapshot;
-
-/// Pause after a failed backup.
-const RETRY_MS: Millis = 10 * 60_000;
-/// Time in which a backup that is due has to begin.
-const START_MS: Millis = 10 * 60_000;
+use crate::snapshot::{ClusterSnapshot, NodeSnapshot};
 
 /// Something that is wrong.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,42 +21,13 @@ pub struct Problem {
     pub fix: String,
 }
 
-/// The backups of a data set so far.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct BackupState {
-    /// The repository. All else starts over with another one.
-    pub repository: String,
-    /// When the last attempt began.
-    pub attempted: Millis,
-    /// Why it failed. Empty while it runs, unless the one before has failed.
-    pub error: String,
-    /// The instant that the last backup shows.
-    pub succeeded: Option<Millis>,
-    /// When the repository was last checked.
-    pub checked: Millis,
-    /// The error of that check.
-    pub check_error: String,
-}
-
-impl BackupState {
-    /// When the next backup is due. Missed ones are made up for once.
+impl Problem {
+    /// Its condition, as a problem of a set.
     #[must_use]
-    pub fn next(&self, backup: &Backup, now: Millis) -> Millis {
-        let scheduled = backup.schedule.after(self.attempted).unwrap_or(Millis::MAX);
-        let has_failed =
-            self.succeeded.is_none_or(|at| at < self.attempted) || !self.error.is_empty();
-        match () {
-            () if self.attempted == 0 || self.attempted > now => now,
-            () if has_failed => scheduled.min(self.attempted + RETRY_MS),
-            () => scheduled,
-        }
-    }
-
-    /// Whether the repository should be checked after a backup.
-    #[must_use]
-    pub fn needs_check(&self, backup: &Backup, now: Millis) -> bool {
-        !self.check_error.is_empty() || backup.check.after(self.checked).is_some_and(|at| at <= now)
+    pub fn of(self, set: &DataSet) -> Condition {
+        let subject = Subject::Volume(set.stack.clone(), set.name().to_owned());
+        let text = format!("stack {}: {}", set.stack, self.text);
+        Condition::new(subject, self.code, text, self.fix)
     }
 }
 
@@ -79,73 +43,39 @@ pub fn describe_age(age: Millis) -> String {
     counted((seconds / length) as usize, unit)
 }
 
-/// The condition for a term that begins with a copy of the instant `taken`, between the nodes with these names.
+/// The condition for the end of a term at `now`, between the nodes with these names. The next one begins with a copy of the
+/// instant `taken`. `is_fenced` says that the former primary cannot write any more.
 #[must_use]
-pub fn failover_condition(term: &Term, from: &str, to: &str, taken: Millis) -> Condition {
-    let (stack, name) = (&term.stack, term.members.first().map_or("", String::as_str));
+pub fn failover_condition(
+    former: &Term,
+    [from, to]: [&str; 2],
+    taken: Millis,
+    is_fenced: bool,
+    now: Millis,
+) -> Condition {
+    let (stack, name) = (
+        &former.stack,
+        former.members.first().map_or("", String::as_str),
+    );
     let subject = Subject::Volume(stack.clone(), name.to_owned());
     let text = format!(
-        "stack {stack}: {name} has failed over from {from} to {to}. Writes after {} are lost: up to {}",
+        "stack {stack}: {name} has failed over from {from} to {to}. Writes after {} are lost: up to {}. When {from} is back, it keeps them in snapshot {}",
         format_instant(taken - taken.rem_euclid(1_000)),
-        describe_age(term.since - taken + 999)
+        describe_age(now - taken + 999),
+        former.former_data_id()
     );
+    let warning = if is_fenced {
+        String::new()
+    } else {
+        format!(
+            "make sure that {from} is switched off or back: nothing else stops its containers. "
+        )
+    };
     let fix = format!(
-        "when {from} is back, it keeps them in a snapshot, which `wharfie volume snapshots {name}` lists as unreplicated. {}",
+        "{warning}`wharfie volume snapshots {name}` lists that snapshot as unreplicated. {}",
         how_to_acknowledge(&subject)
     );
-    Condition::new(subject, Code::Failover, text, fix).since(term.since)
-}
-
-/// The problem of a set's backups, if there is one.
-#[must_use]
-pub fn backup_problem(
-    set: &DataSet,
-    backup: &Backup,
-    state: Option<&BackupState>,
-    now: Millis,
-) -> Option<Problem> {
-    let name = set.name();
-    let again = format!("fix the cause, then `wharfie volume backup {name}`");
-    let problem = |code, text, fix| Some(Problem { code, text, fix });
-    let Some(state) = state.filter(|state| state.succeeded.is_some() || !state.error.is_empty())
-    else {
-        return problem(
-            Code::BackupMissing,
-            format!("{name} has no backup yet"),
-            "wait for the first one, which begins when the service runs".to_owned(),
-        );
-    };
-    if !state.error.is_empty() {
-        return problem(
-            Code::BackupFailed,
-            format!("the backup of {name} has failed: {}", state.error),
-            again,
-        );
-    }
-    if !state.check_error.is_empty() {
-        let text = format!(
-            "the repository with the backups of {name} has failed its check: {}",
-            state.check_error
-        );
-        return problem(
-            Code::BackupFailed,
-            text,
-            format!("repair it with restic, then `wharfie volume backup {name}`"),
-        );
-    }
-    let last = state.succeeded?;
-    let due = backup.schedule.after(last)?;
-    // One that has begun has time until the next is due.
-    let limit = if state.attempted > last {
-        backup.schedule.after(state.attempted)?
-    } else {
-        due
-    };
-    let text = format!(
-        "the backup of {name} is overdue: the last one is {} old",
-        describe_age(now - last)
-    );
-    problem(Code::BackupFailed, text, again).filter(|_| now > limit.saturating_add(START_MS))
+    Condition::new(subject, Code::Failover, text, fix).since(now)
 }
 
 /// The problems of a set's standby copies.
@@ -169,11 +99,24 @@ pub fn standby_problems(
         }];
     };
     let copies = copies(snapshot, term, now);
-    let Some(primary) = snapshot
+    let primary = snapshot
         .nodes
         .iter()
-        .find(|node| node.id == term.node && node.reachable)
-    else {
+        .find(|node| node.id == term.node && node.reachable);
+    let has_lost_engine = |node: &NodeSnapshot| node.report.iter().any(|r| r.engine_away.is_some());
+    let Some(primary) = primary.filter(|node| !has_lost_engine(node)) else {
+        let (state, repair, gone) = match primary {
+            Some(_) => (
+                "whose Engine is down",
+                "start the Engine",
+                "its containers have ended",
+            ),
+            None => (
+                "that is down",
+                "bring the node back",
+                "it is off, and not just out of reach",
+            ),
+        };
         let (copy, fix) = match copies.iter().find(|copy| copy.node.reachable) {
             Some(copy) => (
                 format!(
@@ -182,17 +125,14 @@ pub fn standby_problems(
                     describe_age(copy.age)
                 ),
                 format!(
-                    "bring the node back. If it is off, and not just out of reach, start from the copy: `wharfie volume promote {name}`"
+                    "{repair}. If {gone}, start from the copy: `wharfie volume promote {name}`"
                 ),
             ),
-            None => (
-                "no other node has a copy".to_owned(),
-                "bring the node back".to_owned(),
-            ),
+            None => ("no other node has a copy".to_owned(), repair.to_owned()),
         };
         return vec![Problem {
             code: Code::StandbyStale,
-            text: format!("{name} is on a node that is down, and {copy}"),
+            text: format!("{name} is on a node {state}, and {copy}"),
             fix,
         }];
     };
@@ -273,50 +213,4 @@ pub fn standby_problems(
         });
     }
     problems
-}
-
-#[cfg(test)]
-mod tests {
-    use wharfie_compose::job::Schedule;
-
-    use super::*;
-
-    const HOUR: Millis = 3_600_000;
-
-    #[test]
-    fn a_backup_is_repeated_until_it_succeeds_and_is_overdue_if_none_begins() {
-        let schedule = Schedule::parse("@every 24h", "").unwrap();
-        let backup = Backup {
-            repository: String::new(),
-            check: schedule.clone(),
-            schedule,
-            keep: Vec::new(),
-        };
-        let state = |succeeded: Option<Millis>, error: &str| BackupState {
-            attempted: HOUR,
-            succeeded,
-            error: error.to_owned(),
-            ..BackupState::default()
-        };
-        assert_eq!(BackupState::default().next(&backup, HOUR), HOUR);
-        assert_eq!(state(Some(HOUR), "").next(&backup, 2 * HOUR), 24 * HOUR);
-        // The second one was interrupted.
-        for failed in [state(Some(0), "S3 is down"), state(None, "")] {
-            assert_eq!(failed.next(&backup, 2 * HOUR), HOUR + RETRY_MS);
-        }
-        let code = |state: &BackupState, now| {
-            backup_problem(&DataSet::default(), &backup, Some(state), now)
-                .map(|problem| problem.code)
-        };
-        assert_eq!(code(&state(Some(HOUR), ""), 24 * HOUR), None);
-        assert_eq!(
-            code(&state(Some(HOUR), ""), 25 * HOUR),
-            Some(Code::BackupFailed)
-        );
-        assert_eq!(
-            code(&state(Some(0), "S3 is down"), HOUR),
-            Some(Code::BackupFailed)
-        );
-        assert_eq!(code(&state(None, ""), HOUR), Some(Code::BackupMissing));
-    }
 }

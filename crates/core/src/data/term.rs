@@ -6,6 +6,9 @@ use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
 
 use super::DataSet;
+use crate::desired::Stack;
+use crate::hash;
+use crate::protection::is_path;
 
 /// A period with one primary. Each term is an object of its own that never changes, and the one with the highest epoch
 /// counts. If it were one object, a late write by a former primary would win.
@@ -37,6 +40,29 @@ impl Term {
     #[must_use]
     pub fn is_of(&self, set: &DataSet) -> bool {
         self.stack == set.stack && self.members == set.members
+    }
+
+    /// Whether its lineage has to end, because its stack no longer asks for copies of exactly these members. A stack that is
+    /// down keeps its copies, unless one of all `sets` asks for copies of its volumes: the project has been renamed.
+    #[must_use]
+    pub fn is_obsolete(&self, stack: Option<&Stack>, sets: &[DataSet]) -> bool {
+        let wants_copies = |set: &DataSet| set.protection.standby() > 0;
+        if let Some(stack) = stack {
+            return !super::sets(stack)
+                .iter()
+                .any(|set| self.is_of(set) && wants_copies(set));
+        }
+        let is_ours = |member: &String| !is_path(member) && self.members.contains(member);
+        sets.iter().any(|set| {
+            set.stack != self.stack && wants_copies(set) && set.members.iter().any(is_ours)
+        })
+    }
+
+    /// The id of the snapshot in which its primary keeps the data after another node has taken over.
+    #[must_use]
+    pub fn former_data_id(&self) -> String {
+        let id = hash::pair(hash::text(&self.lineage), self.epoch);
+        format!("{:08x}", id as u32)
     }
 
     /// The term that follows.
@@ -81,8 +107,7 @@ impl Terms {
 
     /// The terms that have a volume, or a path of a stack.
     pub fn with<'a>(&'a self, stack: &'a str, source: &'a str) -> impl Iterator<Item = &'a Term> {
-        let is_in_scope =
-            move |term: &&Term| term.stack == stack || !crate::protection::is_path(source);
+        let is_in_scope = move |term: &&Term| term.stack == stack || !is_path(source);
         self.0
             .values()
             .filter(is_in_scope)

@@ -54,6 +54,9 @@ fn of_settings(path: &str, extensions: &Extensions) -> Vec<Objection> {
     let is_local = |to: &str| !REMOTE_BACK_ENDS.iter().any(|prefix| to.starts_with(prefix));
     let found = [
         has_command.then_some(("notify", RUNS_A_PROGRAM)),
+        settings
+            .get("btrfs")
+            .map(|_| ("btrfs", "would mount a file system on a node")),
         settings["backup"]["to"]
             .as_str()
             .filter(|to| is_local(to))

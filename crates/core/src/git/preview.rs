@@ -22,10 +22,11 @@ const SLUG_LENGTH: usize = 23;
 const MAX_NOTES: usize = 10;
 
 /// Settings that take something of the cluster which the main stack has, or that reach outside of it.
-const DROPPED_SETTINGS: [&str; 11] = [
+const DROPPED_SETTINGS: [&str; 12] = [
     "address",
     "ambassadors",
     "backup",
+    "btrfs",
     "every",
     "failover",
     "max-loss",

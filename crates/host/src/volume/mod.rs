@@ -58,10 +58,14 @@ impl LocalVolume {
         mounted.then(|| format!("it is a mount of {device:?} ({})", option("type")))
     }
 
-    /// Path of the contents.
+    /// Path of the contents. Those of a volume with a file system of its own are behind a link.
     #[must_use]
     pub fn path(&self) -> PathBuf {
-        PathBuf::from(&self.mountpoint)
+        let mountpoint = Path::new(&self.mountpoint);
+        match std::fs::read_link(mountpoint) {
+            Ok(target) => mountpoint.with_file_name(target),
+            Err(_) => mountpoint.to_owned(),
+        }
     }
 
     /// Whether the volume is empty.
@@ -78,7 +82,7 @@ impl LocalVolume {
     /// # Errors
     /// The contents cannot be read on this host.
     pub fn size(&self) -> Result<u64, Error> {
-        pack::size(Path::new(&self.mountpoint)).map_err(|e| self.unreadable(&e))
+        pack::size(&self.path()).map_err(|e| self.unreadable(&e))
     }
 
     fn unreadable(&self, e: &std::io::Error) -> Error {

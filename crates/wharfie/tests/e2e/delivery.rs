@@ -289,8 +289,7 @@ services:
   web:
     image: 127.0.0.1:5000/app:1
     init: true
-    command: httpd -f -h /www
-    stop_grace_period: 0s
+    command: [sh, -c, 'trap \"cat /www/version >>/data/last; exit\" TERM; httpd -h /www; sleep 1000 & wait']
     volumes: ['data:/data']
     healthcheck: {test: '! grep -q bad /www/version', interval: 300ms, retries: 1}
     deploy: {update_config: {monitor: 100ms}}
@@ -342,7 +341,13 @@ fn an_image_is_updated_after_a_snapshot_and_a_bad_one_is_rolled_back() {
 
     publish("two");
     wait_for_page(h1, "version", "two");
-    h1.ok("volume snapshots current_data").says(["update"]);
+    // The snapshot has what the old version wrote when it was stopped.
+    let snapshot = h1.ok("volume snapshots current_data --format json").json();
+    let last = std::fs::read_to_string(text(&snapshot["Path"]) + "/current_data/last");
+    assert_eq!(
+        (text(&snapshot["Cause"]), last.unwrap()),
+        ("update".into(), "one".into())
+    );
     h1.ok("up -d --wait");
     wait_for_page(h1, "version", "two");
     assert_eq!(h1.ok("run --rm -T web cat /www/version").stdout, "two");

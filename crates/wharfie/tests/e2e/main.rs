@@ -98,6 +98,7 @@ mod traefik;
 mod unit;
 mod upgrade;
 mod user;
+mod volume_backups;
 mod volume_copies;
 mod walk_through;
 mod watchdog;

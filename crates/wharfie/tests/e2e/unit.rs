@@ -48,7 +48,7 @@ const NOT_APPLIED: [(&str, &str); 7] = [
 ];
 
 /// Directives that forbid nothing.
-const NOT_RESTRICTING: [&str; 16] = [
+const NOT_RESTRICTING: [&str; 17] = [
     "Type",
     "ExecStart",
     "ExecReload",
@@ -58,6 +58,7 @@ const NOT_RESTRICTING: [&str; 16] = [
     "WatchdogSec",
     "WatchdogSignal",
     "KillMode",
+    "OOMPolicy",
     "OOMScoreAdjust",
     "LimitNOFILE",
     "StateDirectory",

@@ -1,4 +1,4 @@
-//! Snapshots, standby copies, failover and backups. `make test-volumes` tries them with real databases.
+//! Snapshots, standby copies and failover. `make test-volumes` tries them with real databases.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::cluster::{Cluster, Node};
 use crate::cluster_spread::running_tasks;
 use crate::notifications::{follow_fix, wait_for_condition};
-use crate::stack::{agent_env, text, wait_until, wharfie};
+use crate::stack::{agent_env, text, wait_until};
 
 /// Writes each number to one volume and then to another, as fast as it can. At no instant is the second one ahead, or the
 /// first one by more than one.
@@ -33,19 +33,19 @@ volumes:
   more:
 ";
 
-fn counter(second: &str, of_service: &str, of_volume: &str) -> String {
+pub(crate) fn counter(second: &str, of_service: &str, of_volume: &str) -> String {
     COUNTER
         .replace("SECOND", second)
         .replace("OF_SERVICE", of_service)
         .replace("OF_VOLUME", of_volume)
 }
 
-fn check(condition: bool) -> Result<()> {
+pub(crate) fn check(condition: bool) -> Result<()> {
     ensure!(condition);
     Ok(())
 }
 
-fn mountpoint(node: &Node, volume: &str) -> Result<PathBuf> {
+pub(crate) fn mountpoint(node: &Node, volume: &str) -> Result<PathBuf> {
     let volume = node
         .host
         .engine()
@@ -68,7 +68,7 @@ fn count(directory: &Path) -> Result<usize> {
 
 /// Waits until the counter in a volume has passed a number, and returns it.
 #[track_caller]
-fn count_beyond(node: &Node, volume: &str, least: usize) -> usize {
+pub(crate) fn count_beyond(node: &Node, volume: &str, least: usize) -> usize {
     wait_until(|| {
         let count = count(&mountpoint(node, volume)?)?;
         ensure!(count > least, "{count} is not beyond {least}");
@@ -120,7 +120,7 @@ fn wait_for_new_copy(asked: &Node) {
 }
 
 #[track_caller]
-fn wait_for_db_on(cluster: &Cluster, node: &Node) {
+pub(crate) fn wait_for_db_on(cluster: &Cluster, node: &Node) {
     wait_until(|| {
         let running = running_tasks(cluster, node.stack_name());
         ensure!(
@@ -181,6 +181,32 @@ fn a_snapshot_shows_one_instant_and_a_restore_keeps_what_it_replaces() {
             .exists()
     );
 
+    // One file comes back, and the others stay. A link on its way leads nowhere.
+    h1.sh("db", "mkdir /first/a; echo one >/first/a/file");
+    let id = h1.ok("volume snapshot data").stdout;
+    h1.sh(
+        "db",
+        "rm -r /first/a; ln -s /tmp /first/a; echo later >/first/later",
+    );
+    h1.fails(1, "volume restore -y --path a/file data")
+        .says(["a is no directory"]);
+    h1.fails(1, "volume restore -y --path a/none data")
+        .says(["has no a/none"]);
+    h1.sh("db", "rm /first/a");
+    h1.ok("volume restore -y --path a/file data")
+        .never_says("replaced data");
+    assert_eq!(
+        h1.sh("db", "cat /first/a/file /first/later"),
+        "one\nlater\n"
+    );
+    h1.ok("volume restore --to earlier data");
+    assert!(mountpoint(h1, "earlier").unwrap().join("a/file").exists());
+    h1.fails(1, "volume restore --to earlier data")
+        .says(["volume earlier exists"]);
+    h1.ok(["volume", "snapshots", "--rm", id.trim()]);
+    h1.fails(2, "backup data")
+        .says(["wharfie volume backup data"]);
+
     // A damaged snapshot replaces nothing.
     let damaged = &snapshots(h1)[1];
     std::fs::write(
@@ -218,6 +244,9 @@ fn settings_that_cannot_be_kept_are_refused() {
         return;
     };
     let h1 = cluster.node(1);
+    h1.write("Dockerfile", "FROM busybox\nVOLUME /first/data\n");
+    h1.write("compose.yaml", "services: {db: {image: nested, build: .}}");
+    h1.ok("build");
     for (compose, message) in [
         (counter("more", "", "standbys: 1"), "standbys"),
         (
@@ -245,8 +274,16 @@ fn settings_that_cannot_be_kept_are_refused() {
             "without a password",
         ),
         (
+            counter("more", "", "backup: {to: /backups, verify: psql}"),
+            "A command goes into `x-wharfie.verify`",
+        ),
+        (
+            counter("more", "", "standby: 1").replace("busybox", "nested"),
+            "puts /first/data into an anonymous volume",
+        ),
+        (
             counter("more", "", "backup: {to: /backups}"),
-            "wharfie secret create refused/backup-password",
+            "need the secret refused/backup-password and a recovery key",
         ),
     ] {
         h1.write("compose.yaml", &compose);
@@ -254,72 +291,6 @@ fn settings_that_cannot_be_kept_are_refused() {
         assert!(!refused.says([message]).status.success(), "{compose}");
     }
     assert!(h1.containers().is_empty());
-}
-
-#[test]
-fn a_backup_brings_a_stack_back_on_an_empty_host() {
-    let Some(cluster) = Cluster::standalone(2, "saved", "") else {
-        return;
-    };
-    let (h1, h2) = (cluster.node(1), cluster.node(2));
-    let repository = h1.shared_dir("repository").display().to_string();
-    let secret = "    secrets: [word]\n    volumes: [data";
-    let compose = counter(
-        "more",
-        "",
-        &format!("backup: {{to: {repository}, keep: {{last: 1}}}}"),
-    )
-    .replace("    volumes: [data", secret);
-    h1.write(
-        "compose.yaml",
-        &format!("{compose}secrets: {{word: {{external: true}}}}"),
-    );
-    h1.write("password", "correct horse\n");
-    h1.ok("secret create saved/backup-password password");
-    h1.ok("secret create saved/word password");
-    h1.fails(1, "up -d").says(["wharfie secret recovery-key"]);
-    h2.write("key", &h1.ok("secret recovery-key").stdout);
-    h1.ok("up -d");
-    let written = count_beyond(h1, "saved_more", 100);
-    h1.sh("db", "echo before >/first/marker");
-    let id = h1.ok("volume backup data").stdout;
-    h1.ok("status")
-        .says(["All is well", "saved_data has a backup"]);
-    assert_eq!(
-        h1.ok("volume snapshots --backups data --format json")
-            .json()["ID"],
-        id.trim()
-    );
-    h1.fails(1, "secret rm saved/backup-password")
-        .says(["the backups of saved_data"]);
-
-    h1.ok("down -v");
-    h1.fails(1, "up -d")
-        .says(["has a backup of it", "wharfie volume restore --backup"]);
-    assert!(mountpoint(h1, "saved_data").is_err());
-    h1.ok("volume restore --backup --yes data");
-    wait_for_db_on(&cluster, h1);
-    assert_eq!(h1.sh("db", "cat /first/marker"), "before\n");
-    h1.ok("down");
-
-    let restore = |password: &str| {
-        let password = format!("RESTIC_PASSWORD={password}");
-        h2.program(
-            "env",
-            [&password, wharfie(), "restore", &repository, "--key", "key"],
-        )
-    };
-    restore("wrong").has_code(1).says(["wrong password"]);
-    restore("correct horse")
-        .has_code(0)
-        .says(["stack saved: saved_data and saved_more as of"]);
-    wait_for_db_on(&cluster, h2);
-    count_beyond(h2, "saved_data", written);
-    assert_eq!(
-        h2.ok("-p saved exec -T db cat /first/marker /run/secrets/word")
-            .stdout,
-        "before\ncorrect horse\n"
-    );
 }
 
 /// Whether the container of `db` on a node reaches that host.
@@ -400,6 +371,7 @@ fn a_standby_takes_over_once_the_old_writer_is_cut_off() {
         "spare_data has failed over from h1 to {}",
         next.name()
     )));
+    assert!(text(&failover["text"]).ends_with(&format!("snapshot {}", text(&kept["ID"]))));
     follow_fix(h1, &failover, "ack");
     next.ok("status").never_says("failed over");
 
@@ -448,6 +420,8 @@ fn long_with_two_nodes_a_command_promotes_the_copy_of_a_bind_mount() {
         .says(["from a copy that is", "Make sure that h1 is switched off"]);
     h2.ok("volume promote --yes pair_data");
     count_beyond(h2, "pair_data", copied + 100);
+    let failover = wait_for_condition(h2, "failover");
+    assert!(text(&failover["fix"]).contains("make sure that h1 is switched off"));
     assert!(count(&h2.host.file(&h1.path("files"))).unwrap() >= copied);
 
     // The old primary boots, and cannot ask the other node.

@@ -7,8 +7,13 @@
 //! images/         the images that no registry has, as `docker save` writes them
 //! ```
 
+mod credentials;
+mod repository;
 mod restic;
 mod restore;
+mod sandbox;
+mod setup;
+mod verify;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,23 +21,37 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tracing::{info, warn};
 use wharfie_api::data::SnapshotInfo;
-use wharfie_core::data::{BACKUP_ENVIRONMENT, BACKUP_PASSWORD, BackupState, DataSet};
+use wharfie_core::data::backups::how_to_take_over;
+use wharfie_core::data::{BackupState, DataSet};
 use wharfie_core::protection::Backup;
-use wharfie_core::secrets::own_name;
-use wharfie_core::{Health, builds, names};
+use wharfie_core::{builds, names};
 
 use super::capture::locate;
 use super::link::Priority;
-use super::{DataManager, Progress, WorkDirectory};
+use super::{DataManager, Progress, WorkDirectory, random_id};
 use crate::context::now;
-use crate::data_status::{backup_key, holder};
+use crate::data_status::backup_key;
 use crate::error::AgentError;
 use crate::kinds::BACKUP_STATE;
-use restic::{Credentials, Restic, parse_variables, tags};
+use credentials::Credentials;
+use repository::{Stored, WRITER_PREFIX, tags};
+use restic::{Cause, Restic};
+
+pub(super) use setup::{RepositoryCheck, Turn};
 
 const VOLUMES: &str = "volumes.json";
 const STACK: &str = "stack.backup";
 const IMAGES: &str = "images";
+
+/// Who asks for a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Occasion {
+    /// It is left out while the set has no files.
+    Schedule,
+    Command,
+    /// A command that makes this cluster the writer of the stack's backups.
+    TakeOver,
+}
 
 fn settings(set: &DataSet) -> Result<Backup, AgentError> {
     set.protection.backup().ok_or_else(|| {
@@ -45,49 +64,28 @@ impl DataManager {
     /// Fails unless this node has restic, and can read the credentials of a set's repository.
     pub(super) async fn check_can_back_up(&self, set: &DataSet) -> Result<(), AgentError> {
         let work = self.work_directory().await?;
-        self.restic_of(set, &work)
-            .await?
-            .run(&["version"])
-            .await
-            .map(drop)
-    }
-
-    async fn credentials(&self, stack: &str) -> Result<Credentials, AgentError> {
-        let read = async |key: &str| {
-            let content = self.stacks.secrets.read(&own_name(stack, key)).await?;
-            Ok::<_, AgentError>(content.map(|content| {
-                zeroize::Zeroizing::new(String::from_utf8_lossy(&content).into_owned())
-            }))
-        };
-        let missing =
-            || AgentError::failed(format!("there is no secret {stack}/{BACKUP_PASSWORD}"));
-        let password = read(BACKUP_PASSWORD).await?.ok_or_else(missing)?;
-        let variables = parse_variables(&read(BACKUP_ENVIRONMENT).await?.unwrap_or_default());
-        Ok(Credentials {
-            // As restic reads a file with a password.
-            password: password
-                .trim_start_matches('\u{feff}')
-                .trim()
-                .to_owned()
-                .into(),
-            variables: variables.map_err(|why| {
-                AgentError::failed(format!("secret {stack}/{BACKUP_ENVIRONMENT}: {why}"))
-            })?,
-        })
+        self.restic_of(set, &work).await?.check_version().await
     }
 
     async fn restic<'w>(
         &self,
         repository: &str,
-        credentials: Credentials,
+        mut credentials: Credentials,
         work: &'w WorkDirectory,
     ) -> Result<Restic<'w>, AgentError> {
-        let cache = self.store().await?.0.join("restic-cache");
+        let (store, engine) = (self.store().await?, self.context.engine()?);
+        let writable = [
+            store.0.with_file_name(""),
+            self.context.state_dir(),
+            engine.runtime_dir().join("secrets"),
+        ];
+        credentials.resolve_files(&writable).await?;
         Ok(Restic {
             repository: repository.to_owned(),
             credentials,
             work,
-            cache,
+            cache: store.0.join("restic-cache"),
+            key_hint: String::new(),
         })
     }
 
@@ -96,29 +94,22 @@ impl DataManager {
         set: &DataSet,
         work: &'w WorkDirectory,
     ) -> Result<Restic<'w>, AgentError> {
-        self.restic(
-            &settings(set)?.repository,
-            self.credentials(&set.stack).await?,
-            work,
-        )
-        .await
+        let credentials = self.credentials(&set.stack).await?;
+        self.restic(&settings(set)?.repository, credentials, work)
+            .await
     }
 
     fn backup_state(&self, set: &DataSet, backup: &Backup) -> BackupState {
-        let known = self
-            .context
-            .cache
-            .objects
-            .of(&BACKUP_STATE)
-            .get(&backup_key(set))
-            .cloned();
-        let new = || BackupState {
-            repository: backup.repository.clone(),
-            ..BackupState::default()
-        };
-        known
-            .filter(|state| state.repository == backup.repository)
-            .unwrap_or_else(new)
+        let states = self.context.cache.objects.of(&BACKUP_STATE);
+        match states.get(&backup_key(set)) {
+            Some(state) if state.repository == backup.repository => state.clone(),
+            // The repository may have moved.
+            other => BackupState {
+                repository: backup.repository.clone(),
+                writer: other.map(|state| state.writer.clone()).unwrap_or_default(),
+                ..BackupState::default()
+            },
+        }
     }
 
     async fn write_backup_state(
@@ -135,13 +126,13 @@ impl DataManager {
     /// somebody has removed it.
     async fn open_repository(
         &self,
-        restic: &Restic<'_>,
+        restic: &mut Restic<'_>,
         set: &DataSet,
         backup: &Backup,
-    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+    ) -> Result<Vec<Stored>, AgentError> {
         match self.backup_state(set, backup).succeeded {
-            Some(_) => restic.list().await,
-            None => restic.list_or_create().await,
+            Some(_) => Ok(restic.list().await?),
+            None => self.list_or_create(restic).await,
         }
     }
 
@@ -150,15 +141,12 @@ impl DataManager {
         &self,
         set: &DataSet,
         backup: &Backup,
-        member: &str,
+        member: &String,
     ) -> Result<bool, AgentError> {
         let work = self.work_directory().await?;
-        let all = self
-            .open_repository(&self.restic_of(set, &work).await?, set, backup)
-            .await?;
-        Ok(all
-            .iter()
-            .any(|found| found.stack == set.stack && found.members.iter().any(|m| m == member)))
+        let mut restic = self.restic_of(set, &work).await?;
+        let all = self.open_repository(&mut restic, set, backup).await?;
+        Ok(!of_member(all, set, member).is_empty())
     }
 
     /// The backups of a member, the latest first.
@@ -168,74 +156,91 @@ impl DataManager {
         member: &String,
     ) -> Result<Vec<SnapshotInfo>, AgentError> {
         let work = self.work_directory().await?;
-        let mut all = self.restic_of(set, &work).await?.list().await?;
-        all.retain(|found| found.stack == set.stack && found.members.contains(member));
-        Ok(all)
+        let all = self.restic_of(set, &work).await?.list().await?;
+        Ok(of_member(all, set, member))
     }
 
-    /// The scheduled backup of a set, if it is due and this node has the data.
-    pub(super) fn due_backup(self: &Arc<Self>, set: &DataSet) -> Option<BoxFuture<'static, ()>> {
-        let (backup, now) = (set.protection.backup()?, now());
+    /// Makes the next backup due, if the last attempt has failed or has found no files.
+    pub(super) async fn resume_backups(
+        &self,
+        set: &DataSet,
+        may_be_empty: bool,
+    ) -> Result<(), AgentError> {
+        let Some(backup) = set.protection.backup() else {
+            return Ok(());
+        };
+        let _alone = self.backing_up.lock().await;
+        let mut state = self.backup_state(set, &backup);
+        if state.is_empty || !state.error.is_empty() {
+            state.attempted = 0;
+        }
+        state.may_be_empty = may_be_empty;
+        self.write_backup_state(set, &state).await
+    }
+
+    /// Makes a backup due for a set that had no files, and has some now.
+    pub(super) async fn back_up_first_files(&self, set: &DataSet) -> Result<(), AgentError> {
+        let (Some(backup), Ok(_alone)) = (set.protection.backup(), self.backing_up.try_lock())
+        else {
+            return Ok(());
+        };
         let state = self.backup_state(set, &backup);
-        if state.next(&backup, now) > now
-            || holder(&self.context, set)? != self.context.nodes.id()
-            || self.context.is_closing()
-        {
-            return None;
+        if !state.is_empty || state.attempted == 0 || !state.error.is_empty() {
+            return Ok(());
         }
-        let report = self.context.nodes.report_by_id(&self.context.nodes.id())?;
-        let mut own = report
-            .containers
-            .iter()
-            .filter(|c| c.project == set.stack && set.services.contains(&c.service));
-        let is_blocked = self
-            .context
-            .cache
-            .terms()
-            .of(set)
-            .is_some_and(|term| self.obstacle(term).is_some());
+        let state = BackupState {
+            attempted: 0,
+            ..state
+        };
+        self.write_backup_state(set, &state).await
+    }
+
+    /// The scheduled backup of a set that this node has, if it is due.
+    pub(super) fn due_backup(self: &Arc<Self>, set: &DataSet) -> Option<BoxFuture<'static, ()>> {
+        let backup = set.protection.backup()?;
+        let state = self.backup_state(set, &backup);
         // A database that is starting may not take the command before the snapshot yet.
-        let is_starting = state.attempted == 0
-            && own.any(|c| {
-                c.is_task()
-                    && (c.health == Health::Starting || c.state == wharfie_core::State::Created)
-            });
-        if is_blocked || is_starting || !self.state().backups.insert(backup_key(set)) {
+        if state.next(&backup, now()) > now() || state.attempted == 0 && self.is_starting(set) {
             return None;
         }
-        let (manager, set) = (Arc::clone(self), set.clone());
-        Some(Box::pin(async move {
-            // Data that is missing must not become the latest backup, and `status` says so already.
-            if let Ok(engine) = manager.context.engine()
-                && locate(&engine, &set.members).await.is_ok()
-                && let Err(e) = manager.back_up(&set, &Progress::default()).await
-            {
-                warn!(data = set.name(), "the backup has failed: {}", e.text());
-            }
-            manager.state().backups.remove(&backup_key(&set));
-        }))
+        self.scheduled("backup", set, |manager, set| {
+            Box::pin(async move {
+                // `status` says already that the data is missing.
+                if let Ok(engine) = manager.context.engine()
+                    && locate(&engine, &set.members).await.is_ok()
+                    && let Err(e) = manager
+                        .back_up(&set, Occasion::Schedule, &Progress::default())
+                        .await
+                {
+                    warn!(data = set.name(), "no backup was made: {}", e.text());
+                }
+            })
+        })
     }
 
     /// Makes a backup, removes old ones, and checks the repository if that is due. All nodes learn the result.
     pub(super) async fn back_up(
         &self,
         set: &DataSet,
+        occasion: Occasion,
         progress: &Progress,
-    ) -> Result<SnapshotInfo, AgentError> {
+    ) -> Result<Option<SnapshotInfo>, AgentError> {
         let backup = settings(set)?;
         progress.at("waiting for another backup");
         let _alone = self.backing_up.lock().await;
-        let mut state = BackupState {
-            attempted: now(),
-            ..self.backup_state(set, &backup)
-        };
+        let mut state = self.backup_state(set, &backup);
+        if occasion == Occasion::Schedule && state.next(&backup, now()) > now() {
+            return Ok(None);
+        }
+        state.attempted = now();
         self.write_backup_state(set, &state).await?;
-        let made = self.make_backup(set, &backup, &mut state, progress).await;
-        state.error = made
-            .as_ref()
-            .err()
-            .map(AgentError::text)
-            .unwrap_or_default();
+        state.is_foreign = false;
+        let made = self
+            .make_backup(set, &backup, &mut state, occasion, progress)
+            .await;
+        let failure = made.as_ref().err();
+        state.error = failure.map(|e| e.what.clone()).unwrap_or_default();
+        state.fix = failure.and_then(|e| e.help.clone()).unwrap_or_default();
         self.write_backup_state(set, &state).await?;
         if made.is_ok() && !state.check_error.is_empty() {
             return Err(AgentError::failed(format!(
@@ -246,67 +251,112 @@ impl DataManager {
         made
     }
 
+    /// Fails unless this cluster may add to the backups of a set's stack. Nothing is written to the repository before.
+    async fn claim_history(
+        &self,
+        set: &DataSet,
+        all: &[Stored],
+        state: &mut BackupState,
+        occasion: Occasion,
+    ) -> Result<(), AgentError> {
+        if let Some(latest) = all.iter().find(|backup| backup.info.stack == set.stack) {
+            let states = self.context.cache.objects.of(&BACKUP_STATE);
+            let prefix = format!("{}/", set.stack);
+            let mut of_stack = states.iter().filter(|(key, _)| key.starts_with(&prefix));
+            let is_own = of_stack.any(|(_, of)| of.owns(&state.repository, latest.as_latest()));
+            if !is_own && occasion != Occasion::TakeOver {
+                state.is_foreign = true;
+                return Err(AgentError::failed(format!(
+                    "another cluster has written the last backup of stack {} to {}",
+                    set.stack, state.repository
+                ))
+                .help(how_to_take_over(set)));
+            }
+            state.continued.clone_from(&latest.info.id);
+        }
+        if state.writer.is_empty() {
+            state.writer = random_id() + &random_id();
+        }
+        self.write_backup_state(set, state).await
+    }
+
     async fn make_backup(
         &self,
         set: &DataSet,
         backup: &Backup,
         state: &mut BackupState,
+        occasion: Occasion,
         progress: &Progress,
-    ) -> Result<SnapshotInfo, AgentError> {
+    ) -> Result<Option<SnapshotInfo>, AgentError> {
         let work = self.work_directory().await?;
-        let restic = self.restic_of(set, &work).await?;
+        let mut restic = self.restic_of(set, &work).await?;
         progress.at("opening the repository");
-        self.open_repository(&restic, set, backup).await?;
-        // This removes only locks whose processes have ended, or that are half an hour old.
-        restic.run(&["unlock"]).await?;
-        let directory = work.path.join("backup");
-        let (_, captured) = self
+        let all = self.open_repository(&mut restic, set, backup).await?;
+        self.claim_history(set, &all, state, occasion).await?;
+        let found = self.check_content(set).await?;
+        let directory = work.path.join(format!("{WRITER_PREFIX}{}", state.writer));
+        let (mirror, captured) = self
             .capture_with_hooks(set, directory.clone(), Priority::Background, progress)
             .await?;
-        tokio::fs::write(
-            directory.join(VOLUMES),
-            serde_json::to_vec_pretty(&captured.volumes).map_err(std::io::Error::from)?,
-        )
-        .await?;
-        tokio::fs::write(
-            directory.join(STACK),
-            self.stacks.secrets.back_up_stack(&set.stack).await?,
-        )
-        .await?;
+        let has_files = self.note_copied(set, found, &mirror).await?;
+        state.may_be_empty &= !has_files;
+        let is_empty = !has_files && !self.may_be_empty(set, state);
+        let name = set.name();
+        if is_empty && !state.is_empty && !of_member(all, set, &set.members[0]).is_empty() {
+            return Err(AgentError::failed(format!("{name} has no files, and would become the latest backup"))
+                .help(format!("`wharfie volume restore --backup {name}` brings the last one back. If it may be empty: `wharfie volume accept {name}`")));
+        }
+        if is_empty {
+            state.is_empty = true;
+            if occasion == Occasion::Schedule {
+                return Ok(None);
+            }
+            progress.note(format!(
+                "{name} has no files, so this backup does not count"
+            ));
+        }
+        let volumes = serde_json::to_vec_pretty(&captured.volumes).map_err(std::io::Error::from)?;
+        tokio::fs::write(directory.join(VOLUMES), volumes).await?;
+        let stack = self.stacks.secrets.back_up_stack(&set.stack).await?;
+        tokio::fs::write(directory.join(STACK), stack).await?;
         progress.at("saving images");
         self.save_images(&set.stack, &directory.join(IMAGES), progress)
             .await?;
         progress.at("uploading");
-        let tags = tags(&set.stack, &set.members);
-        restic
-            .back_up(&directory, &["data", VOLUMES, STACK, IMAGES], &tags)
+        let (tags, entries) = (
+            tags(&set.stack, &set.members),
+            ["data", VOLUMES, STACK, IMAGES],
+        );
+        let id = restic
+            .back_up(&directory, &entries, &tags, progress)
             .await?;
-        let made = restic
-            .list()
-            .await?
-            .into_iter()
-            .find(|found| found.stack == set.stack && found.members == set.members);
-        let made =
-            made.ok_or_else(|| AgentError::failed("the repository does not list the new backup"))?;
+        info!(data = name, id, "made a backup");
         state.succeeded = Some(captured.taken.max(state.attempted));
-        info!(data = set.name(), id = made.id, "made a backup");
-        if !backup.keep.is_empty() {
-            progress.at("removing old backups");
-            let forgotten = restic.forget(&tags, &backup.keep).await;
-            forgotten.map_err(|e| AgentError {
-                what: format!("it was made, but old ones were not removed: {}", e.what),
-                ..e
-            })?;
-        }
-        if state.needs_check(backup, now()) {
-            progress.at("checking the repository");
-            let checked = restic
-                .run(&["check", "--quiet", "--read-data-subset=5%"])
-                .await;
-            (state.checked, state.check_error) =
-                (now(), checked.err().map(|e| e.text()).unwrap_or_default());
-        }
-        Ok(made)
+        (state.is_empty, state.error) = (is_empty, String::new());
+        // The rest may wait for hours for the locks of other nodes.
+        self.write_backup_state(set, state).await?;
+        let maintained = maintain(&mut restic, &tags, backup, state, progress).await;
+        maintained.map_err(|e| AgentError {
+            what: format!(
+                "it was made, but the repository was not cleaned up: {}",
+                e.what
+            ),
+            ..e
+        })?;
+        Ok(Some(SnapshotInfo {
+            id,
+            stack: set.stack.clone(),
+            members: set.members.clone(),
+            taken: captured.taken,
+            cause: "backup".to_owned(),
+            path: backup.repository.clone(),
+            ..SnapshotInfo::default()
+        }))
+    }
+
+    /// Whether a user has accepted backups of a set without any files.
+    fn may_be_empty(&self, set: &DataSet, state: &BackupState) -> bool {
+        state.may_be_empty || set.members.iter().all(|m| self.known(m).may_be_empty)
     }
 
     /// Saves the images of a stack that were not pulled. One that this node cannot get is left out, since the data matters
@@ -365,4 +415,39 @@ impl DataManager {
         }
         Ok(())
     }
+}
+
+/// Those of some backups that have a member of a set.
+fn of_member(all: Vec<Stored>, set: &DataSet, member: &String) -> Vec<SnapshotInfo> {
+    let all = all.into_iter().map(|backup| backup.info);
+    all.filter(|found| found.stack == set.stack && found.members.contains(member))
+        .collect()
+}
+
+/// Removes useless keys and old backups, and checks the repository if that is due.
+async fn maintain(
+    restic: &mut Restic<'_>,
+    tags: &str,
+    backup: &Backup,
+    state: &mut BackupState,
+    progress: &Progress,
+) -> Result<(), AgentError> {
+    if !state.are_keys_checked {
+        restic.remove_useless_keys(progress).await?;
+        state.are_keys_checked = true;
+    }
+    if !backup.keep.is_empty() && !state.is_empty {
+        progress.at("removing old backups");
+        restic.forget(tags, &backup.keep, progress).await?;
+    }
+    if state.needs_check(backup, now()) {
+        progress.at("checking the repository");
+        state.check_error = match restic.check(progress).await {
+            Ok(()) => String::new(),
+            Err(e) if matches!(e.cause, Cause::Locked | Cause::NoAnswer) => return Err(e.error),
+            Err(e) => e.error.text(),
+        };
+        state.checked = now();
+    }
+    Ok(())
 }

@@ -1,85 +1,69 @@
-//! Runs restic. It gets the repository and the credentials in its environment, where other users do not see them.
+//! Runs restic, and tells its errors apart. It gets the repository and the credentials in its environment, where other users do
+//! not see them.
 
-use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::process::{Pid, setpriority_process};
-use serde::Deserialize;
-use wharfie_api::data::{RESTIC_VARIABLES, SnapshotInfo};
-use zeroize::Zeroizing;
+use tokio::io::AsyncReadExt;
+use tokio::process::Command;
 
+use super::credentials::{Credentials, is_allowed};
 use crate::data::WorkDirectory;
 use crate::data::link::BACKGROUND_NICE;
 use crate::error::AgentError;
 
-/// Time for a question to a repository. restic itself tries for up to 15 minutes.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
-/// Time for all other commands.
-const TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
-/// The host of all backups, which come from whichever node has the data.
-const HOST: &str = "wharfie";
 /// The agent's own variables that restic gets: for `ssh` and `rclone`, and for the host's certificates and proxy.
-const INHERITED: [&str; 6] = [
+const INHERITED: [&str; 5] = [
     "PATH",
-    "HOME",
     "SSL_CERT_FILE",
     "SSL_CERT_DIR",
     "HTTPS_PROXY",
     "NO_PROXY",
 ];
+/// Variables that restic reads only since 0.16, with the options that all versions have.
+const OPTIONS: [(&str, &str); 2] = [
+    ("RESTIC_CACERT", "--cacert"),
+    ("RESTIC_TLS_CLIENT_CERT", "--tls-client-cert"),
+];
+/// Variables that older versions ignore, with the first one that reads them.
+const NEWER_VARIABLES: [(&str, Version); 3] = [
+    ("AZURE_CLIENT_ID", [0, 16, 0]),
+    ("AZURE_ENDPOINT_SUFFIX", [0, 16, 0]),
+    ("RESTIC_AWS_ASSUME_ROLE_ARN", [0, 16, 3]),
+];
+/// The first version that reads compressed repositories.
+const MIN_VERSION: Version = [0, 14, 0];
+/// If memory runs out, the kernel should end a backup before a service. The agent's own score protects it.
+const OOM_SCORE: &str = "500";
 
-/// The password of a repository, and the variables for its storage.
-#[derive(Default)]
-pub(super) struct Credentials {
-    pub(super) password: Zeroizing<String>,
-    pub(super) variables: BTreeMap<String, String>,
+type Version = [u32; 3];
+
+/// Why restic has failed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// It did not run, or did not end.
+    NoAnswer,
+    /// Another process has a lock.
+    Locked,
+    WrongPassword,
+    /// The password opens the key with this id, and that does not open the repository.
+    UselessKey(String),
+    Other,
 }
 
-/// Parses lines of `NAME=value`, as people write them for a shell or for systemd. The error has no value in it.
-pub(super) fn parse_variables(text: &str) -> Result<BTreeMap<String, String>, String> {
-    let lines = (1..).zip(text.trim_start_matches('\u{feff}').lines().map(str::trim));
-    let parse = |(number, line): (u32, &str)| {
-        let pair = line.strip_prefix("export ").unwrap_or(line).split_once('=');
-        let (name, value) = pair.ok_or_else(|| format!("line {number} is not NAME=value"))?;
-        let (name, value) = (name.trim(), value.trim());
-        if !RESTIC_VARIABLES.contains(&name) {
-            return Err(format!(
-                "line {number} sets none of {}",
-                RESTIC_VARIABLES.join(", ")
-            ));
-        }
-        let unquoted = ['"', '\'']
-            .iter()
-            .find_map(|quote| value.strip_prefix(*quote)?.strip_suffix(*quote));
-        Ok((name.to_owned(), unquoted.unwrap_or(value).to_owned()))
-    };
-    lines
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'))
-        .map(parse)
-        .collect()
+#[derive(Debug)]
+pub(super) struct ResticError {
+    pub(super) cause: Cause,
+    pub(super) error: AgentError,
 }
 
-/// A snapshot in the output of `restic snapshots --json`.
-#[derive(Deserialize)]
-struct Listed {
-    short_id: String,
-    time: String,
-    #[serde(default)]
-    tags: Vec<String>,
-}
-
-/// The tags of a backup. restic splits them at commas.
-pub(super) fn tags(stack: &str, members: &[String]) -> Vec<String> {
-    let members = members
-        .iter()
-        .map(|member| format!("data={}", member.replace('%', "%25").replace(',', "%2C")));
-    [format!("stack={stack}")]
-        .into_iter()
-        .chain(members)
-        .collect()
+impl From<ResticError> for AgentError {
+    fn from(failure: ResticError) -> Self {
+        failure.error
+    }
 }
 
 /// A repository.
@@ -87,34 +71,90 @@ pub(super) struct Restic<'w> {
     pub(super) repository: String,
     pub(super) credentials: Credentials,
     pub(super) work: &'w WorkDirectory,
-    pub(super) cache: std::path::PathBuf,
+    pub(super) cache: PathBuf,
+    /// The beginning of the id of the key to try first.
+    pub(super) key_hint: String,
+}
+
+fn cannot_run(e: &std::io::Error) -> AgentError {
+    match e.kind() {
+        ErrorKind::NotFound => AgentError::failed("restic is not installed").help(
+            "install the package `restic` on the nodes, or run `wharfie node add --restic HOST`",
+        ),
+        _ => AgentError::failed(format!("cannot run restic: {e}")),
+    }
+}
+
+/// The version of this node's restic, unless it prints none.
+pub(super) async fn version() -> Result<Option<Version>, AgentError> {
+    let mut command = Command::new("restic");
+    let output = command.arg("version").stdin(Stdio::null()).output().await;
+    let output = output.map_err(|e| cannot_run(&e))?.stdout;
+    let output = String::from_utf8_lossy(&output);
+    let numbers = output.split_whitespace().nth(1).unwrap_or_default();
+    let numbers = numbers.split(['.', '-']).map_while(|n| n.parse().ok());
+    Ok(Vec::from_iter(numbers).try_into().ok())
 }
 
 impl Restic<'_> {
-    /// Runs a command in a directory, and returns its output.
-    pub(super) async fn run_in(
-        &self,
-        directory: &Path,
-        arguments: &[&str],
-        timeout: Duration,
-    ) -> Result<String, AgentError> {
+    /// Fails if restic is missing, or too old for the repository's variables.
+    pub(super) async fn check_version(&self) -> Result<(), AgentError> {
+        let Some(version) = version().await? else {
+            return Ok(());
+        };
+        let used = NEWER_VARIABLES
+            .into_iter()
+            .filter(|(name, _)| self.credentials.variables.contains_key(*name));
+        let mut needs = used.chain([("Wharfie", MIN_VERSION)]);
+        let show = |[major, minor, patch]: Version| format!("{major}.{minor}.{patch}");
+        match needs.find(|(_, needed)| version < *needed) {
+            Some((what, needed)) => Err(AgentError::failed(format!(
+                "restic {} is too old: {what} needs version {}",
+                show(version),
+                show(needed)
+            ))
+            .help("install a newer one from https://restic.net on the nodes")),
+            None => Ok(()),
+        }
+    }
+
+    /// restic reads the login of a REST server from variables only since 0.16.1.
+    fn location(&self) -> String {
+        let with_login = || {
+            let variables = &self.credentials.variables;
+            let mut url = url::Url::parse(self.repository.strip_prefix("rest:")?).ok()?;
+            // The library leaves percent signs as they are.
+            let escaped = |name| Some(variables.get(name)?.replace('%', "%25"));
+            if url.username().is_empty() {
+                url.set_username(&escaped("RESTIC_REST_USERNAME")?).ok()?;
+            }
+            url.set_password(Some(&escaped("RESTIC_REST_PASSWORD")?))
+                .ok()?;
+            Some(format!("rest:{url}"))
+        };
+        with_login().unwrap_or_else(|| self.repository.clone())
+    }
+
+    fn command(&self, directory: &Path, arguments: &[&str]) -> std::io::Result<Command> {
+        let variables = &self.credentials.variables;
         let inherited = INHERITED
             .into_iter()
             .filter_map(|name| Some((name, std::env::var_os(name)?)));
-        let allowed = self
-            .credentials
-            .variables
-            .iter()
-            .filter(|(name, _)| RESTIC_VARIABLES.contains(&name.as_str()));
-        let mut command = tokio::process::Command::new("restic");
+        let options = OPTIONS
+            .into_iter()
+            .filter_map(|(name, option)| Some(format!("{option}={}", variables.get(name)?)));
+        let mut command = Command::new("restic");
         command
+            .args(options)
             .args(arguments)
             .current_dir(directory)
             .env_clear()
             .envs(inherited)
-            .envs(allowed)
-            .env("RESTIC_REPOSITORY", &self.repository)
-            .env("RESTIC_PASSWORD", &*self.credentials.password)
+            .envs(std::env::home_dir().map(|home| ("HOME", home)))
+            .envs(variables.iter().filter(|(name, _)| is_allowed(name)))
+            .env("RESTIC_REPOSITORY", self.location())
+            .env("RESTIC_PASSWORD", &self.credentials.password)
+            .env("RESTIC_KEY_HINT", &self.key_hint)
             .env("RESTIC_CACHE_DIR", &self.cache)
             // /tmp may be in memory.
             .env("TMPDIR", &self.work.path)
@@ -123,170 +163,129 @@ impl Restic<'_> {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
-        let child = command.spawn().map_err(|e| match e.kind() {
-            ErrorKind::NotFound => AgentError::failed("restic is not installed")
-                .help("install the package `restic` on the nodes, or run `wharfie node add --restic HOST`"),
-            _ => AgentError::failed(format!("cannot run restic: {e}")),
-        })?;
-        if let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
-            // It may have ended already.
-            let _ = setpriority_process(Some(pid), BACKGROUND_NICE);
-        }
-        let (verb, repository) = (arguments.first().unwrap_or(&""), &self.repository);
-        let Ok(output) = tokio::time::timeout(timeout, child.wait_with_output()).await else {
-            let text = format!(
-                "`restic {verb}` got no answer from {repository} within {} s",
-                timeout.as_secs()
-            );
-            return Err(AgentError::failed(text).help("check that this node reaches the storage"));
+        Ok(command)
+    }
+
+    /// Runs a command in a directory, and returns its output.
+    pub(super) async fn run_in(
+        &self,
+        directory: &Path,
+        arguments: &[&str],
+        timeout: Duration,
+    ) -> Result<String, ResticError> {
+        let no_answer = |error| ResticError {
+            cause: Cause::NoAnswer,
+            error,
         };
-        let output = output?;
+        let spawned = self
+            .command(directory, arguments)
+            .and_then(|mut c| c.spawn());
+        let mut child = spawned.map_err(|e| no_answer(cannot_run(&e)))?;
+        if let Some(id) = child.id() {
+            // It may have ended already.
+            let _ = setpriority_process(Pid::from_raw(id.cast_signed()), BACKGROUND_NICE);
+            let _ = std::fs::write(format!("/proc/{id}/oom_score_adj"), OOM_SCORE);
+        }
+        // What it has printed so far says why it does not end.
+        let (mut errors, stderr) = (Vec::new(), child.stderr.take());
+        let read_errors = async {
+            if let Some(mut stderr) = stderr {
+                let _ = stderr.read_to_end(&mut errors).await;
+            }
+        };
+        let both = async { tokio::join!(child.wait_with_output(), read_errors).0 };
+        let ended = tokio::time::timeout(timeout, both).await;
+        let (verb, repository) = (arguments.first().unwrap_or(&""), &self.repository);
+        let why = reason(&String::from_utf8_lossy(&errors));
+        let Ok(output) = ended else {
+            let why = why.map(|why| format!(": {why}")).unwrap_or_default();
+            let seconds = timeout.as_secs();
+            let text =
+                format!("`restic {verb}` got no answer from {repository} within {seconds} s{why}");
+            return Err(no_answer(advise(
+                &text,
+                "check that this node reaches the storage",
+            )));
+        };
+        let output = output.map_err(|e| no_answer(e.into()))?;
         if output.status.success() {
             return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
         }
-        Err(AgentError::failed(format!(
-            "`restic {verb}` on {repository}: {}",
-            reason(&String::from_utf8_lossy(&output.stderr))
-        )))
-    }
-
-    pub(super) async fn run(&self, arguments: &[&str]) -> Result<String, AgentError> {
-        self.run_in(&self.work.path, arguments, TIMEOUT).await
-    }
-
-    /// The backups that Wharfie has made, the latest first.
-    pub(super) async fn list(&self) -> Result<Vec<SnapshotInfo>, AgentError> {
-        let listed = self
-            .run_in(
-                &self.work.path,
-                &["snapshots", "--json", "--no-lock", "--host", HOST],
-                QUERY_TIMEOUT,
-            )
-            .await?;
-        let listed = serde_json::from_str::<Option<Vec<Listed>>>(&listed);
-        let listed = listed
-            .map_err(|e| AgentError::failed(format!("the list of restic cannot be read: {e}")))?;
-        let describe = |listed: Listed| {
-            let tagged = |prefix: &'static str| {
-                listed
-                    .tags
-                    .iter()
-                    .filter_map(move |tag| tag.strip_prefix(prefix))
-            };
-            Some(SnapshotInfo {
-                id: listed.short_id.clone(),
-                stack: tagged("stack=").next()?.to_owned(),
-                members: tagged("data=")
-                    .map(|member| member.replace("%2C", ",").replace("%25", "%"))
-                    .collect(),
-                taken: listed
-                    .time
-                    .parse::<jiff::Timestamp>()
-                    .ok()?
-                    .as_millisecond(),
-                cause: "backup".to_owned(),
-                path: self.repository.clone(),
-                ..SnapshotInfo::default()
-            })
-        };
-        let mut all: Vec<SnapshotInfo> =
-            listed.into_iter().flatten().filter_map(describe).collect();
-        all.sort_by_key(|backup| std::cmp::Reverse(backup.taken));
-        Ok(all)
-    }
-
-    /// The same, in a repository that is created if it does not exist. Before 0.17, restic fails alike for a missing
-    /// repository and for one that does not answer, so only `init` tells them apart.
-    pub(super) async fn list_or_create(&self) -> Result<Vec<SnapshotInfo>, AgentError> {
-        match self.list().await {
-            Err(failure) if failure.help.is_none() => {
-                match self.run_in(&self.work.path, &["init"], QUERY_TIMEOUT).await {
-                    Ok(_) => Ok(Vec::new()),
-                    Err(_) => Err(failure),
-                }
-            }
-            listed => listed,
-        }
-    }
-
-    /// Backs up some entries of a directory.
-    pub(super) async fn back_up(
-        &self,
-        directory: &Path,
-        entries: &[&str],
-        tags: &[String],
-    ) -> Result<(), AgentError> {
-        let tags = tags.join(",");
-        let options = ["backup", "--quiet", "--host", HOST, "--tag", &tags, "--"];
-        self.run_in(directory, &[&options, entries].concat(), TIMEOUT)
-            .await
-            .map(drop)
-    }
-
-    /// Downloads a backup into a directory, and verifies it.
-    pub(super) async fn restore(&self, id: &str, directory: &Path) -> Result<(), AgentError> {
-        let target = directory.to_string_lossy();
-        let mut arguments = vec!["restore", "--quiet", "--verify", "--target", &target];
-        // Since 0.15.
-        if self.run(&["restore", "--help"]).await?.contains("--sparse") {
-            arguments.push("--sparse");
-        }
-        arguments.extend(["--", id]);
-        self.run(&arguments).await.map(drop)
-    }
-
-    /// Removes the backups with some tags that a policy does not keep, and their data.
-    pub(super) async fn forget(
-        &self,
-        tags: &[String],
-        keep: &[(&str, u64)],
-    ) -> Result<(), AgentError> {
-        let policy: Vec<String> = keep
-            .iter()
-            .map(|(period, count)| format!("--keep-{period}={count}"))
-            .collect();
-        let tags = tags.join(",");
-        // The paths differ from one backup to the next.
-        let options = [
-            "forget",
-            "--quiet",
-            "--prune",
-            "--host",
-            HOST,
-            "--tag",
-            &tags,
-            "--group-by",
-            "tags",
-        ];
-        self.run(&Vec::from_iter(
-            options.into_iter().chain(policy.iter().map(String::as_str)),
-        ))
-        .await
-        .map(drop)
+        let why = why.unwrap_or_else(|| format!("it has ended with {}", output.status));
+        Err(ResticError {
+            cause: cause(&why),
+            error: advise(&format!("`restic {verb}` on {repository}: {why}"), ""),
+        })
     }
 }
 
-/// The line of restic's output that says why it has failed.
-fn reason(errors: &str) -> String {
-    let mut lines = errors
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.is_empty());
-    let line = lines
-        .clone()
-        .rfind(|line| line.contains("Fatal: "))
-        .or_else(|| lines.next());
-    let line = line.unwrap_or("it has failed without a message");
-    // With `--json`, later versions wrap it.
-    let wrapped = serde_json::from_str::<serde_json::Value>(line).ok();
-    let line = wrapped
-        .as_ref()
-        .and_then(|json| json["message"].as_str()?.lines().next())
-        .unwrap_or(line);
-    wharfie_compose::printable(line.trim_start_matches("Fatal: "))
-        .chars()
-        .take(500)
-        .collect()
+/// An error with the advice for its text, or else the `usual` one.
+fn advise(text: &str, usual: &str) -> AgentError {
+    #[rustfmt::skip]
+    let known = [
+        ("x509:", "for a private authority, put its certificate on the nodes, and name that file as RESTIC_CACERT in the stack's secret backup-env"),
+        ("subprocess ssh:", "root has to log in there from each node without a prompt: check its key, and its known_hosts"),
+        ("unsupported repository version", "this restic is too old for the repository: install a newer version on the nodes"),
+        ("wrong password", "`wharfie volume setup-backups --password FILE` stores the right password for a stack"),
+    ];
+    let help = known.iter().find(|(sign, _)| text.contains(sign));
+    AgentError {
+        help: Some(help.map_or(usual, |(_, help)| help).to_owned()).filter(|help| !help.is_empty()),
+        ..AgentError::failed(text)
+    }
+}
+
+/// Exit codes tell these apart only since 0.17.
+fn cause(reason: &str) -> Cause {
+    let key = reason.split_once("config or key ").map(|(_, rest)| rest);
+    match key.and_then(|rest| rest.split_once(" is damaged")) {
+        Some((id, _)) => Cause::UselessKey(id.to_owned()),
+        None if reason.contains("repository is already locked") => Cause::Locked,
+        None if reason.contains("wrong password") => Cause::WrongPassword,
+        None => Cause::Other,
+    }
+}
+
+/// The line of restic's output that says that it has failed, and the last one before it that says why.
+fn reason(errors: &str) -> Option<String> {
+    let unwrap = |line: &str| {
+        // With `--json`, later versions wrap it.
+        let wrapped = serde_json::from_str::<serde_json::Value>(line).ok();
+        let message = wrapped
+            .as_ref()
+            .and_then(|json| json["message"].as_str()?.lines().next());
+        message.unwrap_or(line).trim().to_owned()
+    };
+    let lines = Vec::from_iter(errors.lines().map(unwrap).filter(|line| !line.is_empty()));
+    let detail = lines.iter().rev().find_map(|line| {
+        let is_of_program = line.starts_with("subprocess ") || line.starts_with("rclone: ");
+        let is_afterword = line.contains("Connection closed");
+        if is_of_program && !is_afterword || line.starts_with("ignoring error for ") {
+            return Some(line.as_str());
+        }
+        // The pause differs each time, and would make each failure a new one.
+        Some(
+            line.split_once(" returned error, retrying after ")?
+                .1
+                .split_once(": ")?
+                .1,
+        )
+    });
+    let fatal = lines.iter().rfind(|line| line.contains("Fatal: "));
+    let fatal = fatal.map(|line| line.trim_start_matches("Fatal: "));
+    let text = match (fatal, detail) {
+        (Some(fatal), Some(detail)) if !fatal.contains(detail) => format!("{fatal} ({detail})"),
+        _ => fatal
+            .or(detail)
+            .or(lines.first().map(String::as_str))?
+            .to_owned(),
+    };
+    Some(
+        wharfie_compose::printable(&text)
+            .chars()
+            .take(800)
+            .collect(),
+    )
 }
 
 #[cfg(test)]
@@ -294,39 +293,34 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_read_as_people_write_them() {
-        let text = "\u{feff}# S3\r\nexport AWS_ACCESS_KEY_ID = \"a b\"\r\n\r\nAWS_SECRET_ACCESS_KEY=c=d\r\n";
-        let expected = [
-            ("AWS_ACCESS_KEY_ID", "a b"),
-            ("AWS_SECRET_ACCESS_KEY", "c=d"),
-        ];
-        assert_eq!(
-            parse_variables(text),
-            Ok(expected
-                .map(|(name, value)| (name.to_owned(), value.to_owned()))
-                .into())
-        );
-        for wrong in [
-            "hunter2",
-            "hunter2=",
-            "RESTIC_PASSWORD_COMMAND=hunter2",
-            "LD_PRELOAD=hunter2",
+    fn the_reason_has_the_cause() {
+        let json = r#"{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found\nmore"}"#;
+        let ssh = "subprocess ssh: me@nas: Permission denied (publickey).\nsubprocess ssh: Connection closed\nFatal: unable to start the sftp session, error: EOF\n";
+        let retries =
+            "Stat(<config/>) returned error, retrying after 949.37ms: x509: unknown authority\n";
+        for (errors, expected) in [
+            (json, "wrong password or no key found"),
+            (
+                ssh,
+                "unable to start the sftp session, error: EOF (subprocess ssh: me@nas: Permission denied (publickey).)",
+            ),
+            (retries, "x509: unknown authority"),
+            ("\nunknown flag\nmore", "unknown flag"),
         ] {
-            let error = parse_variables(wrong).unwrap_err();
-            assert!(
-                error.starts_with("line 1") && !error.contains("hunter2"),
-                "{error}"
-            );
+            assert_eq!(reason(errors).unwrap(), expected);
         }
+        assert_eq!(reason("\n"), None);
     }
 
     #[test]
-    fn the_reason_is_the_fatal_line() {
-        let plain = "Save(<data/1>) returned error, retrying\nFatal: wrong password or no key found\nmore\n";
-        let json = r#"{"message_type":"exit_error","code":12,"message":"Fatal: wrong password or no key found\nmore"}"#;
+    fn a_lock_is_no_damage() {
+        let locked = "unable to create lock in backend: repository is already locked by PID 7";
+        let key = "config or key 03d4 is damaged: ciphertext verification failed";
+        assert_eq!(cause(locked), Cause::Locked);
+        assert_eq!(cause(key), Cause::UselessKey("03d4".to_owned()));
         assert_eq!(
-            [reason(plain), reason(json)],
-            ["wrong password or no key found"; 2]
+            cause("unable to create lock in backend: read-only"),
+            Cause::Other
         );
     }
 }

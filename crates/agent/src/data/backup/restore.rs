@@ -11,28 +11,46 @@ use wharfie_core::data::{self, DataSet};
 use wharfie_core::protection::{Protection, is_path, tie_name};
 use wharfie_host::LocalVolume;
 
-use super::restic::{Credentials, Restic};
-use super::{IMAGES, STACK, VOLUMES};
+use super::credentials::Credentials;
+use super::repository::Stored;
+use super::restic::{Cause as ResticCause, Restic};
+use super::{IMAGES, Occasion, STACK, VOLUMES, of_member};
 use crate::data::install::{Install, new_snapshot};
-use crate::data::store::copy_path;
-use crate::data::{DataManager, Progress, tasks};
+use crate::data::store::{copy_name, copy_path};
+use crate::data::{DataManager, Progress, WorkDirectory, tasks};
 use crate::error::AgentError;
 use crate::volume_ties::tied_to;
 
 /// A backup in a work directory.
-struct Fetched {
-    directory: PathBuf,
+pub(super) struct Fetched {
+    pub(super) directory: PathBuf,
     volumes: Vec<LocalVolume>,
 }
 
-async fn fetch(
+/// The backup of a member with an id, or the latest one if that is empty.
+pub(super) async fn find(
+    restic: &mut Restic<'_>,
+    set: &DataSet,
+    member: &String,
+    id: &str,
+) -> Result<SnapshotInfo, AgentError> {
+    let mut all = of_member(restic.list().await?, set, member).into_iter();
+    all.find(|backup| id.is_empty() || backup.id == id)
+        .ok_or_else(|| {
+            AgentError::failed(format!("{member} has no backup {id}").trim_end()).help(format!(
+                "`wharfie volume snapshots --backups {member}` lists them"
+            ))
+        })
+}
+
+pub(super) async fn fetch(
     restic: &Restic<'_>,
     backup: &SnapshotInfo,
     progress: &Progress,
 ) -> Result<Fetched, AgentError> {
     progress.at(format!("downloading {}", backup.members.join(" and ")));
     let directory = restic.work.path.join(format!("backup-{}", backup.id));
-    restic.restore(&backup.id, &directory).await?;
+    restic.restore(&backup.id, None, &directory).await?;
     let damaged = |what: &str| AgentError::failed(format!("backup {} lacks {what}", backup.id));
     // A link in the place of a volume would give its containers a directory of the host.
     let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.is_dir());
@@ -72,18 +90,10 @@ impl DataManager {
         id: &str,
         progress: &Progress,
     ) -> Result<Vec<SnapshotInfo>, AgentError> {
-        let backup = self
-            .backups(set, member)
-            .await?
-            .into_iter()
-            .find(|backup| backup.id == id);
-        let backup = backup.ok_or_else(|| {
-            AgentError::failed(format!("{member} has no backup {id}")).help(format!(
-                "`wharfie volume snapshots --backups {member}` lists them"
-            ))
-        })?;
         let work = self.work_directory().await?;
-        let fetched = fetch(&self.restic_of(set, &work).await?, &backup, progress).await?;
+        let mut restic = self.restic_of(set, &work).await?;
+        let backup = find(&mut restic, set, member, id).await?;
+        let fetched = fetch(&restic, &backup, progress).await?;
         let stack = self.context.cache.desired(&set.stack);
         let services: Vec<&str> = set.services.iter().map(String::as_str).collect();
         if self
@@ -104,6 +114,67 @@ impl DataManager {
         .await
     }
 
+    /// Downloads a member of a backup, or a path in it, and returns the member's directory.
+    pub(in crate::data) async fn fetch_part(
+        &self,
+        set: &DataSet,
+        (member, id): (&String, &str),
+        path: &Path,
+        work: &WorkDirectory,
+    ) -> Result<PathBuf, AgentError> {
+        let mut restic = self.restic_of(set, work).await?;
+        let backup = find(&mut restic, set, member, id).await?;
+        let only = Path::new("/data").join(copy_name(member)).join(path);
+        let (only, directory) = (only.to_string_lossy(), work.path.join("backup"));
+        let only = only.trim_end_matches('/');
+        restic.restore(&backup.id, Some(only), &directory).await?;
+        Ok(copy_path(&directory, member))
+    }
+
+    /// Opens a repository, and returns the backups of the stack that a request names, or all.
+    async fn open_requested<'w>(
+        &self,
+        request: &RestoreRepository,
+        work: &'w WorkDirectory,
+    ) -> Result<(Restic<'w>, Vec<Stored>), AgentError> {
+        let credentials = Credentials {
+            password: request.password.clone(),
+            variables: request.environment.clone(),
+        };
+        let mut restic = self.restic(&request.repository, credentials, work).await?;
+        let listed = restic.list().await;
+        let mut all = listed.map_err(|e| match e.cause {
+            ResticCause::WrongPassword => e
+                .error
+                .help("check RESTIC_PASSWORD_FILE or RESTIC_PASSWORD"),
+            _ => e.error,
+        })?;
+        all.retain(|backup| {
+            request
+                .stack
+                .as_ref()
+                .is_none_or(|name| *name == backup.info.stack)
+        });
+        if all.is_empty() {
+            let stack = request.stack.as_ref();
+            let of = stack.map_or("any stack".to_owned(), |name| format!("stack {name}"));
+            let repository = &request.repository;
+            return Err(AgentError::failed(format!(
+                "{repository} has no backup of {of}"
+            )));
+        }
+        Ok((restic, all))
+    }
+
+    pub(in crate::data) async fn list_repository(
+        &self,
+        request: &RestoreRepository,
+    ) -> Result<Vec<SnapshotInfo>, AgentError> {
+        let work = self.work_directory().await?;
+        let (_, all) = self.open_requested(request, &work).await?;
+        Ok(all.into_iter().map(|backup| backup.info).collect())
+    }
+
     /// Brings stacks back that the cluster does not have, with their data on this node. Returns the backups that were used.
     pub(in crate::data) async fn restore_repository(
         &self,
@@ -111,28 +182,24 @@ impl DataManager {
         progress: &Progress,
     ) -> Result<Vec<SnapshotInfo>, AgentError> {
         let work = self.work_directory().await?;
-        let credentials = Credentials {
-            password: request.password.into(),
-            variables: request.environment,
-        };
-        let restic = self.restic(&request.repository, credentials, &work).await?;
         progress.at("opening the repository");
+        let (restic, all) = self.open_requested(&request, &work).await?;
+        let mut wanted = Vec::from_iter(all.iter().map(|backup| backup.info.clone()));
+        if let Some(id) = &request.backup {
+            let chosen = wanted.iter().find(|backup| backup.id == *id).cloned();
+            let chosen = chosen.ok_or_else(|| {
+                AgentError::failed(format!("{} has no backup {id}", request.repository))
+                    .help("the same command with --list shows them")
+            })?;
+            wanted.retain(|backup| backup.stack == chosen.stack);
+            wanted.sort_by_key(|backup| (backup.id != *id, (backup.taken - chosen.taken).abs()));
+        }
         let mut by_stack: BTreeMap<String, Vec<SnapshotInfo>> = BTreeMap::new();
-        for backup in restic.list().await? {
+        for backup in wanted {
             by_stack
                 .entry(backup.stack.clone())
                 .or_default()
                 .push(backup);
-        }
-        by_stack.retain(|name, _| request.stack.as_ref().is_none_or(|wanted| wanted == name));
-        if by_stack.is_empty() {
-            let of = request
-                .stack
-                .map_or("any stack".to_owned(), |name| format!("stack {name}"));
-            return Err(AgentError::failed(format!(
-                "{} has no backup of {of}",
-                request.repository
-            )));
         }
         // All is checked before anything is changed.
         let mut planned = Vec::new();
@@ -141,9 +208,7 @@ impl DataManager {
                 return Err(AgentError::failed(format!("nothing was restored, because stack {name} exists"))
                     .help("`wharfie volume restore --backup VOLUME` replaces its data, and `-p STACK` selects another stack"));
             }
-            let backup = restic
-                .run(&["dump", "--", &backups[0].id, &format!("/{STACK}")])
-                .await?;
+            let backup = restic.dump(&backups[0].id, STACK).await?;
             let restore = Restore {
                 backup,
                 key: request.key.clone(),
@@ -158,6 +223,9 @@ impl DataManager {
         }
         let mut used = Vec::new();
         for (backups, restore, stack) in planned {
+            if request.takes_over {
+                self.take_over_history(&stack, &all).await?;
+            }
             self.restore_stack(&restic, &stack, &backups, restore, progress)
                 .await?;
             used.extend(backups);
@@ -165,7 +233,20 @@ impl DataManager {
         Ok(used)
     }
 
-    /// The latest backup of each set of a stack. Fails if its data is in use in this cluster.
+    /// Lets the next backups of a stack go on from those that a repository has.
+    async fn take_over_history(&self, stack: &Stack, all: &[Stored]) -> Result<(), AgentError> {
+        for set in data::sets(stack) {
+            if let Some(backup) = set.protection.backup() {
+                let mut state = self.backup_state(&set, &backup);
+                (state.attempted, state.is_foreign) = (0, false);
+                self.claim_history(&set, all, &mut state, Occasion::TakeOver)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The first of some backups for each set of a stack. Fails if its data is in use in this cluster.
     async fn select(
         &self,
         stack: &Stack,

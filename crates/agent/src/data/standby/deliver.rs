@@ -6,23 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::future::join;
 use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
-use wharfie_core::data::{self, DataSet, Term};
+use wharfie_core::data::{DataSet, Term};
 use wharfie_host::BoxedStream;
-use wharfie_mirror::{Mirror, send_live};
-use wharfie_spawn::join_all;
+use wharfie_mirror::Mirror;
 
 use super::receive::{Message, SERVICE};
 use super::{Label, Replica};
 use crate::context::now;
-use crate::data::capture::{Captured, cannot_copy};
-use crate::data::link::{
-    BlockingStream, Priority, Transfer, on_thread, receive_message, send_message,
-};
-use crate::data::{DataManager, Writers};
+use crate::data::DataManager;
+use crate::data::capture::Captured;
+use crate::data::link::{BlockingStream, Priority, Transfer, receive_message, send_message};
 use crate::error::AgentError;
 
 /// Time in which a standby that has failed says why.
@@ -39,62 +35,19 @@ pub(crate) struct Delivery {
     pub(crate) sent: Arc<AtomicU64>,
 }
 
-/// A data set of which this node is the primary, with its mirror. The caller holds `copies`.
+/// A data set of which this node is the primary.
 pub(super) struct Sender<'a> {
     pub(super) manager: &'a DataManager,
     pub(super) replica: &'a Replica,
     pub(super) term: &'a Term,
     pub(super) set: &'a DataSet,
-    pub(super) mirror: Arc<Mirror>,
 }
 
 impl Sender<'_> {
-    /// Fills an empty mirror, and meanwhile sends the files to nodes that have no copy yet. Their first copy then needs
-    /// only the changes.
-    pub(super) async fn seed(&self, nodes: &[Node]) -> Result<(), AgentError> {
-        let (context, set) = (&self.manager.context, self.set);
-        let snapshot = context.snapshot();
-        let copies = data::copies(&snapshot, self.term, now());
-        // A node that has one must not wait for the others.
-        let has_copy = |node: &Node| copies.iter().any(|copy| copy.node.id == node.id);
-        if nodes.iter().any(has_copy) || self.mirror.bytes()? > 0 {
-            return Ok(());
-        }
-        self.manager.check_identity(self.replica, set).await?;
-        let (sources, _) = self.manager.sources_of(set).await?;
-        let writers = Writers::find(&context.engine()?, &set.members).await?;
-        let measured = on_thread(Priority::Background, move || {
-            let scan = writers.scan(&sources)?;
-            Ok((scan.allocated_bytes()?, scan))
-        });
-        let (bytes, scan) = measured.await.map_err(|e| cannot_copy(set, &e))?;
-        let send = async |node: &Node| {
-            let (term, scan) = (self.term.clone(), scan.clone());
-            let work = move |link: &mut BlockingStream, known: &Path| {
-                send_live(&scan, link, known).map(drop)
-            };
-            // The first copy makes up for a failure.
-            if let Err(e) = self
-                .deliver(
-                    node,
-                    Message::Seed { term, bytes },
-                    &Delivery::default(),
-                    work,
-                )
-                .await
-            {
-                debug!(data = set.name(), node = node.name, "{}", e.text());
-            }
-        };
-        let (mirror, own_scan) = (Arc::clone(&self.mirror), scan.clone());
-        let fill = on_thread(Priority::Background, move || mirror.update(&own_scan));
-        let (filled, _) = join(fill, join_all(nodes.iter().map(send))).await;
-        filled.map(drop).map_err(|e| cannot_copy(set, &e))
-    }
-
-    /// Sends the mirror.
+    /// Sends the mirror. The caller holds `copies`.
     pub(super) async fn send(
         &self,
+        mirror: &Arc<Mirror>,
         captured: &Captured,
         node: &Node,
         delivery: &Delivery,
@@ -109,11 +62,11 @@ impl Sender<'_> {
                 volumes: captured.volumes.clone(),
             },
             age: (now() - captured.taken).max(0),
-            bytes: self.mirror.bytes()?,
+            bytes: mirror.bytes()?,
             is_move: delivery.is_move,
             prepares: delivery.prepares,
         };
-        let mirror = Arc::clone(&self.mirror);
+        let mirror = Arc::clone(mirror);
         self.deliver(node, offer, delivery, move |link, known| {
             mirror.send(link, known)
         })
@@ -121,7 +74,7 @@ impl Sender<'_> {
     }
 
     /// Makes an offer, and runs the work if the node accepts it. The work gets the file for the node's index.
-    async fn deliver(
+    pub(super) async fn deliver(
         &self,
         node: &Node,
         offer: Message,

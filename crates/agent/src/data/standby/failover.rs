@@ -1,107 +1,92 @@
-//! Makes a standby the primary: by itself, on a command, or at the end of a move.
+//! The events for the controller that come from outside: starts of containers, the end of the agent, commands and moves.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use tracing::{info, warn};
-use wharfie_core::data::lease::{Ask, Ballot, Holder, Request, Tally};
-use wharfie_core::data::{self, DataSet, Term, describe_age};
+use tracing::warn;
+use wharfie_core::data::controller::{Event, Role};
+use wharfie_core::data::{self, DataSet, PromotionError, Term};
 use wharfie_mirror::Cursor;
-use wharfie_time::{Millis, millis};
+use wharfie_spawn::join_all;
+use wharfie_time::Millis;
 
-use super::lease::{boot, monotonic};
+use super::driver::StartPermit;
 use super::{Duty, Replica};
-use crate::context::now;
 use crate::data::link::{Priority, on_thread};
 use crate::data::{DataManager, Progress};
 use crate::error::AgentError;
-use crate::kinds::CONDITION;
 
-/// Interval of a standby's checks.
-const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// How long a copy is compared with its hashes before it takes over. The rest was verified within the last day.
 const VERIFY_TIME: Duration = Duration::from_secs(3);
 /// Time in which a promoted copy is in place, unless it has to be copied to another file system.
 const INSTALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl DataManager {
-    async fn ask_for(&self, term: &Term, ask: Ask, ballot: Ballot) -> Tally {
-        let (lineage, node) = (term.lineage.clone(), self.context.nodes.id());
-        self.ask_voters(&Request {
-            lineage,
-            node,
-            ballot,
-            ask,
-        })
-        .await
+    /// Why services that use the data of a term must not start on this node. It completes "waits for".
+    pub(crate) fn obstacle(&self, term: &Term) -> Option<String> {
+        let name = term.members.first()?;
+        match self.replica(term).role(term) {
+            Role::Held | Role::Leased { .. } => None,
+            Role::Standby | Role::SteppingDown => Some(format!(
+                "{name}, which is in use on node {}",
+                self.context.name_of(&term.node)
+            )),
+            Role::Installing => Some(format!("{name}, whose copy is being put in place")),
+            Role::Fenced => Some(format!(
+                "a majority of the nodes to confirm that no standby has taken {name} over. If none has: `wharfie volume promote --to {} {name}`",
+                self.context.nodes.me().name
+            )),
+        }
     }
 
-    /// Takes a set over if its primary is lost. Returns the pause until the next check.
-    pub(super) async fn watch_primary(
-        &self,
-        replica: &Arc<Replica>,
-        term: &Term,
-        expired_since: &mut Option<Instant>,
-    ) -> Duration {
-        let set = self
-            .set_of(term)
-            .filter(|set| set.protection.is_automatic());
-        let since = expired_since.take();
-        let Some(set) =
-            set.filter(|_| replica.shown().label.is_some() && !self.context.is_closing())
-        else {
-            return super::CHECK_INTERVAL;
+    /// Holds a set if this node is its primary, and has no hold yet.
+    async fn hold(&self, replica: &Arc<Replica>, term: &Term) -> Result<StartPermit, AgentError> {
+        let mut driver = replica.driver.lock().await;
+        let permit = StartPermit::new(replica);
+        let term = self.term(replica).unwrap_or_else(|| term.clone());
+        if matches!(driver.role(&term), Role::Leased { .. } | Role::Fenced) {
+            self.notify_controller(replica, &mut driver, &term, Event::HoldNeeded)
+                .await?;
+        }
+        Ok(permit)
+    }
+
+    /// Holds a set for the start of a container. The error completes "waits for".
+    pub(crate) async fn permit_start(&self, term: &Term) -> Result<StartPermit, String> {
+        let replica = self.replica(term);
+        let permit = async {
+            // The Engine creates a volume with the container, if it was removed after the plan was made.
+            if let Some(set) = self.set_of(term) {
+                self.check_identity(&set).await?;
+            }
+            self.hold(&replica, term).await
         };
-        let is_up = self
-            .context
-            .nodes
-            .by_id(&term.node)
-            .is_some_and(|node| node.may_answer());
-        if is_up && !replica.voter.lock().await.has_expired(monotonic()) {
-            return super::CHECK_INTERVAL;
-        }
-        let probe = self.ask_for(term, Ask::Probe, Ballot::default()).await;
-        if !probe.is_granted() {
-            return WATCH_INTERVAL;
-        }
-        let since = *expired_since.insert(since.unwrap_or_else(Instant::now));
-        if data::may_take_over(
-            &self.context.snapshot(),
-            &set,
-            term,
-            now(),
-            millis(since.elapsed()),
-        ) && let Err(e) = self.take_over(replica, term, probe.next_ballot(term)).await
-        {
-            warn!(data = set.name(), "cannot take over: {}", e.text());
-        }
-        WATCH_INTERVAL
+        let permit = permit
+            .await
+            .map_err(|e| format!("its data: {}", e.text()))?;
+        let term = self.term(&replica).unwrap_or_else(|| term.clone());
+        self.obstacle(&term).map_or(Ok(permit), Err)
     }
 
-    async fn take_over(
-        &self,
-        replica: &Replica,
-        term: &Term,
-        ballot: Ballot,
-    ) -> Result<(), AgentError> {
+    /// Holds the sets that have a lease, since the agent stops. Their containers go on, and no standby takes over by itself.
+    pub(crate) async fn hold_all(&self) {
+        let hold = async |term: &Term| {
+            if let Err(e) = self.hold(&self.replica(term), term).await {
+                warn!(data = ?term.members, "its containers will be cut off until an agent is back: {}", e.text());
+            }
+        };
+        let (terms, me) = (self.context.cache.terms(), self.context.nodes.id());
+        join_all(terms.0.values().filter(|term| term.node == me).map(hold)).await;
+    }
+
+    /// Verifies the copy for a controller that wants to take over.
+    pub(super) async fn take_over(&self, replica: &Replica, term: &Term) -> Result<(), AgentError> {
         let _copies = replica.lock_urgently().await;
-        let taken = self.check_copy(replica).await?;
-        if !self.ask_for(term, Ask::TakeOver, ballot).await.is_granted() {
-            return Err(AgentError::failed("no majority of the nodes agrees"));
-        }
-        let former = self.context.name_of(&term.node);
-        let age = describe_age(now() - taken);
-        warn!(data = ?term.members, "taking over from node {former}, with a copy that is {age} old");
-        let me = self.context.nodes.me();
-        let next = term.next(ballot.epoch, &me.id, now());
-        let condition = data::failover_condition(&next, &former, &me.name, taken);
-        self.write_term_with(
-            &next,
-            "failover",
-            vec![CONDITION.put(condition.key(), &condition)],
-        )
-        .await
+        let event = Event::CopyVerified(self.check_copy(replica).await?);
+        let mut driver = replica.driver.lock().await;
+        self.notify_controller(replica, &mut driver, term, event)
+            .await
     }
 
     /// Fails unless this node has a whole copy. Returns the instant that it shows. The caller holds `copies`.
@@ -166,97 +151,49 @@ impl DataManager {
             .ok_or_else(no_term)?
             .clone();
         let replica = self.replica(&term);
-        if !data::eligible_nodes(&self.context.snapshot(), set).contains(&me.id) {
-            return Err(AgentError::failed(format!(
+        let copies = replica.lock_urgently().await;
+        let has_data = replica.record().has_data;
+        let checked = data::check_promotion(&self.context.snapshot(), set, &term, &me.id, has_data);
+        checked.map_err(|error| match error {
+            PromotionError::NotEligible => AgentError::failed(format!(
                 "the constraints of the services of {name} rule out node {}",
                 me.name
-            )));
-        }
-        let copies = replica.lock_urgently().await;
-        if term.node != me.id {
-            self.check_is_lost(&term)?;
-            progress.at("verifying the copy");
-            self.check_copy(&replica).await?;
-        } else if !replica.role().has_data {
-            progress.note(format!(
-                "node {} has neither the data nor a copy of it",
+            )),
+            PromotionError::NoData => AgentError::failed(format!(
+                "node {} has neither {name} nor a copy of it",
                 me.name
-            ));
-            return Err(
-                AgentError::failed(format!("{name} is not on node {}", me.name))
-                    .help("promote a node that has a copy"),
-            );
-        }
-        let lease = replica.lease.lock().await;
-        let ballot = self
-            .ask_for(&term, Ask::Probe, Ballot::default())
-            .await
-            .next_ballot(&term);
-        let tally = self.ask_for(&term, Ask::Force, ballot).await;
-        let others = tally.answers.iter().map(|answer| answer.wait_ms);
-        let wait = others
-            .max()
-            .filter(|_| set.protection.is_automatic() && term.node != me.id)
-            .unwrap_or(0);
-        progress.at("waiting until the former primary's lease has expired");
-        tokio::time::sleep(Duration::from_millis(wait.unsigned_abs())).await;
-        if self
-            .term(&replica)
-            .is_none_or(|current| current.node != term.node)
-        {
-            return Err(AgentError::failed(format!(
-                "another node has taken {name} over meanwhile"
             ))
-            .help("see `wharfie volume ls`"));
-        }
-        let changed = self.change_role(&replica, |role| {
-            (role.holder, role.handed_over) = (Holder::default(), None);
-            role.created.clear();
-            // Without a majority, the user vouches for it.
-            role.held_in_boot = boot().filter(|_| !tally.is_granted());
-        });
-        changed.await?;
-        info!(
-            data = name,
-            has_majority = tally.is_granted(),
-            "promoted by a command"
-        );
-        self.write_term(&term.next(ballot.epoch, &me.id, now()), "volume promote")
+            .help("promote a node that has a copy"),
+            PromotionError::PrimaryWorks => AgentError::failed(format!(
+                "{name} is in use on node {}, which is up: a promotion would lose the last writes",
+                self.context.name_of(&term.node)
+            ))
+            .help(format!(
+                "`wharfie volume move {name} {}` loses nothing",
+                me.name
+            )),
+        })?;
+        let taken = if term.node == me.id {
+            None
+        } else {
+            progress.at("verifying the copy");
+            Some(self.check_copy(&replica).await?)
+        };
+        progress.at("waiting until the former primary's lease has expired");
+        let mut driver = replica.driver.lock().await;
+        self.notify_controller(&replica, &mut driver, &term, Event::Promote(taken))
             .await?;
-        drop((copies, lease));
+        self.forget_content(&set.members).await?;
+        drop((copies, driver));
+        if taken.is_some() {
+            progress.note(format!(
+                "when {} is back, it keeps the later writes in snapshot {}",
+                self.context.name_of(&term.node),
+                term.former_data_id()
+            ));
+        }
         progress.at("putting the copy in place");
         self.wait_until_usable(&replica).await
-    }
-
-    /// Fails if the primary works. A move loses nothing then.
-    fn check_is_lost(&self, term: &Term) -> Result<(), AgentError> {
-        let primary = self
-            .context
-            .nodes
-            .by_id(&term.node)
-            .filter(|node| node.may_answer());
-        let Some((report, primary)) =
-            primary.and_then(|node| Some((self.context.nodes.report_of(&node)?, node)))
-        else {
-            return Ok(());
-        };
-        if report.engine_away.is_some()
-            || report
-                .data
-                .iter()
-                .any(|data| data.lineage == term.lineage && !data.problem.is_empty())
-        {
-            return Ok(());
-        }
-        let (name, me) = (
-            term.members.first().map_or("", String::as_str),
-            self.context.nodes.me().name,
-        );
-        Err(AgentError::failed(format!(
-            "{name} is in use on node {}, which is up: a promotion would lose the last writes",
-            primary.name
-        ))
-        .help(format!("`wharfie volume move {name} {me}` loses nothing")))
     }
 
     async fn wait_until_usable(&self, replica: &Replica) -> Result<(), AgentError> {
@@ -276,21 +213,10 @@ impl DataManager {
 
     /// Makes another node the primary. It has a copy with all writes, and the caller has stopped the tasks.
     pub(crate) async fn hand_over(&self, replica: &Replica, to: &str) -> Result<(), AgentError> {
-        let mut lease = replica.lease.lock().await;
-        let term = self
-            .term(replica)
-            .filter(|term| term.node == self.context.nodes.id());
-        let term =
-            term.ok_or_else(|| AgentError::failed("another node has taken over meanwhile"))?;
-        self.hold(replica, &mut lease, &term).await?;
-        self.change_role(replica, |role| role.holder.leave_epoch(&term))
-            .await?;
-        self.ask_as_primary(replica, &mut lease, &term, true)
-            .await?;
-        let epoch = replica.shown().agreed_epoch;
-        self.change_role(replica, |role| role.handed_over = Some(epoch))
-            .await?;
-        self.write_term(&term.next(epoch, to, now()), "volume move")
+        let mut driver = replica.driver.lock().await;
+        let term = self.term(replica);
+        let term = term.ok_or_else(|| AgentError::failed("its standby copies have ended"))?;
+        self.notify_controller(replica, &mut driver, &term, Event::HandOver(to.to_owned()))
             .await
     }
 }

@@ -1,15 +1,17 @@
 //! Standby copies and failover. Every node has a [`Replica`] for each data set with a term, since all nodes vote.
 //!
-//! Two loops run for each. [`lease`] has the votes, and never waits for a disk full of data. The loop here has the copies:
-//! it sends them as the primary, and changes this node's role when the term says so.
+//! Two loops run for each. [`driver`] has the votes, in a task of its own that never waits for a disk full of data. The loop
+//! here has the copies: it sends them as the primary, and installs or retires the data when this node's role says so.
 
 mod deliver;
+mod driver;
 mod failover;
 mod fences;
-mod lease;
 mod receive;
 mod roles;
+mod seed;
 mod send;
+mod votes;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -20,12 +22,14 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
-use wharfie_core::data::lease::{Grant, Holder, Voter};
+use wharfie_core::data::controller::{FailoverController, Record, Role};
+use wharfie_core::data::lease::{Grant, Voter};
 use wharfie_core::data::{DataSet, Term};
 use wharfie_core::heal::Millis;
 use wharfie_core::report::DataReport;
 use wharfie_host::LocalVolume;
 use wharfie_mirror::{Cursor, Mirror};
+use wharfie_spawn::spawn;
 
 use super::link::{Priority, on_thread};
 use super::store::Store;
@@ -36,28 +40,13 @@ pub(crate) use deliver::Delivery;
 pub(super) use receive::offer;
 
 /// Prefixes of local keys, which end with a lineage.
-const ROLE_PREFIX: &str = "data-role/";
+const RECORD_PREFIX: &str = "data-role/";
 const VOTE_PREFIX: &str = "data-vote/";
 /// Longest pause of the loops.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Interval in which transfers are told to end, since one may begin later.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
-
-/// A node's own part in a lineage, as it is stored.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-struct Role {
-    /// Whether the volumes on this node are the data of the lineage.
-    has_data: bool,
-    /// When their directories were created, in nanoseconds since 1970. One that was created again is not the data.
-    created: BTreeMap<String, u64>,
-    holder: Holder,
-    /// The boot of this host in which no other node can take over without a command.
-    held_in_boot: Option<String>,
-    /// The epoch in which this node has handed all of the data to another one.
-    handed_over: Option<u64>,
-}
 
 /// The description of a standby's complete copy.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -95,19 +84,26 @@ enum Duty {
     Readiness,
 }
 
-#[derive(Default)]
 struct Shown {
-    role: Role,
-    /// Until when containers reach the network, if the set is not held.
-    leased_until: Option<Instant>,
+    /// The controller after its last step whose actions are done.
+    controller: FailoverController,
     label: Option<Label>,
     has_mirror: bool,
     problems: BTreeMap<Duty, AgentError>,
     /// Number of containers that are starting.
     starting: usize,
-    /// The epoch that a majority has agreed to in the last vote, or 0.
-    agreed_epoch: u64,
     is_running: bool,
+    /// Whether a move sends copies.
+    is_moving: bool,
+}
+
+/// A task that ends when this is dropped.
+struct Task<T>(tokio::task::JoinHandle<T>);
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
 }
 
 /// This node's part in one lineage.
@@ -115,9 +111,9 @@ pub(crate) struct Replica {
     lineage: String,
     shown: Mutex<Shown>,
     voter: tokio::sync::Mutex<Voter>,
-    /// Held during a vote of this node, and while its role changes.
-    lease: tokio::sync::Mutex<lease::Lease>,
-    /// Held while the mirror is used. It is taken before `lease`.
+    /// Held while the controller works on an event.
+    driver: tokio::sync::Mutex<driver::Driver>,
+    /// Held while the mirror is used. It is taken before `driver`.
     copies: tokio::sync::Mutex<Copies>,
     /// Ends the transfers.
     interrupt: watch::Sender<()>,
@@ -126,15 +122,22 @@ pub(crate) struct Replica {
 }
 
 impl Replica {
-    fn new(lineage: &str, role: Role, grant: Grant) -> Self {
+    fn new(lineage: &str, me: String, record: Record, grant: Grant) -> Self {
+        let boot = crate::boot_id::boot_id().to_owned();
+        let controller = FailoverController::new(me, boot, record);
         Self {
             lineage: lineage.to_owned(),
             shown: Mutex::new(Shown {
-                role,
-                ..Shown::default()
+                controller: controller.clone(),
+                label: None,
+                has_mirror: false,
+                problems: BTreeMap::new(),
+                starting: 0,
+                is_running: false,
+                is_moving: false,
             }),
-            voter: tokio::sync::Mutex::new(Voter::new(grant, lease::monotonic())),
-            lease: Default::default(),
+            voter: tokio::sync::Mutex::new(Voter::new(grant, votes::monotonic())),
+            driver: tokio::sync::Mutex::new(driver::Driver::new(controller)),
             copies: Default::default(),
             interrupt: watch::Sender::new(()),
             wake_lease: Notify::new(),
@@ -146,13 +149,30 @@ impl Replica {
         self.shown.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn role(&self) -> Role {
-        self.shown().role.clone()
+    fn record(&self) -> Record {
+        self.shown().controller.record().clone()
+    }
+
+    fn role(&self, term: &Term) -> Role {
+        self.shown().controller.role(term, votes::monotonic())
     }
 
     pub(super) fn wake(&self) {
         self.wake_lease.notify_one();
         self.wake_copies.notify_one();
+    }
+
+    /// Ends the seeds, and lets no other begin until the result is dropped.
+    pub(crate) fn begin_move(&self) -> impl Drop + use<'_> {
+        struct Moving<'r>(&'r Replica);
+        impl Drop for Moving<'_> {
+            fn drop(&mut self) {
+                self.0.shown().is_moving = false;
+            }
+        }
+        self.shown().is_moving = true;
+        self.interrupt.send_replace(());
+        Moving(self)
     }
 
     /// Ends the transfers once a client has gone.
@@ -182,7 +202,7 @@ impl Replica {
 impl DataManager {
     /// Creates the replicas of the lineages that this node has stored anything about.
     pub(super) fn open_replicas(&self) -> Result<(), AgentError> {
-        let mut roles: BTreeMap<String, Role> = stored(&self.context, ROLE_PREFIX)?;
+        let mut records: BTreeMap<String, Record> = stored(&self.context, RECORD_PREFIX)?;
         let mut grants: BTreeMap<String, Grant> = stored(&self.context, VOTE_PREFIX)?;
         let mirrors = self
             .store
@@ -190,13 +210,14 @@ impl DataManager {
             .map(|store| store.names("mirrors"))
             .unwrap_or_default();
         let lineages = std::collections::BTreeSet::from_iter(
-            roles.keys().chain(grants.keys()).chain(&mirrors).cloned(),
+            records.keys().chain(grants.keys()).chain(&mirrors).cloned(),
         );
         for lineage in lineages {
-            let (role, grant) = (roles.remove(&lineage), grants.remove(&lineage));
+            let (record, grant) = (records.remove(&lineage), grants.remove(&lineage));
             let replica = Arc::new(Replica::new(
                 &lineage,
-                role.unwrap_or_default(),
+                self.context.nodes.id(),
+                record.unwrap_or_default(),
                 grant.unwrap_or_default(),
             ));
             self.show_mirror(&replica);
@@ -209,7 +230,8 @@ impl DataManager {
         let new = || {
             Arc::new(Replica::new(
                 &term.lineage,
-                Role::default(),
+                self.context.nodes.id(),
+                Record::default(),
                 Grant::default(),
             ))
         };
@@ -254,9 +276,18 @@ impl DataManager {
         let run = |replica: Arc<Replica>| -> BoxFuture<'static, ()> {
             let manager = Arc::clone(self);
             Box::pin(async move {
+                let (own_manager, own_replica) = (Arc::clone(&manager), Arc::clone(&replica));
+                let mut lease = Task(spawn(
+                    async move { own_manager.keep_lease(&own_replica).await },
+                ));
                 tokio::select! {
                     () = manager.keep_copies(&replica) => {}
-                    never = manager.keep_lease(&replica) => match never {},
+                    Err(crash) = &mut lease.0 => {
+                        // The supervisor ends the agent.
+                        if let Ok(panic) = crash.try_into_panic() {
+                            std::panic::resume_unwind(panic);
+                        }
+                    }
                 }
                 manager.state().replicas.remove(&replica.lineage);
                 manager
@@ -269,7 +300,7 @@ impl DataManager {
     }
 
     /// Follows the terms of a lineage until it has ended.
-    async fn keep_copies(&self, replica: &Arc<Replica>) {
+    async fn keep_copies(self: &Arc<Self>, replica: &Arc<Replica>) {
         let (mut schedule, mut readiness) =
             (send::Schedule::default(), receive::Readiness::default());
         loop {
@@ -296,22 +327,6 @@ impl DataManager {
             }
             let _ = tokio::time::timeout(CHECK_INTERVAL, replica.wake_copies.notified()).await;
         }
-    }
-
-    /// Changes what this node stores about its part. The caller holds `lease`.
-    async fn change_role(
-        &self,
-        replica: &Replica,
-        change: impl FnOnce(&mut Role),
-    ) -> Result<(), AgentError> {
-        let (before, mut role) = (replica.role(), replica.role());
-        change(&mut role);
-        if role != before {
-            self.save(format!("{ROLE_PREFIX}{}", replica.lineage), Some(&role))
-                .await?;
-            replica.shown().role = role;
-        }
-        Ok(())
     }
 
     /// Opens the mirror. The caller holds `copies`.

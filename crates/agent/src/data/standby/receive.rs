@@ -136,7 +136,7 @@ impl DataManager {
                 ))
                 .help("try again")
             };
-            (is_primary && !is_newer && !replica.role().has_data)
+            (is_primary && !is_newer && !replica.record().has_data)
                 .then_some(())
                 .ok_or_else(refusal)
         };

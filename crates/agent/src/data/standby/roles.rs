@@ -1,20 +1,17 @@
 //! Begins and ends lineages, and changes this node's role when a term says so.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use tracing::{info, warn};
+use wharfie_core::data::controller::{Event, Record, Role};
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{DataSet, Term};
-use wharfie_core::hash;
 use wharfie_core::protection::{Protection, is_path, tie_name};
 use wharfie_mirror::Mirror;
 
-use super::lease::boot;
-use super::{CHECK_INTERVAL, Duty, Label, ROLE_PREFIX, Replica, Role, VOTE_PREFIX};
+use super::{CHECK_INTERVAL, Duty, Label, RECORD_PREFIX, Replica, VOTE_PREFIX};
 use crate::context::{Puts, now};
-use crate::data::capture::locate;
+use crate::data::capture::{STAGING, locate};
 use crate::data::install::{Install, finish_snapshot, keep, new_snapshot};
 use crate::data::link::{Priority, on_thread};
 use crate::data::store::Store;
@@ -37,16 +34,8 @@ fn ties(term: &Term) -> Puts {
 }
 
 impl DataManager {
+    /// Writes a term, and further objects in its transaction.
     pub(super) async fn write_term(
-        &self,
-        term: &Term,
-        note: &'static str,
-    ) -> Result<(), AgentError> {
-        self.write_term_with(term, note, Puts::new()).await
-    }
-
-    /// The same, with further objects in its transaction.
-    pub(super) async fn write_term_with(
         &self,
         term: &Term,
         note: &'static str,
@@ -106,47 +95,39 @@ impl DataManager {
             since: now(),
         };
         let replica = self.replica(&term);
-        let _lease = replica.lease.lock().await;
-        // There is no copy that could take over.
-        self.change_role(&replica, |role| {
-            (role.has_data, role.held_in_boot) = (true, boot())
-        })
-        .await?;
+        let mut driver = replica.driver.lock().await;
+        self.notify_controller(&replica, &mut driver, &term, Event::LineageBegins)
+            .await?;
         info!(data = set.name(), "standby copies begin");
-        self.write_term(&term, "standby").await
+        self.write_term(&term, "standby", Puts::new()).await
     }
 
-    /// Gives this node the role that a term says.
+    /// Does what this node's role in a term asks for.
     pub(super) async fn follow_term(
         &self,
         replica: &Arc<Replica>,
         term: &Term,
     ) -> Result<(), AgentError> {
-        match (
-            term.node == self.context.nodes.id(),
-            replica.role().has_data,
-        ) {
-            (true, false) => self.become_primary(replica).await,
-            (true, true) if self.is_obsolete(term) => self.end(replica, term).await,
-            (false, true) => self.step_down(replica).await,
+        match replica.role(term) {
+            Role::Installing => self.become_primary(replica).await,
+            Role::SteppingDown => self.step_down(replica).await,
+            Role::Leased { .. } | Role::Held | Role::Fenced if self.is_obsolete(term) => {
+                self.end(replica, term).await
+            }
             _ => Ok(()),
         }
     }
 
-    /// Whether a stack no longer asks for copies of exactly these members. One that is down keeps its copies.
     fn is_obsolete(&self, term: &Term) -> bool {
-        let is_wanted = |set: &DataSet| term.is_of(set) && set.protection.standby() > 0;
-        let entry = self
-            .context
-            .cache
-            .stack(&term.stack)
-            .filter(|_| self.set_of(term).is_none());
-        entry.is_some_and(|entry| !wharfie_core::data::sets(&entry.stack).iter().any(is_wanted))
+        let entry = self.context.cache.stack(&term.stack);
+        self.set_of(term).is_none()
+            && term.is_obsolete(entry.as_ref().map(|entry| &*entry.stack), &self.sets())
     }
 
     async fn end(&self, replica: &Replica, term: &Term) -> Result<(), AgentError> {
-        let mut lease = replica.lease.lock().await;
-        self.hold(replica, &mut lease, term).await?;
+        let mut driver = replica.driver.lock().await;
+        self.notify_controller(replica, &mut driver, term, Event::HoldNeeded)
+            .await?;
         let mut puts = ties(term);
         puts.extend(end_lineage(&self.context, &term.lineage));
         info!(data = ?term.members, "standby copies end");
@@ -160,10 +141,8 @@ impl DataManager {
         let mut copies = replica.lock_urgently().await;
         let from = self.store().await?.mirror(&replica.lineage);
         self.finish_installs().await?;
-        let term = self
-            .term(replica)
-            .filter(|term| term.node == self.context.nodes.id());
-        let Some(term) = term.filter(|_| !replica.role().has_data) else {
+        let term = self.term(replica);
+        let Some(term) = term.filter(|term| replica.role(term) == Role::Installing) else {
             return Ok(());
         };
         self.open_mirror(replica, Priority::Normal).await?;
@@ -201,72 +180,35 @@ impl DataManager {
     ) -> Result<(), AgentError> {
         let (store, terms) = (self.store().await?, self.context.cache.terms());
         let of = &install.replaced;
+        self.forget_content(&of.members).await?;
         for term in terms.0.values().filter(|term| {
             of.members
                 .iter()
                 .any(|m| terms.with(&of.stack, m).any(|t| t == *term))
         }) {
-            let replica = self.replica(term);
-            let _lease = replica.lease.lock().await;
             let is_whole = install.from == store.mirror(&term.lineage)
                 || term.node == self.context.nodes.id() && of.members == term.members;
-            let changed = self.change_role(&replica, |role| {
-                role.has_data |= is_whole;
-                role.created.clear();
-            });
-            changed.await?;
+            if is_whole {
+                let replica = self.replica(term);
+                let mut driver = replica.driver.lock().await;
+                self.notify_controller(&replica, &mut driver, term, Event::Installed)
+                    .await?;
+            }
         }
         Ok(())
     }
 
-    /// Fails if a volume was removed and created again, so that no service starts with it and it replaces no copy.
-    pub(super) async fn check_identity(
-        &self,
-        replica: &Replica,
-        set: &DataSet,
-    ) -> Result<(), AgentError> {
-        let name = set.name();
-        let lost = |what: String| {
-            AgentError::failed(what).help(format!(
-                "`wharfie volume promote {name}` starts from a copy"
-            ))
-        };
-        let located = locate(&self.context.engine()?, &set.members).await;
-        let located = located.map_err(|e| if e.is_unavailable() { e } else { lost(e.what) })?;
-        let mut created = BTreeMap::new();
-        for volume in located.volumes {
-            let time = tokio::fs::metadata(volume.path())
-                .await
-                .ok()
-                .and_then(|found| found.created().ok());
-            let time = time.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
-            created.extend(time.map(|time| (volume.name, time.as_nanos() as u64)));
-        }
-        let known = replica.role().created;
-        if let Some(volume) = known
-            .keys()
-            .find(|volume| created.get(*volume) != known.get(*volume))
-        {
-            let me = self.context.nodes.me().name;
-            return Err(AgentError::failed(format!("volume {volume} was removed and created again")).help(format!(
-                "`wharfie volume promote {name}` starts from a copy. If the volume has the right data: `wharfie volume promote --to {me} {name}`"
-            )));
-        }
-        if known != created {
-            let _lease = replica.lease.lock().await;
-            self.change_role(replica, |role| role.created = created)
-                .await?;
-        }
-        Ok(())
-    }
-
-    /// The id of the snapshot that a former primary keeps. It is the same if the agent has to try again.
-    pub(crate) fn former_data_id(replica: &Replica) -> String {
-        let epoch = replica.role().holder.ballot.epoch;
-        format!(
-            "{:08x}",
-            hash::pair(hash::text(&replica.lineage), epoch) as u32
-        )
+    /// The id of the snapshot that this node keeps as a former primary. The others have announced it.
+    pub(crate) fn former_data_id(&self, replica: &Replica) -> String {
+        let (all, me) = (
+            self.context.cache.objects.of(&TERM),
+            self.context.nodes.id(),
+        );
+        let own = all
+            .values()
+            .filter(|term| term.lineage == replica.lineage && term.node == me);
+        let last = own.max_by_key(|term| term.epoch);
+        last.map_or_else(random_id, Term::former_data_id)
     }
 
     /// Ends the containers of a former primary, and keeps its data as a snapshot. The mirror stays, so that only changes
@@ -279,10 +221,8 @@ impl DataManager {
             return Ok(());
         };
         let (engine, store) = (self.context.engine()?, self.store().await?);
-        let is_moved = replica
-            .role()
-            .handed_over
-            .is_some_and(|epoch| epoch == replica.role().holder.ballot.epoch);
+        let record = replica.record();
+        let is_moved = record.handed_over == Some(record.holder.ballot.epoch);
         for container in tasks::users(&engine, &term.members).await? {
             let is_task = container.is_task()
                 && self
@@ -314,7 +254,7 @@ impl DataManager {
             Cause::Unreplicated
         };
         let mut snapshot = new_snapshot(&term.stack, &term.members, &protection, cause);
-        snapshot.id = Self::former_data_id(replica);
+        snapshot.id = self.former_data_id(replica);
         let mut paths = Vec::new();
         for member in &term.members {
             let path = if is_path(member) {
@@ -325,7 +265,9 @@ impl DataManager {
             paths.extend(path.map(|path| (member.clone(), path)));
         }
         let (alone, id) = (self.installing.lock().await, snapshot.id.clone());
+        let staging = store.mirror(&replica.lineage).join(STAGING);
         let kept = on_thread(Priority::Normal, move || {
+            wharfie_mirror::remove(&staging)?;
             let directory = store.snapshot(&snapshot.id);
             Store::describe(&directory, &snapshot)?;
             for (member, path) in paths {
@@ -346,11 +288,12 @@ impl DataManager {
                 warn!("the former volume is not removed: {e}");
             }
         }
-        let mut lease = replica.lease.lock().await;
-        (*copies, *lease) = Default::default();
-        self.change_role(replica, |role| *role = Role::default())
+        *copies = Default::default();
+        self.forget_content(&term.members).await?;
+        let mut driver = replica.driver.lock().await;
+        self.notify_controller(replica, &mut driver, &term, Event::SteppedDown)
             .await?;
-        replica.shown().leased_until = None;
+        driver.close_fences();
         self.show_problem(replica, Duty::Copy, None);
         let primary = self.context.name_of(&term.node);
         info!(data = ?term.members, snapshot = is_kept.then_some(id), "node {primary} is the primary now");
@@ -359,14 +302,14 @@ impl DataManager {
 
     /// Whether a former primary has put its data aside.
     pub(crate) fn has_stepped_down(replica: &Replica) -> bool {
-        !replica.role().has_data
+        !replica.record().has_data
     }
 
     /// Removes what this node has of a lineage that has ended. A complete copy becomes a snapshot. Returns false if the
     /// lineage is only about to begin.
     pub(super) async fn forget(&self, replica: &Replica) -> Result<bool, AgentError> {
         let _copies = replica.lock_urgently().await;
-        let _lease = replica.lease.lock().await;
+        let _driver = replica.driver.lock().await;
         if self.term(replica).is_some() {
             return Ok(false);
         }
@@ -390,8 +333,8 @@ impl DataManager {
             });
             retired.await?;
         }
-        for prefix in [ROLE_PREFIX, VOTE_PREFIX] {
-            self.save(format!("{prefix}{}", replica.lineage), None::<&Role>)
+        for prefix in [RECORD_PREFIX, VOTE_PREFIX] {
+            self.save(format!("{prefix}{}", replica.lineage), None::<&Record>)
                 .await?;
         }
         Ok(true)

@@ -7,11 +7,13 @@ use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
+use wharfie_mirror::Mirror;
 use wharfie_spawn::join_all;
 use wharfie_time::Backoff;
 
 use super::deliver::{Delivery, REASON_TIMEOUT, Sender};
 use super::receive::{Message, SERVICE};
+use super::seed::Seeds;
 use super::{Copies, Duty, Replica};
 use crate::context::now;
 use crate::data::DataManager;
@@ -20,7 +22,7 @@ use crate::data::link::{Priority, on_thread, receive_message, send_message};
 use crate::error::AgentError;
 
 /// Pauses before a standby is tried again. Its first refusal may only mean that it does not know the term yet.
-const RETRY: Backoff = Backoff::from_millis(100, 600_000);
+pub(super) const RETRY: Backoff = Backoff::from_millis(100, 600_000);
 /// After failed captures the interval grows up to this factor, since each of them may freeze the services.
 const MAX_BACKOFF: u32 = 8;
 
@@ -36,24 +38,25 @@ pub(super) struct Schedule {
     served: Vec<String>,
     /// When to try the others again, and how often they have failed.
     retry: Option<(Instant, u32)>,
+    seeds: Seeds,
 }
 
 impl Sender<'_> {
     /// Makes the mirror show the set as it is now.
     async fn capture(
         &self,
+        mirror: &Arc<Mirror>,
         copies: &mut Copies,
         priority: Priority,
     ) -> Result<Captured, AgentError> {
-        self.manager.check_identity(self.replica, self.set).await?;
-        let (mirror, was_consistent) = (
-            Arc::clone(&self.mirror),
-            std::mem::take(&mut copies.is_consistent),
-        );
-        let captured = self
-            .manager
-            .capture(self.set, &mirror, was_consistent, priority)
+        let (manager, set) = (self.manager, self.set);
+        let found = manager.check_content(set).await?;
+        let was_consistent = std::mem::take(&mut copies.is_consistent);
+        let captured = manager
+            .capture(set, mirror, was_consistent, priority)
             .await?;
+        manager.note_copied(set, found, mirror).await?;
+        let mirror = Arc::clone(mirror);
         on_thread(priority, move || mirror.hash_clones()).await?;
         copies.is_consistent = true;
         Ok(captured)
@@ -63,8 +66,8 @@ impl Sender<'_> {
 impl DataManager {
     /// Makes and sends a copy if one is due, or if a standby lacks the last one.
     pub(super) async fn send_if_due(
-        &self,
-        replica: &Replica,
+        self: &Arc<Self>,
+        replica: &Arc<Replica>,
         term: &Term,
         set: &DataSet,
         schedule: &mut Schedule,
@@ -73,7 +76,12 @@ impl DataManager {
         let nodes = standbys
             .iter()
             .filter_map(|id| self.context.nodes.by_id(id));
-        let mut nodes: Vec<Node> = nodes.filter(Node::may_answer).collect();
+        let nodes: Vec<Node> = nodes.filter(Node::may_answer).collect();
+        let has_standby = !nodes.is_empty();
+        let mut nodes = schedule
+            .seeds
+            .advance(self, replica, (term, set), nodes)
+            .await;
         let every = Duration::from_millis(set.protection.every().unsigned_abs());
         let intervals = Backoff {
             first: every,
@@ -87,7 +95,8 @@ impl DataManager {
         let may_retry = schedule.captured.is_some()
             && schedule.retry.is_none_or(|(at, _)| Instant::now() >= at);
         nodes.retain(|node| is_due || may_retry && !schedule.served.contains(&node.id));
-        if nodes.is_empty() {
+        // The mirror is filled beside the seeds.
+        if nodes.is_empty() && !(is_due && has_standby && schedule.captured.is_none()) {
             return self.release_others(replica, term, set, &standbys).await;
         }
         let mut copies = replica.copies.lock().await;
@@ -106,17 +115,12 @@ impl DataManager {
             replica,
             term,
             set,
-            mirror,
         };
         if is_due || !copies.is_consistent {
             schedule.last = Some((Instant::now(), set.protection.clone()));
-            let captured = async {
-                if !copies.is_consistent {
-                    sender.seed(&nodes).await?;
-                }
-                sender.capture(&mut copies, Priority::Background).await
-            };
-            let captured = captured.await;
+            let captured = sender
+                .capture(&mirror, &mut copies, Priority::Background)
+                .await;
             // `down -v` has removed the volumes meanwhile.
             if captured.is_err() && self.context.cache.stack(&set.stack).is_none() {
                 return *schedule = Schedule::default();
@@ -133,7 +137,11 @@ impl DataManager {
         let Some(captured) = &schedule.captured else {
             return;
         };
-        let send = async |node| sender.send(captured, node, &Delivery::default()).await;
+        let send = async |node| {
+            sender
+                .send(&mirror, captured, node, &Delivery::default())
+                .await
+        };
         let results = join_all(nodes.iter().map(send)).await;
         for (node, result) in nodes.into_iter().zip(results) {
             match result {
@@ -146,7 +154,7 @@ impl DataManager {
                 }
             }
         }
-        copies.is_consistent &= sender.mirror.is_trusted();
+        copies.is_consistent &= mirror.is_trusted();
     }
 
     /// Gives a node a copy of the set as it is now, for a move.
@@ -171,11 +179,11 @@ impl DataManager {
             replica,
             term: &term,
             set: &set,
-            mirror: self.open_mirror(replica, Priority::Normal).await?,
         };
-        let captured = sender.capture(copies, Priority::Normal).await?;
-        let sent = sender.send(&captured, node, delivery).await;
-        copies.is_consistent &= sender.mirror.is_trusted();
+        let mirror = self.open_mirror(replica, Priority::Normal).await?;
+        let captured = sender.capture(&mirror, copies, Priority::Normal).await?;
+        let sent = sender.send(&mirror, &captured, node, delivery).await;
+        copies.is_consistent &= mirror.is_trusted();
         sent
     }
 

@@ -10,6 +10,7 @@ use wharfie_api::routes;
 use wharfie_api::secrets::{PutReply, PutSecret};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_core::data::BACKUP_PASSWORD;
 use wharfie_core::secrets::{Kind, MAX_CONTENT_BYTES};
 
 use crate::context::Context;
@@ -67,6 +68,18 @@ struct Source {
 }
 
 impl Source {
+    /// Prints a generated password of backups. The copy in the cluster is lost together with the data.
+    fn show_backup_password(&self, kind: Kind, request: &PutSecret) {
+        let key = request.name.split_once('/').map(|(_, key)| key);
+        if self.random.is_some() && kind == Kind::Secret && key == Some(BACKUP_PASSWORD) {
+            let password = STANDARD.decode(&request.content).unwrap_or_default();
+            output::say(&format!(
+                "No backup opens without this password, so keep it outside the cluster: {}",
+                String::from_utf8_lossy(&password)
+            ));
+        }
+    }
+
     /// Reads the content.
     fn content(&self, kind: Kind) -> Result<Vec<u8>, Failure> {
         if let Some(bytes) = self.random {
@@ -150,6 +163,7 @@ impl Create {
             .send(routes::SECRET_PUT.at([kind.word()]), &request)
             .await?;
         warn_if_incomplete(&reply);
+        self.source.show_backup_password(kind, &request);
         // Like docker, which prints the id.
         output::line(&self.name)
     }
@@ -179,6 +193,7 @@ impl Set {
             .send(routes::SECRET_PUT.at([kind.word()]), &request)
             .await?;
         warn_if_incomplete(&reply);
+        self.source.show_backup_password(kind, &request);
         match reply.changed {
             true => output::line(&self.name),
             false => {

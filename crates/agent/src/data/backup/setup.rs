@@ -1,0 +1,281 @@
+//! Creates repositories, one node at a time, and sets up the backups of a stack.
+
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep};
+use wharfie_api::data::{BackupSheet, SetUpBackups};
+use wharfie_api::{Node, routes};
+use wharfie_compose::protection::is_repository;
+use wharfie_core::data::{BACKUP_ENVIRONMENT, BACKUP_PASSWORD, VERIFY_LEVEL};
+use wharfie_core::duty;
+use wharfie_core::secrets::{check_name, own_name};
+use wharfie_spawn::join_all;
+
+use super::credentials::{Credentials, parse_password, parse_variables};
+use super::repository::Stored;
+use super::restic::{self, Cause, Restic};
+use crate::data::{DataManager, random_id};
+use crate::error::AgentError;
+
+/// How long a node may take to create a repository. It has died otherwise.
+const TURN_TIME: Duration = Duration::from_secs(90);
+const TURN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Asks for the turn to create a repository, or ends it.
+#[derive(Serialize, Deserialize)]
+pub(in crate::data) struct Turn {
+    repository: String,
+    /// Tells the askers apart.
+    token: String,
+    is_over: bool,
+}
+
+/// Asks a node whether it has restic, and whether it opens a repository.
+#[derive(Default, Serialize, Deserialize)]
+pub(in crate::data) struct RepositoryCheck {
+    repository: Option<String>,
+    credentials: Credentials,
+    creates: bool,
+}
+
+impl DataManager {
+    /// Answers whether it is somebody's turn.
+    pub(in crate::data) fn grant_turn(&self, turn: Turn) -> bool {
+        let turns = &mut self.state().turns;
+        turns.retain(|_, (token, since)| {
+            since.elapsed() < TURN_TIME && !(turn.is_over && *token == turn.token)
+        });
+        let new = || (turn.token.clone(), Instant::now());
+        turn.is_over || turns.entry(turn.repository).or_insert_with(new).0 == turn.token
+    }
+
+    /// Asks the one node that hands out the turns for a repository.
+    async fn ask_for_turn(&self, repository: &str, token: &str, is_over: bool) -> bool {
+        let turn = Turn {
+            repository: repository.to_owned(),
+            token: token.to_owned(),
+            is_over,
+        };
+        let snapshot = self.context.snapshot();
+        let mut ranked = duty::ranked(&snapshot, repository).into_iter();
+        let keeper = ranked.find(|node| node.report.iter().any(|r| r.level >= VERIFY_LEVEL));
+        let nodes = &self.context.nodes;
+        match keeper.and_then(|node| nodes.by_id(&node.id)) {
+            Some(node) if !node.me => {
+                let asked = nodes.ask(&node, routes::REPOSITORY_TURN, &turn);
+                asked.await.unwrap_or(false)
+            }
+            _ => self.grant_turn(turn),
+        }
+    }
+
+    /// Lists a repository, which is created if it does not exist. Before 0.17, restic fails alike for a missing repository and
+    /// for one that does not answer, so only `init` tells them apart.
+    pub(super) async fn list_or_create(
+        &self,
+        restic: &mut Restic<'_>,
+    ) -> Result<Vec<Stored>, AgentError> {
+        match restic.list().await {
+            Err(failure) if failure.cause == Cause::Other => {}
+            listed => return Ok(listed?),
+        }
+        let name = restic.repository.trim_start_matches("local:");
+        let name = name.trim_end_matches('/').to_owned();
+        let (token, deadline) = (random_id(), Instant::now() + 2 * TURN_TIME);
+        while !self.ask_for_turn(&name, &token, false).await {
+            if Instant::now() > deadline {
+                return Err(AgentError::failed(format!(
+                    "{name} does not exist, and the nodes do not agree which of them creates it"
+                ))
+                .help("`wharfie status` shows which node does not answer"));
+            }
+            sleep(TURN_INTERVAL).await;
+        }
+        let created = restic.init().await;
+        self.ask_for_turn(&name, &token, true).await;
+        let Err(not_created) = created else {
+            return Ok(Vec::new());
+        };
+        // Another node may have been faster.
+        restic.list().await.map_err(|not_opened| {
+            let (mut error, why) = (not_opened.error, not_created.error.what);
+            if not_opened.cause == Cause::Other && error.help.is_none() {
+                error.what = format!("{}; {why}", error.what);
+            }
+            error
+        })
+    }
+
+    pub(in crate::data) async fn check_repository(
+        &self,
+        check: &RepositoryCheck,
+    ) -> Result<(), AgentError> {
+        let Some(repository) = &check.repository else {
+            return restic::version().await.map(drop);
+        };
+        let work = self.work_directory().await?;
+        let mut restic = self
+            .restic(repository, check.credentials.clone(), &work)
+            .await?;
+        if check.creates {
+            self.list_or_create(&mut restic).await.map(drop)
+        } else {
+            Ok(restic.list().await.map(drop)?)
+        }
+    }
+
+    async fn check_on(&self, node: &Node, check: &RepositoryCheck) -> Result<(), AgentError> {
+        if node.me {
+            return self.check_repository(check).await;
+        }
+        let nodes = &self.context.nodes;
+        nodes
+            .ask_without_deadline(node, routes::REPOSITORY_CHECK, check)
+            .await
+    }
+
+    /// The nodes that can be asked, this one first.
+    fn nodes_to_check(&self) -> Vec<Node> {
+        let nodes = &self.context.nodes;
+        let mut all = nodes.remaining();
+        all.retain(|node| {
+            let is_current = nodes
+                .report_of(node)
+                .is_some_and(|r| r.level >= VERIFY_LEVEL);
+            node.me || node.may_answer() && is_current
+        });
+        all.sort_by_key(|node| !node.me);
+        all
+    }
+
+    /// Names of the nodes that say that they lack restic.
+    pub(in crate::data) async fn nodes_without_restic(&self) -> Vec<String> {
+        let (nodes, check) = (self.nodes_to_check(), RepositoryCheck::default());
+        let answers = join_all(nodes.iter().map(|node| self.check_on(node, &check))).await;
+        let lacking = nodes.into_iter().zip(answers);
+        let lacking =
+            lacking.filter(|(_, answer)| answer.as_ref().is_err_and(|e| !e.is_unavailable()));
+        lacking.map(|(node, _)| node.name).collect()
+    }
+
+    /// Creates a repository on the first node that can, and returns why others do not open it.
+    async fn prepare_repository(
+        &self,
+        repository: &str,
+        credentials: &Credentials,
+    ) -> Result<Vec<String>, AgentError> {
+        let (nodes, mut warnings) = (self.nodes_to_check(), Vec::new());
+        let mut check = RepositoryCheck {
+            repository: Some(repository.to_owned()),
+            credentials: credentials.clone(),
+            creates: true,
+        };
+        let mut failures = Vec::new();
+        let mut rest = nodes.iter();
+        for node in rest.by_ref() {
+            match self.check_on(node, &check).await {
+                Ok(()) => break,
+                // Each node would take as long to find the same.
+                Err(e) if !e.what.contains("restic is not installed") => return Err(e),
+                Err(e) => failures.push((node, e)),
+            }
+        }
+        if failures.len() == nodes.len() {
+            return Err(AgentError::all(failures.into_iter().map(|(_, e)| e)));
+        }
+        check.creates = false;
+        let rest = Vec::from_iter(rest);
+        let answers = join_all(rest.iter().map(|node| self.check_on(node, &check))).await;
+        failures.extend(
+            rest.into_iter()
+                .zip(answers)
+                .filter_map(|(n, a)| Some((n, a.err()?))),
+        );
+        for (node, failure) in failures {
+            let (node, why) = (&node.name, failure.text());
+            warnings.push(format!(
+                "node {node} can neither make nor restore backups: {why}"
+            ));
+        }
+        let unasked = self.context.nodes.remaining().into_iter();
+        let unasked = unasked.filter(|node| nodes.iter().all(|asked| asked.id != node.id));
+        warnings.extend(
+            unasked.map(|n| format!("node {} is down or too old, and was not checked", n.name)),
+        );
+        Ok(warnings)
+    }
+
+    /// Checks the repositories of a stack, and stores the credentials that open them.
+    pub(in crate::data) async fn set_up_backups(
+        &self,
+        stack: &str,
+        request: SetUpBackups,
+    ) -> Result<BackupSheet, AgentError> {
+        let [password_name, variables_name] =
+            [BACKUP_PASSWORD, BACKUP_ENVIRONMENT].map(|key| own_name(stack, key));
+        check_name(&password_name).map_err(AgentError::invalid)?;
+        if !request.repositories.iter().all(|name| is_repository(name)) {
+            return Err(AgentError::invalid(
+                "a repository is not valid, or has a password",
+            ));
+        }
+        let _alone = self.setting_up.lock().await;
+        let (secrets, note) = (&self.stacks.secrets, "volume setup-backups");
+        let given = request.password.as_deref().map(parse_password);
+        if given.as_ref().is_some_and(String::is_empty) {
+            return Err(AgentError::invalid("the password is empty"));
+        }
+        let is_new = !secrets.exists(&password_name);
+        let credentials = Credentials {
+            password: match given {
+                Some(given) => given,
+                None if is_new => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>()),
+                None => {
+                    let stored = self.read_secret(stack, BACKUP_PASSWORD).await?;
+                    parse_password(&stored.unwrap_or_default())
+                }
+            },
+            variables: match &request.environment {
+                Some(text) => parse_variables(text)
+                    .map_err(|why| AgentError::invalid(format!("the variables: {why}")))?,
+                None => self.stored_variables(stack).await?,
+            },
+        };
+        let password = Some(credentials.password.as_bytes());
+        // No repository may have a password that is stored nowhere. One that is in use stays until the new one has worked.
+        if is_new {
+            secrets.store(&password_name, password, note).await?;
+        }
+        let mut warnings = Vec::new();
+        for (number, repository) in request.repositories.iter().enumerate() {
+            match self.prepare_repository(repository, &credentials).await {
+                Ok(more) => warnings.extend(more),
+                Err(failure) => {
+                    // Nobody has seen it.
+                    if is_new && number == 0 {
+                        secrets.store(&password_name, None, note).await?;
+                    }
+                    return Err(failure);
+                }
+            }
+        }
+        if !is_new && request.password.is_some() {
+            secrets.store(&password_name, password, note).await?;
+        }
+        if let Some(text) = &request.environment {
+            secrets
+                .store(&variables_name, Some(text.as_bytes()), note)
+                .await?;
+        }
+        self.context.notify.place_stacks();
+        Ok(BackupSheet {
+            password: credentials.password,
+            environment: credentials.variables,
+            has_recovery_key: secrets.has_recovery_key(),
+            warnings,
+        })
+    }
+}

@@ -1,0 +1,260 @@
+//! Keeps a volume that is empty or another directory from replacing its copies, and finds data that is in no copy.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
+use std::time::SystemTime;
+
+use wharfie_core::condition::Code;
+use wharfie_core::data::content::{self, Change, Content, Known};
+use wharfie_core::data::{DataSet, Problem};
+use wharfie_core::report::AnonymousVolumes;
+use wharfie_core::volumes::is_anonymous;
+use wharfie_mirror::Mirror;
+
+use super::capture::locate;
+use super::link::{Priority, on_thread};
+use super::store::copy_name;
+use super::{DataManager, Progress};
+use crate::error::AgentError;
+
+/// Prefix of the local keys of [`Known`], which end with a volume or a path.
+pub(super) const PREFIX: &str = "data-content/";
+
+/// What the members of a set have now.
+pub(super) struct Found {
+    members: BTreeMap<String, Content>,
+    /// [`super::State::replacements`] before they were read.
+    replacements: u64,
+}
+
+impl Found {
+    pub(super) fn has_files(&self) -> bool {
+        self.members.values().any(|content| content.has_files)
+    }
+}
+
+/// Whether a tree has anything but directories and sockets. This blocks the thread.
+pub(super) fn has_files(root: &Path) -> io::Result<bool> {
+    use std::os::unix::fs::FileTypeExt;
+    if !root.metadata()?.is_dir() {
+        return Ok(true);
+    }
+    let mut directories = vec![root.to_owned()];
+    while let Some(directory) = directories.pop() {
+        // Entries may vanish meanwhile.
+        for entry in directory.read_dir().into_iter().flatten().flatten() {
+            match entry.file_type() {
+                Ok(kind) if kind.is_dir() => directories.push(entry.path()),
+                Ok(kind) if !kind.is_socket() => return Ok(true),
+                _ => {}
+            }
+        }
+    }
+    Ok(false)
+}
+
+fn read(path: &Path) -> io::Result<Content> {
+    // Editors replace a file when they save it.
+    let directory = Some(path.metadata()?).filter(std::fs::Metadata::is_dir);
+    let created = directory.and_then(|found| found.created().ok());
+    let created = created.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    Ok(Content {
+        created: created.map(|time| time.as_nanos() as u64),
+        has_files: has_files(path)?,
+    })
+}
+
+impl From<Problem> for AgentError {
+    fn from(problem: Problem) -> Self {
+        Self::failed(problem.text).help(problem.fix)
+    }
+}
+
+impl DataManager {
+    pub(super) fn known(&self, member: &str) -> Known {
+        self.state().known.get(member).copied().unwrap_or_default()
+    }
+
+    async fn remember(&self, member: &str, known: Known) -> Result<(), AgentError> {
+        if self.known(member) != known {
+            self.state().known.insert(member.to_owned(), known);
+            let value = Some(&known).filter(|known| **known != Known::default());
+            self.save(format!("{PREFIX}{member}"), value).await?;
+        }
+        Ok(())
+    }
+
+    /// Takes whatever is in the place of some volumes and paths from now on for their data.
+    pub(super) async fn forget_content(&self, members: &[String]) -> Result<(), AgentError> {
+        self.state().replacements += 1;
+        for member in members {
+            let known = Known {
+                copied: None,
+                ..self.known(member)
+            };
+            self.remember(member, known).await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn read_content(&self, set: &DataSet) -> Result<Found, AgentError> {
+        let replacements = self.state().replacements;
+        let located = locate(&self.context.engine()?, &set.members).await;
+        let paths = match located {
+            Err(e) if !e.is_unavailable() && set.protection.standby() > 0 => {
+                let name = set.name();
+                return Err(e.help(format!(
+                    "`wharfie volume promote {name}` starts from a copy"
+                )));
+            }
+            located => located?.paths,
+        };
+        let read_all = move || paths.iter().map(|path| read(path)).collect();
+        let contents: Vec<Content> = on_thread(Priority::Normal, read_all).await?;
+        Ok(Found {
+            members: set.members.iter().cloned().zip(contents).collect(),
+            replacements,
+        })
+    }
+
+    /// The first change of a member that counts.
+    fn change(&self, set: &DataSet, found: &Found, counts: fn(Change) -> bool) -> Option<Problem> {
+        if found.replacements != self.state().replacements || self.check_is_whole(set).is_err() {
+            return None;
+        }
+        found.members.iter().find_map(|(member, content)| {
+            let change = self.known(member).change(*content).filter(|c| counts(*c))?;
+            Some(change.problem(set, member, &self.context.nodes.me().name))
+        })
+    }
+
+    /// Fails if a member is another directory than in the last copy, so that no service starts with it.
+    pub(super) async fn check_identity(&self, set: &DataSet) -> Result<(), AgentError> {
+        if set
+            .members
+            .iter()
+            .all(|member| self.known(member).copied.is_none())
+        {
+            return Ok(());
+        }
+        let found = self.read_content(set).await?;
+        let change = self.change(set, &found, |change| change == Change::Replaced);
+        change.map_or(Ok(()), |problem| Err(problem.into()))
+    }
+
+    /// Fails if a copy of a set must not replace the last one.
+    pub(super) async fn check_content(&self, set: &DataSet) -> Result<Found, AgentError> {
+        let found = self.read_content(set).await?;
+        match self.change(set, &found, |_| true) {
+            Some(problem) => Err(problem.into()),
+            None => Ok(found),
+        }
+    }
+
+    /// Remembers what a copy was made of, unless its files have gone meanwhile. Returns whether the copy has any.
+    pub(super) async fn note_copied(
+        &self,
+        set: &DataSet,
+        mut found: Found,
+        mirror: &Mirror,
+    ) -> Result<bool, AgentError> {
+        let data = Mirror::data_in(&mirror.file(""));
+        let copies = Vec::from_iter(found.members.keys().map(|m| data.join(copy_name(m))));
+        let read_all = move || copies.iter().map(|copy| has_files(copy)).collect();
+        let filled: Vec<bool> = on_thread(Priority::Normal, read_all).await?;
+        // A dump that exists only between the commands around a snapshot is not missed later.
+        for (content, is_filled) in found.members.values_mut().zip(&filled) {
+            content.has_files &= is_filled;
+        }
+        if let Some(problem) = self.change(set, &found, |_| true) {
+            return Err(problem.into());
+        }
+        for (member, content) in &found.members {
+            if found.replacements == self.state().replacements {
+                let known = Known {
+                    copied: Some(*content),
+                    ..self.known(member)
+                };
+                self.remember(member, known).await?;
+            }
+        }
+        Ok(filled.contains(&true))
+    }
+
+    /// Lets a set replace its copies as it is now.
+    pub(super) async fn accept(
+        &self,
+        set: &DataSet,
+        progress: &Progress,
+    ) -> Result<(), AgentError> {
+        let found = self.read_content(set).await?;
+        for (member, content) in &found.members {
+            let known = self.known(member);
+            if known.change(*content) == Some(Change::Emptied) {
+                progress.note(format!("{member} may be empty from now on"));
+                let known = Known {
+                    may_be_empty: true,
+                    ..known
+                };
+                self.remember(member, known).await?;
+            }
+        }
+        self.forget_content(&set.members).await?;
+        self.show(set, Code::VolumeReplaced, None);
+        self.resume_backups(set, !found.has_files()).await?;
+        self.context.notify.repair_stacks();
+        Ok(())
+    }
+
+    /// Shows what is wrong with the data of a set that this node has.
+    pub(super) async fn inspect_content(&self, set: &DataSet) -> Result<(), AgentError> {
+        let found = self.read_content(set).await?;
+        self.show(
+            set,
+            Code::VolumeReplaced,
+            self.change(set, &found, |_| true),
+        );
+        if found.has_files() {
+            self.back_up_first_files(set).await?;
+        }
+        self.show(set, Code::VolumeUncovered, self.find_uncovered(set).await?);
+        Ok(())
+    }
+
+    /// An anonymous volume that hides a part of a set, or that one of its services has written to.
+    async fn find_uncovered(&self, set: &DataSet) -> Result<Option<Problem>, AgentError> {
+        let report = self.context.nodes.report().borrow().clone();
+        let stack = self.context.cache.desired(&set.stack);
+        let reported = report
+            .containers
+            .iter()
+            .filter(|c| c.project == set.stack && c.is_task() && set.services.contains(&c.service));
+        let engine = self.context.engine()?;
+        for (reported, state) in reported.filter_map(|c| Some((c, c.anonymous?))) {
+            let Some(service) = stack.project.any_service(&reported.service) else {
+                continue;
+            };
+            let containers = engine
+                .some_containers(&[reported.id.clone()].into())
+                .await?;
+            for (volume, target) in containers.iter().flat_map(|c| &c.mounts) {
+                if !is_anonymous(volume) || content::is_declared(service, target) {
+                    continue;
+                }
+                let mut is_lost = content::hides_data(&stack.project, set, service, target);
+                if !is_lost
+                    && state == AnonymousVolumes::Written
+                    && let Some(volume) = engine.volume(volume).await?
+                {
+                    let is_written = move || Ok(wharfie_host::volume::is_written(&volume.path()));
+                    is_lost = on_thread(Priority::Background, is_written).await?;
+                }
+                if is_lost {
+                    return Ok(Some(content::uncovered(&service.name, target)));
+                }
+            }
+        }
+        Ok(None)
+    }
+}

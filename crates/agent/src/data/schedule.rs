@@ -1,0 +1,153 @@
+//! The regular work on the sets that this node has, and the conditions that it finds.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tracing::{debug, warn};
+use wharfie_core::condition::Code;
+use wharfie_core::data::{DataSet, Problem};
+use wharfie_core::{Health, State};
+
+use super::DataManager;
+use crate::context::now;
+use crate::data_status::{backup_key, holder};
+
+/// Interval in which the volumes are looked at.
+const INSPECT_INTERVAL: Duration = Duration::from_secs(3);
+
+impl DataManager {
+    /// Whether this node has the data of a set, and may use it.
+    pub(super) fn is_own(&self, set: &DataSet) -> bool {
+        let terms = self.context.cache.terms();
+        holder(&self.context, set) == Some(self.context.nodes.id())
+            && terms
+                .of(set)
+                .is_none_or(|term| self.obstacle(term).is_none())
+            && !self.context.is_closing()
+    }
+
+    pub(super) fn own_sets(&self) -> Vec<DataSet> {
+        let sets = self.sets();
+        sets.iter()
+            .filter(|set| self.is_own(set))
+            .cloned()
+            .collect()
+    }
+
+    /// Whether a task of a set is about to start, or waits for its first health check.
+    pub(super) fn is_starting(&self, set: &DataSet) -> bool {
+        let report = self.context.nodes.report();
+        report.borrow().containers.iter().any(|c| {
+            c.project == set.stack
+                && c.is_task()
+                && set.services.contains(&c.service)
+                && (c.health == Health::Starting || c.state == State::Created)
+        })
+    }
+
+    pub(super) fn is_scheduled(&self, kind: &'static str, set: &DataSet) -> bool {
+        self.state().scheduled.contains(&(kind, backup_key(set)))
+    }
+
+    /// Some work on a set, unless work of the same kind has not ended yet.
+    pub(super) fn scheduled(
+        self: &Arc<Self>,
+        kind: &'static str,
+        set: &DataSet,
+        work: impl FnOnce(Arc<Self>, DataSet) -> BoxFuture<'static, ()>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let key = (kind, backup_key(set));
+        if !self.state().scheduled.insert(key.clone()) {
+            return None;
+        }
+        let (manager, work) = (Arc::clone(self), work(Arc::clone(self), set.clone()));
+        Some(Box::pin(async move {
+            work.await;
+            manager.state().scheduled.remove(&key);
+        }))
+    }
+
+    /// Shows the problem of a set with a code, or that it has none.
+    pub(super) fn show(&self, set: &DataSet, code: Code, problem: Option<Problem>) {
+        self.show_for(set, "", code, problem);
+    }
+
+    /// The same for one of its members.
+    pub(super) fn show_for(
+        &self,
+        set: &DataSet,
+        member: &str,
+        code: Code,
+        problem: Option<Problem>,
+    ) {
+        // It has no regular copies, and nothing would end its problem.
+        if set.protection.is_empty() {
+            return;
+        }
+        let key = (backup_key(set), member.to_owned(), code);
+        let has_changed = self.conditions.send_if_modified(|all| {
+            let Some(problem) = problem else {
+                return all.remove(&key).is_some();
+            };
+            let since = all.get(&key).map_or_else(now, |known| known.since);
+            let condition = problem.of(set).since(since);
+            let is_new = all.get(&key) != Some(&condition);
+            if is_new {
+                warn!("{}", condition.text);
+            }
+            all.insert(key, condition);
+            is_new
+        });
+        if has_changed {
+            self.context.notify.report();
+        }
+    }
+
+    /// Looks at the data of the sets that this node has, and forgets the problems of those that have left or changed.
+    pub(super) async fn inspect_sets(self: Arc<Self>) {
+        let mut sets = self.sets.subscribe();
+        let mut before: Vec<DataSet> = Vec::new();
+        loop {
+            let own = self.own_sets();
+            let gone = Vec::from_iter(
+                before
+                    .iter()
+                    .filter(|set| !own.contains(set))
+                    .map(backup_key),
+            );
+            let has_changed = self.conditions.send_if_modified(|all| {
+                let count = all.len();
+                all.retain(|(set, ..), _| !gone.contains(set));
+                all.len() != count
+            });
+            if has_changed {
+                self.context.notify.report();
+            }
+            let me = self.context.nodes.id();
+            for set in self
+                .sets()
+                .iter()
+                .filter(|set| set.protection.promises_copies())
+            {
+                let has_left = holder(&self.context, set).is_some_and(|node| node != me);
+                let inspected = if own.contains(set) {
+                    self.inspect_content(set).await
+                } else if has_left && set.members.iter().any(|m| self.known(m).copied.is_some()) {
+                    self.forget_content(&set.members).await
+                } else {
+                    Ok(())
+                };
+                if let Err(e) = inspected {
+                    debug!(data = set.name(), "{}", e.text());
+                }
+            }
+            before = own;
+            if sets.borrow_and_update().is_empty() {
+                let _ = sets.changed().await;
+            } else {
+                tokio::time::sleep(INSPECT_INTERVAL).await;
+            }
+        }
+    }
+}

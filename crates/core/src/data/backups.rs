@@ -1,0 +1,250 @@
+//! When a data set is backed up, which cluster may write its stack's backups, and what is wrong with them.
+//!
+//! The backups of a stack in one repository are a *history*. Each has the mark of its writer, and a cluster adds to a history
+//! only if the latest backup is its own. So a cluster that was restored for a drill changes nothing, and one that was
+//! replaced stops.
+
+use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
+
+use super::{DataSet, Problem, describe_age};
+use crate::condition::Code;
+use crate::protection::Backup;
+
+/// Pause after a failed backup.
+const RETRY_MS: Millis = 10 * 60_000;
+/// Time in which a backup that is due has to begin.
+const START_MS: Millis = 10 * 60_000;
+/// Time from the instant that a backup shows until its upload begins, which is its time in the repository.
+const PREPARATION_MS: Millis = 3_600_000;
+
+/// The backups of a data set so far.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct BackupState {
+    /// The repository. All else but the writer starts over with another one.
+    pub repository: String,
+    /// When the last attempt began.
+    pub attempted: Millis,
+    /// Why it failed. Empty while it runs, unless the one before has failed.
+    pub error: String,
+    /// What to do about that, if there is more to say than to fix the cause.
+    pub fix: String,
+    /// The instant that the last backup shows.
+    pub succeeded: Option<Millis>,
+    /// When the repository was last checked.
+    pub checked: Millis,
+    /// The error of that check.
+    pub check_error: String,
+    /// The mark of this cluster's backups. Released versions have none.
+    pub writer: String,
+    /// Id of a backup without that mark which this cluster continues.
+    pub continued: String,
+    /// Whether the last attempt has found the history of another cluster.
+    pub is_foreign: bool,
+    /// Whether the last attempt has found no files.
+    pub is_empty: bool,
+    /// Whether a user has accepted that, since the last backup with files.
+    pub may_be_empty: bool,
+    /// Whether the keys of the repository have been examined.
+    pub are_keys_checked: bool,
+}
+
+/// The latest backup of a history.
+#[derive(Debug, Clone, Copy)]
+pub struct Latest<'a> {
+    /// Its id.
+    pub id: &'a str,
+    /// The mark of its writer, if it has one.
+    pub writer: Option<&'a str>,
+    /// Its time.
+    pub taken: Millis,
+}
+
+impl BackupState {
+    /// When the next backup is due. Missed ones are made up for once.
+    #[must_use]
+    pub fn next(&self, backup: &Backup, now: Millis) -> Millis {
+        let scheduled = backup.schedule.after(self.attempted).unwrap_or(Millis::MAX);
+        let is_unfinished = !self.is_empty && self.succeeded.is_none_or(|at| at < self.attempted);
+        match () {
+            () if self.attempted == 0 || self.attempted > now => now,
+            () if is_unfinished || !self.error.is_empty() => {
+                scheduled.min(self.attempted + RETRY_MS)
+            }
+            () => scheduled,
+        }
+    }
+
+    /// Whether the repository should be checked after a backup.
+    #[must_use]
+    pub fn needs_check(&self, backup: &Backup, now: Millis) -> bool {
+        !self.check_error.is_empty() || backup.check.after(self.checked).is_some_and(|at| at <= now)
+    }
+
+    /// The instant that the last backup with any files shows.
+    #[must_use]
+    pub fn last_with_data(&self) -> Option<Millis> {
+        if self.is_empty { None } else { self.succeeded }
+    }
+
+    /// Whether a backup of the set's stack in a repository is one of this cluster.
+    #[must_use]
+    pub fn owns(&self, repository: &str, latest: Latest<'_>) -> bool {
+        if !self.writer.is_empty() {
+            return latest.writer == Some(&self.writer) || latest.id == self.continued;
+        }
+        // A released version has written the state.
+        self.repository == repository
+            && self
+                .succeeded
+                .is_some_and(|at| latest.taken <= at.max(self.attempted) + PREPARATION_MS)
+    }
+}
+
+/// The problem of a set's backups, if there is one.
+#[must_use]
+pub fn backup_problem(
+    set: &DataSet,
+    backup: &Backup,
+    state: Option<&BackupState>,
+    now: Millis,
+) -> Option<Problem> {
+    let name = set.name();
+    let again = format!("fix the cause, then `wharfie volume backup {name}`");
+    let problem = |code, text, fix| Some(Problem { code, text, fix });
+    let none = BackupState::default();
+    let state = state.unwrap_or(&none);
+    if state.is_foreign {
+        let text = format!(
+            "{name} is not backed up, because another cluster writes the backups of its stack to {}",
+            backup.repository
+        );
+        return problem(Code::BackupForeign, text, how_to_take_over(set));
+    }
+    if !state.error.is_empty() {
+        let text = format!("the backup of {name} has failed: {}", state.error);
+        let fix = if state.fix.is_empty() {
+            again
+        } else {
+            format!("{}. Then `wharfie volume backup {name}`", state.fix)
+        };
+        return problem(Code::BackupFailed, text, fix);
+    }
+    if state.is_empty {
+        let text = format!("{name} has no backup yet, because it has no files");
+        let fix = format!(
+            "check that the service writes its data there. The backup begins with the first file. If the volume may be empty: `wharfie volume accept {name}`"
+        );
+        return problem(Code::BackupMissing, text, fix);
+    }
+    let Some(last) = state.succeeded else {
+        let fix = "wait for the first one, which begins when the service runs";
+        return problem(
+            Code::BackupMissing,
+            format!("{name} has no backup yet"),
+            fix.to_owned(),
+        );
+    };
+    if !state.check_error.is_empty() {
+        let text = format!(
+            "the repository with the backups of {name} has failed its check: {}",
+            state.check_error
+        );
+        let fix = format!("repair it with restic, then `wharfie volume backup {name}`");
+        return problem(Code::BackupFailed, text, fix);
+    }
+    // One that has begun has time until the next is due.
+    let limit = backup.schedule.after(last.max(state.attempted))?;
+    if now <= limit.saturating_add(START_MS) {
+        return None;
+    }
+    let text = format!(
+        "the backup of {name} is overdue: the last one is {} old",
+        describe_age(now - last)
+    );
+    problem(Code::BackupFailed, text, again)
+}
+
+/// The fix for a set whose history belongs to another cluster.
+#[must_use]
+pub fn how_to_take_over(set: &DataSet) -> String {
+    format!(
+        "in a drill, leave it at that. If this cluster replaces the other one: `wharfie volume backup --take-over {}`. If both are to stay, give one of them another repository",
+        set.name()
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use wharfie_compose::job::Schedule;
+
+    use super::*;
+
+    const HOUR: Millis = 3_600_000;
+
+    #[test]
+    fn a_backup_is_repeated_until_it_succeeds_and_is_overdue_if_none_begins() {
+        let schedule = Schedule::parse("@every 24h", "").unwrap();
+        let backup = Backup {
+            repository: String::new(),
+            check: schedule.clone(),
+            verify: None,
+            verified_services: None,
+            schedule,
+            keep: Vec::new(),
+        };
+        let state = |succeeded: Option<Millis>, error: &str| BackupState {
+            attempted: HOUR,
+            succeeded,
+            error: error.to_owned(),
+            ..BackupState::default()
+        };
+        assert_eq!(BackupState::default().next(&backup, HOUR), HOUR);
+        assert_eq!(state(Some(HOUR), "").next(&backup, 2 * HOUR), 24 * HOUR);
+        // The second one was interrupted.
+        for failed in [state(Some(0), "S3 is down"), state(None, "")] {
+            assert_eq!(failed.next(&backup, 2 * HOUR), HOUR + RETRY_MS);
+        }
+        let code = |state: &BackupState, now| {
+            backup_problem(&DataSet::default(), &backup, Some(state), now)
+                .map(|problem| problem.code)
+        };
+        assert_eq!(code(&state(Some(HOUR), ""), 24 * HOUR), None);
+        assert_eq!(
+            code(&state(Some(HOUR), ""), 25 * HOUR),
+            Some(Code::BackupFailed)
+        );
+        assert_eq!(
+            code(&state(Some(0), "S3 is down"), HOUR),
+            Some(Code::BackupFailed)
+        );
+        assert_eq!(code(&state(None, ""), HOUR), Some(Code::BackupMissing));
+    }
+
+    #[test]
+    fn a_cluster_owns_its_own_backups_and_those_that_it_continues() {
+        let latest = |id, writer, taken| Latest { id, writer, taken };
+        let marked = BackupState {
+            repository: "/old".to_owned(),
+            writer: "us".to_owned(),
+            continued: "last".to_owned(),
+            ..BackupState::default()
+        };
+        assert!(marked.owns("/moved", latest("a", Some("us"), 0)));
+        assert!(marked.owns("/old", latest("last", Some("them"), 0)));
+        assert!(!marked.owns("/old", latest("a", Some("them"), 0)));
+        assert!(!marked.owns("/old", latest("a", None, 0)));
+
+        let released = |succeeded| BackupState {
+            repository: "/old".to_owned(),
+            attempted: HOUR,
+            succeeded,
+            ..BackupState::default()
+        };
+        assert!(released(Some(HOUR)).owns("/old", latest("a", None, HOUR + 1)));
+        assert!(!released(Some(HOUR)).owns("/old", latest("a", None, 3 * HOUR)));
+        assert!(!released(Some(HOUR)).owns("/other", latest("a", None, HOUR)));
+        assert!(!released(None).owns("/old", latest("a", None, 0)));
+    }
+}

@@ -1,0 +1,732 @@
+//! One node's part in the failover of one data set, as a state machine without I/O. The agent and the simulator call
+//! [`FailoverController::step`], perform its actions in their order, and pass the answer to the last one as the next event.
+//!
+//! They may give up between any two actions, and go on with a new event: that is no different from a killed agent.
+//! [`super::lease`] explains the votes. All times are those of a monotonic clock.
+
+use serde::{Deserialize, Serialize};
+use wharfie_time::Millis;
+
+use super::lease::{
+    Ask, Ballot, FENCE_MS, Holder, MIN_VOTERS, RENEW_MS, Request, Tally, could_fail_over,
+};
+use super::{Succession, Term};
+
+/// Pause after a vote that has failed, and between the checks of a standby whose primary is silent.
+pub const RETRY_MS: Millis = 250;
+/// Interval of a standby's checks while its primary renews the lease.
+const WATCH_MS: Millis = 1_000;
+/// Interval of the votes on a set that is held for good. They only bring new voters up to date.
+const HOLD_MS: Millis = 30_000;
+/// How long a vote may fail before that is a problem. The other nodes may be starting, or still learn of a term.
+const GRACE_MS: Millis = 5_000;
+/// How long a primary waits for its Engine before it lets its lease expire. A restart of the Engine should cost no writes.
+pub const ENGINE_GRACE_MS: Millis = 30_000;
+
+/// What a node stores about its part in a lineage.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
+    /// Whether the volumes on this node are the data of the lineage.
+    pub has_data: bool,
+    /// The primary's side of the vote.
+    pub holder: Holder,
+    /// The boot of this host in which no other node can take over without a command.
+    pub held_in_boot: Option<String>,
+    /// The epoch in which this node has handed all of the data to another one.
+    pub handed_over: Option<u64>,
+}
+
+/// What a node is for a data set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Role {
+    /// Another node is the primary. This one votes, and may have a copy.
+    Standby,
+    /// It is the primary, and has to put its copy in place.
+    Installing,
+    /// Its containers reach the network until this time.
+    Leased {
+        /// The end of their timers.
+        until: Millis,
+    },
+    /// Only a command lets another node take over, so its containers need no timers.
+    Held,
+    /// It is the primary, but no majority confirms that. Its containers are cut off.
+    Fenced,
+    /// Another node has taken over. This one has to end its containers, and put its data aside.
+    SteppingDown,
+}
+
+/// The state of a node and its cluster.
+#[derive(Debug, Clone)]
+pub struct FailoverFacts {
+    /// The latest term that the node knows.
+    pub term: Term,
+    /// Number of members.
+    pub members: usize,
+    /// Number of the other members that answer, and whose agents are not stopping.
+    pub others_up: usize,
+    /// Whether the set has `failover: auto`.
+    pub wants_failover: bool,
+    /// Whether the agent is stopping.
+    pub is_closing: bool,
+    /// Number of the set's containers that are starting.
+    pub starting: usize,
+    /// Whether the node's Engine does not answer.
+    pub is_engine_lost: bool,
+    /// Whether the primary answers, and this node's own voter has a lease or a hold for it.
+    pub is_primary_confirmed: bool,
+    /// Which standby would take over.
+    pub succession: Succession,
+}
+
+/// What the Engine says about the containers of a set.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Listing {
+    /// All that run are known.
+    Complete,
+    /// The Engine does not answer.
+    Silent,
+    /// The Engine does not answer, and the kernel shows that no container mounts the data.
+    Gone,
+    /// One cannot be cut off.
+    Unfenceable,
+}
+
+/// Something that has happened.
+#[derive(Debug, Clone)]
+pub enum Event {
+    /// [`Step::wake_at`] has come, or the facts have changed.
+    Tick,
+    /// This node begins a lineage with its data, of which there is no copy yet.
+    LineageBegins,
+    /// The set has to be held: a container is about to start, the agent stops, or the copies end.
+    HoldNeeded,
+    /// The node with this id has all writes, and the containers are stopped.
+    HandOver(String),
+    /// A command makes this node the primary: with its copy of this instant, or with its own data.
+    Promote(Option<Millis>),
+    /// After [`Action::VerifyCopy`]: the copy is whole, and shows this instant.
+    CopyVerified(Millis),
+    /// A copy has been put in place.
+    Installed,
+    /// The containers of a former primary have ended, and its data is put aside.
+    SteppedDown,
+    /// The answer to [`Action::Ask`].
+    Tally(Tally),
+    /// The answer to [`Action::FindContainers`].
+    Containers(Listing),
+    /// The answer to [`Action::StartTimers`]: whether all run.
+    TimersStarted(bool),
+    /// The answer to [`Action::Wait`].
+    Waited,
+}
+
+/// Something to do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Write this to the disk.
+    Save(Record),
+    /// Find the network namespaces of the set's containers.
+    FindContainers,
+    /// Start a timer in each of them.
+    StartTimers {
+        /// Whether packets pass from now until it runs out. Otherwise they pass as before, or not at all if there was no fence.
+        follows: bool,
+    },
+    /// Let packets pass until the last timers run out.
+    FollowTimers,
+    /// Let all packets pass.
+    RemoveFences,
+    /// Ask all members.
+    Ask(Request),
+    /// Wait for so long.
+    Wait(Millis),
+    /// Write the term after the current one.
+    WriteTerm {
+        /// Its epoch.
+        epoch: u64,
+        /// Id of its primary.
+        node: String,
+        /// Why it begins.
+        cause: TermCause,
+    },
+    /// Compare the copy with its hashes, and keep it from changing until [`Event::CopyVerified`] has its result.
+    VerifyCopy,
+}
+
+/// Why a term begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum TermCause {
+    /// The primary stays, and wins back the voters of a takeover that has failed.
+    Lease,
+    /// [`Event::HandOver`].
+    Move,
+    /// A standby takes over by itself, with a copy of this instant.
+    Failover(Millis),
+    /// [`Event::Promote`].
+    Promotion {
+        /// The instant of the copy, unless the node was the primary already.
+        taken: Option<Millis>,
+        /// Whether no other node can still write.
+        is_fenced: bool,
+    },
+}
+
+/// Why something was not done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Refusal {
+    /// Too few members agree.
+    NoMajority {
+        /// Those that do.
+        agreeing: usize,
+        /// All members.
+        voters: usize,
+    },
+    /// A container cannot be cut off, so the set is held.
+    Unfenceable,
+    /// The primary has lost its Engine, and lets a standby take over.
+    EngineLost,
+    /// Another node is the primary by now.
+    Superseded,
+}
+
+/// The reaction to an event.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Step {
+    /// What to do. Without a result, the last one has an answer.
+    pub actions: Vec<Action>,
+    /// How the work on the first event has ended, once the actions are done.
+    pub result: Option<Result<(), Refusal>>,
+    /// When the next [`Event::Tick`] is due. Only the end of a tick says so.
+    pub wake_at: Option<Millis>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Goal {
+    Renew,
+    /// The vote of a tick on a hold, for a reason that may be a problem.
+    KeepHold(Option<Refusal>),
+    Hold,
+    HandOver(String),
+    Watch,
+    TakeOver(Millis),
+    Promote(Option<Millis>),
+}
+
+#[derive(Debug, Clone)]
+enum Awaited {
+    Containers,
+    /// The timers end at this time at the earliest.
+    Timers(Millis),
+    Lease(Millis),
+    /// See [`Holder::may_begin_hold`].
+    LeaseBeforeHold,
+    Hold,
+    /// The hold for the epoch of the next primary.
+    LastHold(String),
+    /// See [`Tally::is_left_without_primary`].
+    Reclaim(Refusal),
+    Probe,
+    TakeOver(Millis),
+    /// With the answers to the probe before it.
+    Force(Tally),
+    /// The end of the leases that a promotion has overridden.
+    Expiry {
+        has_majority: bool,
+        is_fenced: bool,
+    },
+}
+
+/// The work on one event.
+#[derive(Debug, Clone)]
+struct Work {
+    goal: Goal,
+    term: Term,
+    began: Millis,
+    /// The ballot of the last request.
+    ballot: Ballot,
+    actions: Vec<Action>,
+}
+
+/// How far the work on an event has come.
+enum Next {
+    Await(Awaited),
+    End(Result<(), Refusal>),
+}
+
+/// See the [module](self).
+#[derive(Debug, Clone)]
+pub struct FailoverController {
+    me: String,
+    boot: String,
+    record: Record,
+    leased_until: Option<Millis>,
+    /// The kind of the primary's last request, if a majority has agreed to it.
+    granted: Option<Ask>,
+    /// Whether the last tick has found a hold that no majority had confirmed.
+    had_unconfirmed_hold: bool,
+    failing_since: Option<Millis>,
+    problem: Option<Refusal>,
+    engine_lost_since: Option<Millis>,
+    /// Since when a majority says that the primary's lease has expired.
+    expired_since: Option<Millis>,
+    /// The term to end, and the ballot for that, while the copy is verified.
+    candidacy: Option<(Term, Ballot)>,
+    pending: Option<(Work, Awaited)>,
+}
+
+impl FailoverController {
+    /// The controller of the node with id `me`, after the start of its agent.
+    #[must_use]
+    pub fn new(me: String, boot: String, record: Record) -> Self {
+        Self {
+            me,
+            boot,
+            record,
+            leased_until: None,
+            granted: None,
+            had_unconfirmed_hold: false,
+            failing_since: None,
+            problem: None,
+            engine_lost_since: None,
+            expired_since: None,
+            candidacy: None,
+            pending: None,
+        }
+    }
+
+    /// What the node has stored, or is about to.
+    #[must_use]
+    pub fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// Why the primary's votes have been failing for some time.
+    #[must_use]
+    pub fn problem(&self) -> Option<Refusal> {
+        self.problem
+    }
+
+    /// The node's role in a term.
+    #[must_use]
+    pub fn role(&self, term: &Term, now: Millis) -> Role {
+        match (term.node == self.me, self.record.has_data) {
+            (false, false) => Role::Standby,
+            (false, true) => Role::SteppingDown,
+            (true, false) => Role::Installing,
+            (true, true) if self.is_held() => Role::Held,
+            (true, true) => match self.leased_until {
+                Some(until) if now < until => Role::Leased { until },
+                _ => Role::Fenced,
+            },
+        }
+    }
+
+    fn is_held(&self) -> bool {
+        self.record.held_in_boot.as_ref() == Some(&self.boot)
+    }
+
+    /// Reacts to an event.
+    pub fn step(&mut self, event: Event, facts: &FailoverFacts, now: Millis) -> Step {
+        let pending = self.pending.take();
+        let new_work = |goal| Work {
+            goal,
+            term: facts.term.clone(),
+            began: now,
+            ballot: Ballot::default(),
+            actions: Vec::new(),
+        };
+        let is_writer = facts.term.node == self.me && self.record.has_data;
+        let mut work = new_work(Goal::Hold);
+        let next = match event {
+            Event::Tick if is_writer => self.keep_lease(&mut work, facts, now),
+            Event::Tick => self.watch_primary(&mut work, facts),
+            Event::HoldNeeded if is_writer => self.hold(&mut work),
+            Event::HandOver(to) if is_writer => {
+                work.goal = Goal::HandOver(to);
+                self.hold(&mut work)
+            }
+            Event::HoldNeeded | Event::HandOver(_) => Next::End(Err(Refusal::Superseded)),
+            Event::Promote(taken) => {
+                work.goal = Goal::Promote(taken);
+                self.ask(&mut work, Ask::Probe, Ballot::default(), Awaited::Probe)
+            }
+            Event::CopyVerified(taken) => match self.candidacy.take() {
+                Some((term, ballot)) if term == facts.term => {
+                    work.goal = Goal::TakeOver(taken);
+                    self.ask(&mut work, Ask::TakeOver, ballot, Awaited::TakeOver(taken))
+                }
+                _ => Next::End(Err(Refusal::Superseded)),
+            },
+            Event::LineageBegins => {
+                self.record.held_in_boot = Some(self.boot.clone());
+                self.note_data(&mut work)
+            }
+            Event::Installed => self.note_data(&mut work),
+            Event::SteppedDown => {
+                *self = Self::new(self.me.clone(), self.boot.clone(), Record::default());
+                self.save(&mut work);
+                Next::End(Ok(()))
+            }
+            answer => match pending {
+                Some((begun, awaited)) => {
+                    work = begun;
+                    self.resume(&mut work, awaited, answer, facts, now)
+                }
+                None => Next::End(Err(Refusal::Superseded)),
+            },
+        };
+        let mut step = Step {
+            actions: std::mem::take(&mut work.actions),
+            ..Step::default()
+        };
+        match next {
+            Next::Await(awaited) => self.pending = Some((work, awaited)),
+            Next::End(result) => {
+                step.result = Some(result);
+                step.wake_at = self.end_tick(&work, result, facts, now);
+            }
+        }
+        step
+    }
+
+    fn save(&self, work: &mut Work) {
+        work.actions.push(Action::Save(self.record.clone()));
+    }
+
+    fn note_data(&mut self, work: &mut Work) -> Next {
+        self.record.has_data = true;
+        self.save(work);
+        Next::End(Ok(()))
+    }
+
+    fn ask(&self, work: &mut Work, ask: Ask, ballot: Ballot, awaited: Awaited) -> Next {
+        work.ballot = ballot;
+        work.actions.push(Action::Ask(Request {
+            lineage: work.term.lineage.clone(),
+            node: self.me.clone(),
+            ballot,
+            ask,
+        }));
+        Next::Await(awaited)
+    }
+
+    /// Writes the term of the last ballot.
+    fn write_term(work: &mut Work, node: &str, cause: TermCause) {
+        let epoch = work.ballot.epoch;
+        work.term = work.term.next(epoch, node, work.term.since);
+        work.actions.push(Action::WriteTerm {
+            epoch,
+            node: node.to_owned(),
+            cause,
+        });
+    }
+
+    fn resume(
+        &mut self,
+        work: &mut Work,
+        awaited: Awaited,
+        answer: Event,
+        facts: &FailoverFacts,
+        now: Millis,
+    ) -> Next {
+        match (awaited, answer) {
+            (Awaited::Containers, Event::Containers(listing)) => self.fence(work, listing, now),
+            (Awaited::Timers(until), Event::TimersStarted(true)) => {
+                if self.is_held() {
+                    self.leased_until = Some(until);
+                }
+                self.ask_as_primary(work, Ask::Renew, Awaited::Lease(until))
+            }
+            (Awaited::Timers(_), _) => self.fence(work, Listing::Unfenceable, now),
+            (Awaited::Reclaim(refusal), Event::Tally(tally)) => {
+                if tally.is_granted() {
+                    Self::write_term(work, &self.me, TermCause::Lease);
+                }
+                Next::End(Err(refusal))
+            }
+            (Awaited::Probe, Event::Tally(probe)) if work.goal == Goal::Watch => {
+                self.stand_for_takeover(work, &probe, facts, now)
+            }
+            (Awaited::Probe, Event::Tally(probe)) => {
+                let ballot = probe.next_ballot(&work.term);
+                self.ask(work, Ask::Force, ballot, Awaited::Force(probe))
+            }
+            (Awaited::TakeOver(taken), Event::Tally(tally)) => {
+                if !tally.is_granted() {
+                    return Next::End(Err(no_majority(&tally)));
+                }
+                Self::write_term(work, &self.me, TermCause::Failover(taken));
+                Next::End(Ok(()))
+            }
+            (Awaited::Force(probe), Event::Tally(tally)) => {
+                self.outwait_leases(work, &probe, &tally, facts)
+            }
+            (
+                Awaited::Expiry {
+                    has_majority,
+                    is_fenced,
+                },
+                Event::Waited,
+            ) => self.finish_promotion(work, has_majority, is_fenced, facts),
+            (awaited, Event::Tally(tally)) => self.count_as_primary(work, awaited, &tally),
+            _ => Next::End(Err(Refusal::Superseded)),
+        }
+    }
+
+    /// The primary's choice between a lease, a hold, and neither.
+    fn keep_lease(&mut self, work: &mut Work, facts: &FailoverFacts, now: Millis) -> Next {
+        work.goal = Goal::Renew;
+        if facts.is_closing {
+            return Next::End(Ok(()));
+        }
+        self.engine_lost_since = facts
+            .is_engine_lost
+            .then(|| self.engine_lost_since.unwrap_or(now));
+        // A set that is held runs without the other nodes. It gives that up only while they answer.
+        self.had_unconfirmed_hold = self.is_held() && self.granted.is_none();
+        // A node that is being cut off must not ask for a hold, which might arrive although no answer does.
+        let is_last_resort =
+            self.granted.is_some() && !could_fail_over(facts.members, facts.others_up);
+        if !is_automatic(facts) || self.had_unconfirmed_hold || is_last_resort || facts.starting > 0
+        {
+            work.goal = Goal::KeepHold(None);
+            return self.hold(work);
+        }
+        // Voters that have a hold would keep it for ever.
+        if self.granted == Some(Ask::Renew)
+            && self.has_given_up_engine(now)
+            && facts.succession.successor.is_some()
+        {
+            return Next::End(Err(Refusal::EngineLost));
+        }
+        work.actions.push(Action::FindContainers);
+        Next::Await(Awaited::Containers)
+    }
+
+    fn has_given_up_engine(&self, now: Millis) -> bool {
+        self.engine_lost_since
+            .is_some_and(|since| now - since >= ENGINE_GRACE_MS)
+    }
+
+    fn fence(&mut self, work: &mut Work, listing: Listing, now: Millis) -> Next {
+        let are_all_known = match listing {
+            Listing::Complete => true,
+            // The Engine may have been starting one when it ended.
+            Listing::Gone if self.has_given_up_engine(now) => true,
+            // Containers start only under a hold.
+            Listing::Gone | Listing::Silent => !self.is_held(),
+            Listing::Unfenceable => false,
+        };
+        if !are_all_known {
+            let is_problem = listing == Listing::Unfenceable;
+            work.goal = Goal::KeepHold(is_problem.then_some(Refusal::Unfenceable));
+            return self.hold(work);
+        }
+        let follows = self.is_held();
+        work.actions.push(Action::StartTimers { follows });
+        Next::Await(Awaited::Timers(now + FENCE_MS))
+    }
+
+    fn hold(&mut self, work: &mut Work) -> Next {
+        if self.is_held() || self.record.holder.may_begin_hold(&work.term) {
+            self.ask_as_primary(work, Ask::Hold, Awaited::Hold)
+        } else {
+            self.ask_as_primary(work, Ask::Renew, Awaited::LeaseBeforeHold)
+        }
+    }
+
+    fn ask_as_primary(&mut self, work: &mut Work, ask: Ask, awaited: Awaited) -> Next {
+        let request = self.record.holder.request(&work.term, ask == Ask::Hold);
+        if ask == Ask::Renew {
+            self.record.held_in_boot = None;
+        }
+        self.granted = None;
+        self.save(work);
+        self.ask(work, ask, request.ballot, awaited)
+    }
+
+    fn count_as_primary(&mut self, work: &mut Work, awaited: Awaited, tally: &Tally) -> Next {
+        let is_hold = matches!(awaited, Awaited::Hold | Awaited::LastHold(_));
+        let is_new_epoch = work.ballot.epoch > work.term.epoch;
+        self.record.holder.note(&work.term, tally);
+        if tally.is_granted() {
+            self.granted = Some(if is_hold { Ask::Hold } else { Ask::Renew });
+            if is_hold {
+                self.record.held_in_boot = Some(self.boot.clone());
+            }
+            if let Awaited::LastHold(_) = awaited {
+                self.record.handed_over = Some(work.ballot.epoch);
+            } else if is_new_epoch {
+                // A move that was interrupted has not used this epoch.
+                self.record.handed_over = None;
+            }
+        }
+        self.save(work);
+        if self.is_held() {
+            work.actions.push(Action::RemoveFences);
+        }
+        if !tally.is_granted() {
+            let refusal = no_majority(tally);
+            if self.is_held() || !tally.is_left_without_primary(&work.term) {
+                return Next::End(Err(refusal));
+            }
+            let ballot = tally.next_ballot(&work.term);
+            return self.ask(work, Ask::TakeOver, ballot, Awaited::Reclaim(refusal));
+        }
+        match &awaited {
+            Awaited::Lease(until) => {
+                self.leased_until = Some(*until);
+                work.actions.push(Action::FollowTimers);
+            }
+            Awaited::LastHold(to) => {
+                Self::write_term(work, to, TermCause::Move);
+                return Next::End(Ok(()));
+            }
+            _ => {}
+        }
+        if is_new_epoch {
+            Self::write_term(work, &self.me, TermCause::Lease);
+        }
+        match (awaited, work.goal.clone()) {
+            (Awaited::LeaseBeforeHold, _) => self.ask_as_primary(work, Ask::Hold, Awaited::Hold),
+            (_, Goal::HandOver(to)) => {
+                self.record.holder.leave_epoch(&work.term);
+                self.ask_as_primary(work, Ask::Hold, Awaited::LastHold(to))
+            }
+            (_, Goal::KeepHold(Some(problem))) => Next::End(Err(problem)),
+            _ => Next::End(Ok(())),
+        }
+    }
+
+    fn watch_primary(&mut self, work: &mut Work, facts: &FailoverFacts) -> Next {
+        work.goal = Goal::Watch;
+        (self.failing_since, self.problem) = (None, None);
+        if facts.term.node == self.me || !self.suspects_primary(facts) {
+            self.expired_since = None;
+            return Next::End(Ok(()));
+        }
+        self.ask(work, Ask::Probe, Ballot::default(), Awaited::Probe)
+    }
+
+    fn suspects_primary(&self, facts: &FailoverFacts) -> bool {
+        is_automatic(facts)
+            && !facts.is_closing
+            && !facts.is_primary_confirmed
+            && facts.succession.successor.as_ref() == Some(&self.me)
+    }
+
+    fn stand_for_takeover(
+        &mut self,
+        work: &mut Work,
+        probe: &Tally,
+        facts: &FailoverFacts,
+        now: Millis,
+    ) -> Next {
+        self.expired_since = probe
+            .is_granted()
+            .then(|| self.expired_since.unwrap_or(now));
+        if let Some(since) = self.expired_since
+            && facts.succession.lets_take_over(&self.me, now - since)
+        {
+            self.candidacy = Some((work.term.clone(), probe.next_ballot(&work.term)));
+            work.actions.push(Action::VerifyCopy);
+        }
+        Next::End(Ok(()))
+    }
+
+    /// A command overrides all grants. Only leases end by themselves.
+    fn outwait_leases(
+        &self,
+        work: &mut Work,
+        probe: &Tally,
+        tally: &Tally,
+        facts: &FailoverFacts,
+    ) -> Next {
+        let mut grants = probe.answers.iter().map(|answer| &answer.grant);
+        let has_rival = work.term.node != self.me || grants.any(|grant| grant.node != self.me);
+        // Released versions do not say what they have overridden.
+        let was_held = probe.answers.iter().any(|answer| answer.grant.is_held)
+            || tally.answers.iter().any(|answer| answer.was_held);
+        let waits = has_rival && facts.wants_failover;
+        let leases = tally.answers.iter().map(|answer| answer.wait_ms);
+        let wait = if waits { leases.max().unwrap_or(0) } else { 0 };
+        work.actions.push(Action::Wait(wait));
+        let has_majority = tally.is_granted();
+        Next::Await(Awaited::Expiry {
+            has_majority,
+            is_fenced: has_majority && waits && !was_held,
+        })
+    }
+
+    fn finish_promotion(
+        &mut self,
+        work: &mut Work,
+        has_majority: bool,
+        is_fenced: bool,
+        facts: &FailoverFacts,
+    ) -> Next {
+        let Goal::Promote(taken) = work.goal else {
+            return Next::End(Err(Refusal::Superseded));
+        };
+        if facts.term.node != work.term.node {
+            return Next::End(Err(Refusal::Superseded));
+        }
+        self.record = Record {
+            has_data: self.record.has_data,
+            // Without a majority, the user vouches for it.
+            held_in_boot: (!has_majority).then(|| self.boot.clone()),
+            ..Record::default()
+        };
+        self.granted = None;
+        self.save(work);
+        Self::write_term(work, &self.me, TermCause::Promotion { taken, is_fenced });
+        Next::End(Ok(()))
+    }
+
+    /// Notes the result of a tick, and returns when the next is due. `None` for other events.
+    fn end_tick(
+        &mut self,
+        work: &Work,
+        result: Result<(), Refusal>,
+        facts: &FailoverFacts,
+        now: Millis,
+    ) -> Option<Millis> {
+        match work.goal {
+            Goal::Watch if self.suspects_primary(facts) => return Some(now + RETRY_MS),
+            Goal::Watch => return Some(now + WATCH_MS),
+            Goal::Renew | Goal::KeepHold(_) => {}
+            _ => return None,
+        }
+        self.failing_since = result
+            .is_err()
+            .then(|| self.failing_since.unwrap_or(work.began));
+        let is_lasting = self
+            .failing_since
+            .is_some_and(|since| now - since > GRACE_MS);
+        let is_harmless = self.is_held() && !is_automatic(facts);
+        self.problem = if is_lasting && !is_harmless {
+            result.err()
+        } else {
+            None
+        };
+        Some(match result {
+            _ if is_harmless && !facts.wants_failover => now + HOLD_MS,
+            Err(_) if !self.is_held() => now + RETRY_MS,
+            Ok(()) if is_automatic(facts) && self.had_unconfirmed_hold => now + RETRY_MS,
+            _ => work.began + RENEW_MS,
+        })
+    }
+}
+
+fn is_automatic(facts: &FailoverFacts) -> bool {
+    facts.wants_failover && facts.members >= MIN_VOTERS
+}
+
+fn no_majority(tally: &Tally) -> Refusal {
+    Refusal::NoMajority {
+        agreeing: tally.agreeing(),
+        voters: tally.voters,
+    }
+}

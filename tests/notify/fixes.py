@@ -376,7 +376,9 @@ def volume_uncovered(case: Case) -> None:
     host.wharfie("up", "-d")
     case.appears()
     case.advises("add `- /state` to the `volumes` of app")
-    case.up(DATA | settings | {"volumes": ["data:/data", "/state"]}, volume(backup={"to": f"{case.lab.directory}/storage"}))
+    case.up(
+        DATA | settings | {"volumes": ["data:/data", "/state"]}, volume(backup={"to": f"{case.lab.directory}/storage"})
+    )
 
 
 @row
@@ -391,7 +393,13 @@ def btrfs_failed(case: Case) -> None:
 @row
 def freeze_long(case: Case) -> None:
     (host,) = case.start()
-    busy = {"command": ["sh", "-c", "head -c 300M /dev/urandom >/data/a; touch /data/b; while touch /data/a; do sleep 0.2; done"]}
+    busy = {
+        "command": [
+            "sh",
+            "-c",
+            "head -c 300M /dev/urandom >/data/a; touch /data/b; while touch /data/a; do sleep 0.2; done",
+        ]
+    }
     budget = 60_000
 
     def copy() -> None:
@@ -433,7 +441,9 @@ def backup_foreign(case: Case) -> None:
 
 @row
 def verify_failed(case: Case) -> None:
-    host = prepare_backup(case, healthcheck={"test": "true", "interval": "1s"}, **{"x-wharfie": {"verify": "ls /data/b"}})
+    host = prepare_backup(
+        case, healthcheck={"test": "true", "interval": "1s"}, **{"x-wharfie": {"verify": "ls /data/b"}}
+    )
     host.wharfie("up", "-d")
     case.wait_until_well()
     host.wharfie("volume", "verify", "data", code=1)

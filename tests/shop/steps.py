@@ -713,7 +713,7 @@ def drill(shop: Shop, storage: Storage, sheet: str) -> None:
     follow_sheet(spare, sheet)
     count = ("exec", "-T", "db", "psql", "-At", "-U", "shop", "-c", "SELECT count(*) FROM orders")
     expect(int(eventually(lambda: spare.wharfie(*count))) > 0, "the drill has no orders")
-    eventually(lambda: expect("--take-over" in spare.wharfie("status", code=1), "the drill has not tried a backup"))
+    eventually(lambda: expect("--take-over" in spare.wharfie("status"), "the drill has not tried a backup"))
     expect(storage.restic("snapshots", "--no-lock", "--json") == before, "the drill has changed the backups")
     spare.power_off()
 

@@ -65,10 +65,10 @@ def wait_until_ready(host: LabHost) -> None:
 
 
 @contextlib.contextmanager
-def under_load(host: LabHost, duration: int) -> Iterator[None]:
-    with subprocess.Popen(pgbench(host, duration), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
+def under_load(host: LabHost, duration: int) -> Iterator[subprocess.Popen[bytes]]:
+    with subprocess.Popen(pgbench(host, duration), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as load:
         time.sleep(5)
-        yield
+        yield load
 
 
 def freezes(host: LabHost) -> None:
@@ -117,7 +117,7 @@ def rsync_to(source: LabHost, target: LabHost) -> Iterator[Callable[..., float]]
 
 def settle(host: LabHost) -> None:
     """Each copy begins with the volumes in the page cache, and with nothing left to write."""
-    paths = [str(volume(host, name)) for name in host.run("docker", "volume", "ls", "--quiet").split()]
+    paths = [f"{volume(host, name)}/" for name in host.run("docker", "volume", "ls", "--quiet").split()]
     run(["sh", "-c", 'find "$@" -type f -size +0 -exec cat {} + >/dev/null; sync', "sh", *paths])
 
 
@@ -133,28 +133,21 @@ def next_copy(host: LabHost, deploy_again: Callable[[], None]) -> float:
     return time.monotonic() - began
 
 
+def gap(stopping: LabHost, starting: LabHost, work: Callable[[], object]) -> float:
+    """From the signal that stops the database until its new container runs."""
+    since = str(time.time())
+    work()
+    wait_until_ready(starting)
+    times = []
+    for host, event in ((stopping, "kill"), (starting, "start")):
+        period = ["--since", since, "--until", str(time.time())]
+        filters = ["--filter", "container=pg-db-1", "--filter", f"event={event}"]
+        times.append(int(host.run("docker", "events", *period, *filters, "--format", "{{.TimeNano}}").split()[0]) / 1e9)
+    return times[1] - times[0]
+
+
 def downtime(source: LabHost, target: LabHost) -> None:
-    """From the signal that stops the database until its new container runs. The peer is a restart in place."""
-
-    def gap(stopping: LabHost, starting: LabHost, work: Callable[[], object]) -> float:
-        since = str(time.time())
-        work()
-        wait_until_ready(starting)
-        times = []
-        for host, event in ((stopping, "kill"), (starting, "start")):
-            options = [
-                "--since",
-                since,
-                "--until",
-                str(time.time()),
-                "--filter",
-                f"event={event}",
-                "--format",
-                "{{.TimeNano}}",
-            ]
-            times.append(int(host.run("docker", "events", "--filter", "container=pg-db-1", *options).split()[0]) / 1e9)
-        return times[1] - times[0]
-
+    """The peer is a restart in place."""
     with under_load(source, 60):
         restart = gap(source, source, lambda: source.wharfie("restart"))
     with under_load(source, 120):
@@ -172,7 +165,7 @@ def cost_of_copies(what: str, primary: LabHost, configure: Callable[..., None], 
 
 
 @contextlib.contextmanager
-def apart(hosts: list[LabHost]) -> Iterator[None]:
+def apart(hosts: list[LabHost], in_memory: bool = True) -> Iterator[None]:
     """Like other machines, these hosts keep their copies off the primary's disk, and get only idle processor time."""
     is_unified = Path("/sys/fs/cgroup/cgroup.procs").exists()
     root = Path("/sys/fs/cgroup" if is_unified else "/sys/fs/cgroup/cpu")
@@ -185,7 +178,8 @@ def apart(hosts: list[LabHost]) -> Iterator[None]:
             own = cgroups(host.agent.pid)["" if is_unified else "cpu"]
             (idle / "cgroup.procs").write_text(str(host.agent.pid))
             undo.callback(Path(f"{root}{own}/cgroup.procs").write_text, str(host.agent.pid))
-        undo.enter_context(copies_in_memory(hosts, "8G"))
+        if in_memory:
+            undo.enter_context(copies_in_memory(hosts, "8G"))
         yield
 
 
@@ -218,6 +212,56 @@ def database(hosts: list[LabHost], scale: str, minutes: int) -> None:
         next_copy(primary, lambda: configure(standby=1, every="2h"))
         cost_of_copies("with the standby apart", primary, configure, minutes)
     h1.wharfie("down", "-v")
+
+
+def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
+    """The tables move to btrfs, and the log stays. The standby gets only idle processor time, but shares the disk."""
+    h1 = hosts[0]
+
+    def configure(**settings: object) -> None:
+        deploy(h1, "pg", writer("postgres_alone", str(scale)), **settings)
+
+    def forget_snapshots() -> None:
+        for snapshot in h1.listing("volume", "snapshots"):
+            h1.wharfie("volume", "snapshots", "--rm", snapshot["ID"])
+
+    def logged_freezes() -> list[int]:
+        return [int(found) for found in re.findall(r"captured .*frozen_ms=(\d+)", h1.log.read_text())]
+
+    def migrate() -> None:
+        configure(**btrfs)
+        eventually(lambda: expect(h1.listing("volume", "snapshots"), "it is not migrated"), timeout=1800)
+
+    btrfs = {"btrfs": f"{scale * 25}m"}
+    configure(freeze="10m")
+    eventually(lambda: wait_until_ready(h1), timeout=1800)
+    print(run(["du", "-shc", *(str(volume(h1, name)) for name in ("pg_data", "pg_log"))]).splitlines()[-1])
+    settle(h1)
+    on_ext4 = transactions(h1, 60)
+    with under_load(h1, 3600) as load:
+        h1.wharfie("volume", "snapshot", "data")
+        (frozen_on_ext4,) = logged_freezes()
+        forget_snapshots()
+        print(f"the migration under load stopped the database for {gap(h1, h1, migrate):.1f} s", flush=True)
+        load.terminate()
+    forget_snapshots()
+    with apart(hosts[1:], in_memory=False):
+        next_copy(h1, lambda: configure(standby=1, every="3h", rate=0, **btrfs))
+        settle(h1)
+        before = transactions(h1, 60)
+        show("no copies, on btrfs", before, "on ext4", on_ext4, "tps")
+        first = len(logged_freezes())
+        rates = {}
+        for every, duration in ((1, 180), (minutes, 60 * minutes - 1)):
+            configure(standby=1, every=f"{every}m", rate=0, **btrfs)
+            rates[every] = transactions(h1, duration)
+        frozen = logged_freezes()[first:]
+        settle(h1)
+        without = (before + transactions(h1, 60)) / 2
+    show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")
+    print(f"all freezes, in ms: {frozen}")
+    for every, rate in rates.items():
+        show(f"every: {every}m", rate, "without copies, before and after", without, "tps")
 
 
 def many_files(hosts: list[LabHost], count: int) -> None:
@@ -255,7 +299,12 @@ def main() -> None:
     parser.add_argument("--scale", default="68", help="of pgbench; 68 is 1 GB, and 0 skips the database")
     parser.add_argument("--minutes", type=int, default=2, help="of pgbench with copies; 0 measures only freezes")
     parser.add_argument("--files", type=int, default=1_000_000, help="in the volume of many files; 0 skips it")
+    parser.add_argument("--large", action="store_true", help="measure only `x-wharfie.btrfs`; 680 is a scale for it")
     options = parser.parse_args()
+    if options.large:
+        with cluster("", lambda host: setattr(host, "agent_options", ("--log-level", "debug"))) as hosts:
+            large_database(hosts, int(options.scale), options.minutes)
+        return
     with cluster(options.file_system) as hosts:
         if options.scale != "0":
             database(hosts, options.scale, options.minutes)

@@ -136,7 +136,7 @@ def promotion_past_a_hold(hosts: list[LabHost]) -> None:
     warning = "Make sure that h1 is switched off"
     eventually(lambda: expect(warning in target.wharfie("volume", "promote", "data", code=1), "there is no warning"))
     target.wharfie("volume", "promote", "--yes", "data")
-    expect("make sure that h1 is switched off" in target.wharfie("status", code=1), "the failover counts as fenced")
+    expect("make sure that h1 is switched off" in target.wharfie("status"), "the failover counts as fenced")
 
 
 def snapshots_elsewhere(hosts: list[LabHost]) -> None:
@@ -159,7 +159,7 @@ def snapshots_elsewhere(hosts: list[LabHost]) -> None:
 
 
 def btrfs(hosts: list[LabHost]) -> None:
-    """A volume is migrated, grows, and goes through a boot, a restore, a failover and its removal."""
+    """A volume is migrated, grows, and goes through a boot, a restore, a move, a failover and its removal."""
     h1 = hosts[0]
 
     def wait_for_size(host: LabHost, least: int) -> None:
@@ -195,6 +195,18 @@ def btrfs(hosts: list[LabHost]) -> None:
     h1.wharfie("volume", "move", "big_data", target.name)
     wait_for_size(target, 1000)
     expect(shell(h1, "md5sum /data/*") == digest, "the files differ after a move")
+    successor = standby(h1)
+    target.power_off()
+    eventually(lambda: successor.wharfie("volume", "promote", "--yes", "data"))
+    target.power_on()
+
+    def has_kept_the_data() -> None:
+        kept = [one for one in successor.listing("volume", "snapshots") if one["Cause"] == "unreplicated"]
+        expect(kept and Path(kept[0]["Path"], "big_data/film").exists(), f"the old host has kept {kept}")
+
+    eventually(has_kept_the_data)
+    wait_for_size(successor, 1000)
+    h1.wharfie("ack", "--all")
     wait_until_well(h1)
     h1.wharfie("down", "-v")
     eventually(lambda: expect(not images(), f"{images()} are left"))

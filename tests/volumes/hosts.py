@@ -81,7 +81,7 @@ def shell(host: LabHost, script: str, service: str = "db") -> str:
 
 
 def wait_until_well(host: LabHost) -> None:
-    eventually(lambda: host.wharfie("status"))
+    eventually(lambda: expect((status := host.wharfie("status")).startswith("All is well"), status))
 
 
 def writer(name: str, *arguments: str) -> list[str]:

@@ -90,7 +90,7 @@ def locks(hosts: list[LabHost]) -> None:
             expect(check.poll() is None, "the check has ended too soon")
         check.send_signal(signal.SIGSTOP)
         with subprocess.Popen(
-            h1.wharfie_command("--progress", "plain", "volume", "backup", "locked_data"),
+            h1.wharfie_command("volume", "backup", "locked_data"),
             stdout=subprocess.DEVNULL,
             stderr=subprocess.PIPE,
             text=True,
@@ -140,7 +140,7 @@ def distant_storage(hosts: list[LabHost]) -> None:
         for host in hosts[1:]:
             host.power_off()
         for host in hosts[1:]:
-            eventually(lambda host=host: h1.wharfie("node", "rm", "--force", "--yes", host.name))
+            eventually(lambda host=host: h1.wharfie("node", "rm", "--yes", host.name))
         url, login = "rest:https://127.0.0.1:8000/", "RESTIC_REST_USERNAME=ada\nRESTIC_REST_PASSWORD=p@ss/%41\n"
         for to, variables, cause in (
             ("sftp://127.0.0.1:1//backups", "", "port 1: Connection refused"),
@@ -194,7 +194,9 @@ def older_backup(hosts: list[LabHost]) -> None:
     h1.wipe()
 
     def restore(*arguments: str) -> str:
-        command = h1.wharfie_command("restore", str(repository), *arguments, environment=(f"RESTIC_PASSWORD={PASSWORD}",))
+        command = h1.wharfie_command(
+            "restore", str(repository), *arguments, environment=(f"RESTIC_PASSWORD={PASSWORD}",)
+        )
         return run(command, cwd=h1.lab.project)
 
     older = restore("--list").splitlines()[2].split()[0]

@@ -20,6 +20,7 @@ class Handler(BaseHTTPRequestHandler):
     def reply(self, status: int, content: bytes = b"") -> None:
         self.send_response(status)
         self.send_header("Content-Length", str(len(content)))
+        self.send_header("Content-Type", "application/vnd.x.restic.rest.v2")
         self.end_headers()
         self.wfile.write(b"" if self.command == "HEAD" else content)
 
@@ -31,7 +32,8 @@ class Handler(BaseHTTPRequestHandler):
         if self.headers["Authorization"] != f"Basic {base64.b64encode(sys.argv[4].encode()).decode()}":
             self.reply(401)
         elif path.is_dir():
-            self.reply(200, json.dumps([file.name for file in path.rglob("*") if file.is_file()]).encode())
+            files = [{"name": file.name, "size": file.stat().st_size} for file in path.rglob("*") if file.is_file()]
+            self.reply(200, json.dumps(files).encode())
         elif self.command == "POST":
             path.write_bytes(body)
             self.reply(200)

@@ -1,4 +1,4 @@
-"""`volume verify` passes for the backups of real databases, and fails for those that are empty, truncated or damaged."""
+"""`volume verify` passes for backups of real databases, and fails for those that are empty, truncated or damaged."""
 
 import json
 import os
@@ -28,7 +28,10 @@ from tests.volumes.writers import POSTGRES
 # The client of each database, and the file with its table `accounts`, or one that it cannot do without.
 DATABASES = {
     "postgres": ([f"{POSTGRES}/psql", "-h", "/tmp", "-U", "test", "-At", "postgres", "-c"], "pg/global/pg_control"),
-    "mariadb": (["mariadb", "--no-defaults", "--socket=/tmp/db", "--user=root", "-N", "test", "-e"], "test/accounts.ibd"),
+    "mariadb": (
+        ["mariadb", "--no-defaults", "--socket=/tmp/db", "--user=root", "-N", "test", "-e"],
+        "test/accounts.ibd",
+    ),
     "sqlite": (["sqlite3", "-cmd", ".timeout 5000", "/data/db"], "db"),
 }
 
@@ -39,7 +42,9 @@ def forge(repository: Path, change: Callable[[Path], object]) -> None:
     good = [one for one in json.loads(restic(repository, "snapshots", "--json")) if str(content) not in str(one)][-1]
     restic(repository, "restore", good["id"], "--target", str(content))
     change(content / "data")
-    restic(repository, "backup", "--host", "wharfie", "--tag", ",".join(good["tags"]), *os.listdir(content), cwd=content)
+    restic(
+        repository, "backup", "--host", "wharfie", "--tag", ",".join(good["tags"]), *os.listdir(content), cwd=content
+    )
     shutil.rmtree(content)
 
 
@@ -71,6 +76,7 @@ def verify_database(host: LabHost, name: str) -> None:
         error = " ".join(host.wharfie("volume", "verify", "data", code=1).split())
         expect(all(word in error for word in ("has failed its verification", *words)), f"the error is {error}")
         wait_for_problem(host, "has failed its verification")
+        expect("its verification has failed" in host.wharfie("volume", "ls"), "`volume ls` shows the last success")
         expect_nothing_left(host)
 
     forge(repository, lambda data: run(["find", data, "-mindepth", "2", "-delete"]))
@@ -81,7 +87,7 @@ def verify_database(host: LabHost, name: str) -> None:
     host.wharfie("volume", "verify", "data")
     wait_until_well(host)
     for pack in (repository / "data").glob("*/*"):
-        if (size := pack.stat().st_size) > 100_000:
+        if (size := pack.stat().st_size) > 10_000:
             with pack.open("r+b") as content:
                 content.seek(size // 4)
                 content.write(bytes(size // 2))

@@ -103,7 +103,12 @@ impl DataSetInfo {
     #[must_use]
     pub fn describe_backup(&self) -> Option<String> {
         let age = describe_age(self.backup_age_ms?);
+        let has_failed = self
+            .problems
+            .iter()
+            .any(|problem| problem.code == Some(Code::VerifyFailed));
         Some(match self.verified {
+            _ if has_failed => format!("{age} old; its verification has failed"),
             Some(verified) => format!("{age} old; {}", verified.describe()),
             None => format!("{age} old"),
         })

@@ -8,6 +8,7 @@ mod changes;
 mod delivery;
 mod desired;
 mod director;
+mod failover;
 mod front_door;
 mod growth;
 mod heal;

@@ -159,7 +159,9 @@ impl Engine {
     #[compiled_here]
     pub async fn process_id(&self) -> Result<i32, Error> {
         let find = async {
-            let stream = tokio::net::UnixStream::connect(self.socket()?).await.ok()?;
+            let socket = self.socket()?;
+            crate::activation::check(socket).await.ok()?;
+            let stream = tokio::net::UnixStream::connect(socket).await.ok()?;
             stream.peer_cred().ok()?.pid().filter(|pid| *pid > 0)
         };
         find.await

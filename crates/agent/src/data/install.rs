@@ -236,6 +236,7 @@ impl DataManager {
     async fn finish_install(&self, install: Install) -> Result<Option<Snapshot>, AgentError> {
         let (engine, store) = (self.context.engine()?, self.store().await?);
         let members = &install.replaced.members;
+        self.check_are_mounted(members)?;
         // The Engine starts some containers again when it restarts.
         for container in tasks::running_users(&engine, members).await? {
             engine.stop(&container.id, None).await?;

@@ -72,12 +72,11 @@ pub(crate) struct DataManager {
     /// One backup runs at a time.
     backing_up: tokio::sync::Mutex<()>,
     verifying: tokio::sync::Mutex<()>,
-    setting_up: tokio::sync::Mutex<()>,
     /// Held while a container waits for the migration of its volume, and for the snapshot of its update.
     migrating: tokio::sync::Mutex<()>,
     completing: tokio::sync::Mutex<()>,
-    /// What is wrong with the data on this node, by the name of the set, the member and the code.
-    pub(crate) conditions: watch::Sender<BTreeMap<(String, String, Code), Condition>>,
+    /// What is wrong with the data on this node.
+    pub(crate) conditions: watch::Sender<Vec<Condition>>,
     /// This node's part of the report.
     pub(crate) reports: watch::Sender<BTreeMap<String, DataReport>>,
 }
@@ -92,6 +91,8 @@ struct State {
     refusals: BTreeMap<String, (Instant, String)>,
     /// The kinds of scheduled work that are running or waiting, with the names of their sets.
     scheduled: BTreeSet<(&'static str, String)>,
+    /// The conditions, each with the set that had it, by the name of the set, the member and the code.
+    problems: BTreeMap<(String, String, Code), (DataSet, Condition)>,
     /// By volume or path.
     known: BTreeMap<String, Known>,
     /// How often Wharfie or a user has put other data in the place of a volume or a path.
@@ -146,7 +147,6 @@ impl DataManager {
             installing: Default::default(),
             backing_up: Default::default(),
             verifying: Default::default(),
-            setting_up: Default::default(),
             migrating: Default::default(),
             completing: Default::default(),
             conditions: watch::Sender::default(),

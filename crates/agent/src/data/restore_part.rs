@@ -113,14 +113,8 @@ impl DataManager {
         progress: &Progress,
     ) -> Result<Vec<SnapshotInfo>, AgentError> {
         let path = parse_path(request.path.as_deref().unwrap_or_default())?;
-        match &request.to {
-            Some(name) => self.check_is_unused(name).await?,
-            None if path.as_os_str().is_empty() => {
-                return Err(
-                    AgentError::invalid("the path is the whole volume").help("leave out --path")
-                );
-            }
-            None => {}
+        if let Some(name) = &request.to {
+            self.check_is_unused(name).await?;
         }
         let work = self.work_directory().await?;
         let from = self
@@ -153,10 +147,17 @@ impl DataManager {
             return Ok(Vec::new());
         }
         let members = std::slice::from_ref(&request.volume);
-        let to = locate(&self.context.engine()?, members)
-            .await?
-            .paths
-            .remove(0);
+        if path.as_os_str().is_empty()
+            && let Some(copy) = from.ancestors().nth(2)
+        {
+            return self
+                .replace(set, members, copy.to_owned(), Vec::new(), progress)
+                .await;
+        }
+        let located = locate(&self.context.engine()?, members).await;
+        let located =
+            located.map_err(|e| e.help("restore all of it, or into a new volume with --to"));
+        let to = located?.paths.remove(0);
         // Most of the snapshot is taken before the tasks stop.
         let directory = work.path.join("replaced");
         let mirror = Arc::new(on_thread(Priority::Normal, move || Mirror::open(&directory)).await?);

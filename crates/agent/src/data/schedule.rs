@@ -24,6 +24,7 @@ impl DataManager {
             && terms
                 .of(set)
                 .is_none_or(|term| self.obstacle(term).is_none())
+            && self.context.engine().is_ok()
             && !self.context.is_closing()
     }
 
@@ -86,20 +87,24 @@ impl DataManager {
             return;
         }
         let key = (backup_key(set), member.to_owned(), code);
-        let has_changed = self.conditions.send_if_modified(|all| {
-            let Some(problem) = problem else {
-                return all.remove(&key).is_some();
-            };
-            let since = all.get(&key).map_or_else(now, |known| known.since);
+        let former = self.state().problems.remove(&key).map(|(_, former)| former);
+        if let Some(problem) = problem {
+            let since = former.as_ref().map_or_else(now, |former| former.since);
             let condition = problem.of(set).since(since);
-            let is_new = all.get(&key) != Some(&condition);
-            if is_new {
+            if former.as_ref() != Some(&condition) {
                 warn!("{}", condition.text);
             }
-            all.insert(key, condition);
-            is_new
-        });
-        if has_changed {
+            self.state().problems.insert(key, (set.clone(), condition));
+        }
+        self.report_conditions();
+    }
+
+    fn report_conditions(&self) {
+        let all = Vec::from_iter(self.state().problems.values().map(|(_, one)| one.clone()));
+        if self
+            .conditions
+            .send_if_modified(|known| std::mem::replace(known, all) != *known)
+        {
             self.context.notify.report();
         }
     }
@@ -107,23 +112,12 @@ impl DataManager {
     /// Looks at the data of the sets that this node has, and forgets the problems of those that have left or changed.
     pub(super) async fn inspect_sets(self: Arc<Self>) {
         let mut sets = self.sets.subscribe();
-        let mut before: Vec<DataSet> = Vec::new();
         loop {
             let own = self.own_sets();
-            let gone = Vec::from_iter(
-                before
-                    .iter()
-                    .filter(|set| !own.contains(set))
-                    .map(backup_key),
-            );
-            let has_changed = self.conditions.send_if_modified(|all| {
-                let count = all.len();
-                all.retain(|(set, ..), _| !gone.contains(set));
-                all.len() != count
-            });
-            if has_changed {
-                self.context.notify.report();
-            }
+            self.state()
+                .problems
+                .retain(|_, (set, _)| own.contains(set));
+            self.report_conditions();
             let me = self.context.nodes.id();
             for set in self
                 .sets()
@@ -142,8 +136,7 @@ impl DataManager {
                     debug!(data = set.name(), "{}", e.text());
                 }
             }
-            before = own;
-            if sets.borrow_and_update().is_empty() {
+            if own.is_empty() && sets.borrow_and_update().is_empty() {
                 let _ = sets.changed().await;
             } else {
                 tokio::time::sleep(INSPECT_INTERVAL).await;

@@ -279,9 +279,8 @@ impl DataManager {
             .iter()
             .cloned()
             .partition(|m| members.contains(m));
-        left.iter().for_each(|member| {
-            progress.note(format!("{member} is not in the copy, and stays as it is"))
-        });
+        left.iter()
+            .for_each(|member| progress.note(format!("{member} stays as it is")));
         let synced = copy.clone();
         on_thread(Priority::Normal, move || {
             wharfie_mirror::sync_file_system(&synced)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::sync::watch;
-use wharfie_core::condition::{Code, Condition};
+use wharfie_core::condition::Condition;
 use wharfie_core::jobs::Reported;
 
 use crate::context::Context;
@@ -35,7 +35,7 @@ pub(crate) struct Observer {
     /// What this node has of the data sets with standby copies, by lineage.
     pub(crate) data: watch::Receiver<BTreeMap<String, wharfie_core::report::DataReport>>,
     /// What is wrong with the data on this node.
-    pub(crate) data_conditions: watch::Receiver<BTreeMap<(String, String, Code), Condition>>,
+    pub(crate) data_conditions: watch::Receiver<Vec<Condition>>,
     /// The routes whose tasks answer this node's proxy mostly with errors.
     pub(crate) route_errors: watch::Receiver<Vec<Condition>>,
     /// Ends of runs on this node that the ledgers do not have yet, by job.

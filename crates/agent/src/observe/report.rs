@@ -213,7 +213,7 @@ async fn observe_loop(
         let shown = Vec::from_iter(shown);
         new.conditions = observer.route_errors.borrow().clone();
         new.conditions
-            .extend(observer.data_conditions.borrow().values().cloned());
+            .extend(observer.data_conditions.borrow().iter().cloned());
         new.conditions.extend(
             shown
                 .iter()

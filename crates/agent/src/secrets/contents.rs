@@ -18,6 +18,8 @@ use crate::error::AgentError;
 /// How long a new object may take to arrive from the node that wrote it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(50);
+/// Two nodes may add keys to a content at once, and only one of the changes stays.
+const SHARE_ATTEMPTS: usize = 3;
 
 impl SecretManager {
     /// The contents that the containers of a plan need, decrypted.
@@ -188,11 +190,16 @@ impl SecretManager {
             content: content.clone(),
             nodes: BTreeSet::from([self.context.nodes.id()]),
         };
-        let shared = self.share(vec![wanted]).await;
-        self.open(scope, content).ok_or_else(|| {
-            let why = shared.waiting.into_iter().next();
-            why.unwrap_or_else(|| format!("{scope} cannot be decrypted on this node"))
-        })
+        for _ in 0..SHARE_ATTEMPTS {
+            let shared = self.share(vec![wanted.clone()]).await;
+            if let Some(plain) = self.open(scope, content) {
+                return Ok(plain);
+            }
+            if let Some(why) = shared.waiting.into_iter().next() {
+                return Err(why);
+            }
+        }
+        Err(format!("{scope} cannot be decrypted on this node"))
     }
 
     /// The content of an object, which may have been written on another node a moment ago.

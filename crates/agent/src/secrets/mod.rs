@@ -52,6 +52,8 @@ pub(crate) struct SecretManager {
     changes: AtomicU64,
     /// Who can decrypt a content, by its key or its latest version.
     readable: Mutex<BTreeMap<String, Readable>>,
+    /// Held from reading the keys of contents until more are written. Two requests would overwrite each other's keys.
+    sharing: tokio::sync::Mutex<()>,
     /// Whether the store may have unencrypted contents.
     unclean: AtomicBool,
 }
@@ -65,6 +67,7 @@ impl SecretManager {
             changed: Notify::new(),
             changes: AtomicU64::new(0),
             readable: Mutex::default(),
+            sharing: Default::default(),
             unclean: AtomicBool::new(false),
         };
         manager.read_clean_mark()?;

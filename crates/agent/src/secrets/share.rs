@@ -236,6 +236,7 @@ impl SecretManager {
             return shared;
         }
         let manager = Arc::clone(self);
+        let alone = self.sharing.lock().await;
         // There may be thousands.
         let done = spawn_blocking(move || manager.share_here(contents));
         let (puts, others) = done.await.unwrap_or_default();
@@ -259,6 +260,7 @@ impl SecretManager {
             }
             Err(e) => shared.waiting.push(e.text()),
         }
+        drop(alone);
         for (id, contents) in elsewhere {
             let scopes: Vec<String> = contents.iter().map(|c| c.scope.clone()).collect();
             let Some(node) = self.context.nodes.by_id(&id) else {

@@ -293,14 +293,19 @@ impl StackManager {
         let (Some(stack), Some(record)) = (&state.controller.stack, written) else {
             return Vec::new();
         };
-        if stack.project.secrets.is_empty() && stack.project.configs.is_empty() {
+        let project = &stack.project;
+        if project.secrets.is_empty()
+            && project.configs.is_empty()
+            && !wharfie_core::protection::is_used_in(project)
+        {
             return Vec::new();
         }
         // Nodes share a content only if a stack entitles the other node to it.
         self.context.nodes.send_records(vec![record.clone()]);
         let assignments = &state.controller.assignments;
         let shared = self.secrets.share_with_nodes(stack, assignments).await;
-        shared.records
+        let of_backups = self.secrets.share_backup_credentials(stack).await;
+        [shared.records, of_backups.records].concat()
     }
 
     /// Sends the records to all nodes. The returned task says on how many disks the stack is; `wanted` is the number

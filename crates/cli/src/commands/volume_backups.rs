@@ -136,7 +136,7 @@ fn sheet(
     lines.extend(variables.map(|(name, value)| format!("export {name}={}", quote(value))));
     lines.push(match key {
         Some(key) => format!("echo {key} > recovery.key"),
-        None => "# The cluster's recovery key was printed when it was created. Keep it with this sheet, as recovery.key.".to_owned(),
+        None => "# The cluster's recovery key was printed when it was created. Keep it with this sheet, as recovery.key.\n# If it is lost, `wharfie secret recovery-key --replace` makes one for the later backups.".to_owned(),
     });
     for (number, repository) in repositories.iter().enumerate() {
         lines.push(match number {
@@ -193,7 +193,9 @@ impl SetupBackups {
             key = Some(created.key);
         }
         output::lines(sheet(stack, &repositories, &made, key.as_deref()))?;
-        output::say("The backups are set up, and begin with `wharfie up`.");
+        output::say(
+            "The backups are set up. `wharfie up` applies the settings of the compose file.",
+        );
         Ok(())
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct Restore {
     /// Restore a backup from the volume's repository
     #[arg(long)]
     backup: bool,
-    /// Restore only this file or directory, relative to the volume
+    /// Restore only this file or directory, relative to the volume; "." leaves out the volumes that are copied with it
     #[arg(long, value_name = "PATH")]
     path: Option<String>,
     /// Restore into a new volume on the same node, and leave this one and its tasks alone

@@ -77,8 +77,13 @@ impl Change {
             ));
         }
         if set.protection.backup().is_some() {
+            let alone = if set.members.len() > 1 {
+                "--path . "
+            } else {
+                ""
+            };
             ways.push(format!(
-                "`wharfie volume restore --backup {member}` brings the last backup back"
+                "`wharfie volume restore --backup {alone}{member}` brings its last backup back"
             ));
         }
         ways.push(format!(

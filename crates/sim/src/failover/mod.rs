@@ -354,22 +354,21 @@ mod tests {
 
     #[test]
     fn the_check_detects_each_mutation() {
-        for mutation in [
-            Mutation::NoFence,
-            Mutation::NoHold,
-            Mutation::LateTimer,
-            Mutation::UnsavedRelease,
-            Mutation::HoldAfterBoot,
-            Mutation::HastyPromotion,
-            Mutation::TrustsSilentEngine,
-            Mutation::ForgottenLease,
-            Mutation::WallClock,
+        // With the first seeds that do. After a change of the model, the search goes on from there.
+        for (mutation, first) in [
+            (Mutation::NoFence, 0),
+            (Mutation::NoHold, 292),
+            (Mutation::LateTimer, 5),
+            (Mutation::UnsavedRelease, 16),
+            (Mutation::HoldAfterBoot, 1816),
+            (Mutation::HastyPromotion, 12),
+            (Mutation::TrustsSilentEngine, 354),
+            (Mutation::ForgottenLease, 180),
+            (Mutation::WallClock, 693),
         ] {
             let has_two_writers =
-                |seed: &u64| run(*seed, Some(mutation)).is_err_and(|e| e.starts_with("at "));
-            let seed = (0..10_000).find(has_two_writers);
-            println!("{mutation:?}: {seed:?}");
-            assert!(seed.is_some(), "{mutation:?}");
+                |seed| run(seed, Some(mutation)).is_err_and(|e| e.starts_with("at "));
+            assert!((first..10_000).any(has_two_writers), "{mutation:?}");
         }
     }
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::cluster::Cluster;
 use crate::notifications::{follow_fix, wait_for_condition};
 use crate::stack::{text, wait_until, wharfie};
-use crate::volume_copies::{check, count_beyond, counter, mountpoint, wait_for_db_on};
+use crate::volume_copies::{check, count_beyond, counter, mountpoint};
 
 /// The files of a repository.
 fn files(directory: &Path) -> Vec<PathBuf> {
@@ -80,6 +80,11 @@ fn a_backup_is_verified_and_brings_a_stack_back_on_an_empty_host() {
     h1.fails(1, "volume backup data")
         .says(["wharfie volume accept saved_more"]);
 
+    std::fs::write(mountpoint(h1, "saved_data").unwrap().join("later"), "").unwrap();
+    h1.ok("volume restore --backup --yes --path . more");
+    count_beyond(h1, "saved_more", 100);
+    assert!(mountpoint(h1, "saved_data").unwrap().join("later").exists());
+
     h1.ok("down -v");
     for _ in 0..2 {
         h1.fails(1, "up -d")
@@ -111,7 +116,6 @@ fn a_backup_is_verified_and_brings_a_stack_back_on_an_empty_host() {
         "stack saved: saved_data and saved_more as of",
         "--take-over",
     ]);
-    wait_for_db_on(&cluster, h2);
     count_beyond(h2, "saved_data", written);
     assert_eq!(
         h2.ok("-p saved exec -T db cat /first/marker /run/secrets/word")

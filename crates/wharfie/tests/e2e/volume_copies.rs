@@ -120,7 +120,7 @@ fn wait_for_new_copy(asked: &Node) {
 }
 
 #[track_caller]
-pub(crate) fn wait_for_db_on(cluster: &Cluster, node: &Node) {
+fn wait_for_db_on(cluster: &Cluster, node: &Node) {
     wait_until(|| {
         let running = running_tasks(cluster, node.stack_name());
         ensure!(

@@ -113,7 +113,9 @@ impl Restic<'_> {
         loop {
             match self.run_in(directory, arguments, TIMEOUT).await {
                 Err(e) if e.cause == Cause::Locked && began.elapsed() < LOCK_TIMEOUT => {
-                    progress.at("waiting for a lock in the repository");
+                    if attempts == 0 {
+                        progress.note(format!("waiting for a lock: {}", e.error.what));
+                    }
                 }
                 done => return done,
             }
@@ -144,8 +146,10 @@ impl Restic<'_> {
     /// Two nodes of 0.2.0 could create one repository at once. The key of the slower one then opens it, and restic may try the
     /// other first. Keys cannot be listed until one works, but a hint may be the beginning of an id.
     async fn find_key(&mut self, useless: &str) -> bool {
-        let shared = useless.get(..1).unwrap_or_default();
-        for beginning in ["", shared] {
+        // It has to be unique. The digit of the key that is known to be useless is the likeliest to need a second one.
+        let mut beginnings = Vec::from_iter((0..16).map(|digit| format!("{digit:x}")));
+        beginnings.sort_by_key(|digit| !useless.starts_with(digit));
+        for beginning in [String::new()].into_iter().chain(beginnings) {
             for digit in 0..16 {
                 self.key_hint = format!("{beginning}{digit:x}");
                 if self.probe().await.is_ok() {

@@ -24,10 +24,11 @@ use crate::error::AgentError;
 const TURN_TIME: Duration = Duration::from_secs(90);
 const TURN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks for the turn to create a repository, or ends it.
+/// Asks for the turn to create a repository or its password, or ends it.
 #[derive(Serialize, Deserialize)]
 pub(in crate::data) struct Turn {
-    repository: String,
+    /// The name of the repository, or of its password.
+    subject: String,
     /// Tells the askers apart.
     token: String,
     is_over: bool,
@@ -49,18 +50,18 @@ impl DataManager {
             since.elapsed() < TURN_TIME && !(turn.is_over && *token == turn.token)
         });
         let new = || (turn.token.clone(), Instant::now());
-        turn.is_over || turns.entry(turn.repository).or_insert_with(new).0 == turn.token
+        turn.is_over || turns.entry(turn.subject).or_insert_with(new).0 == turn.token
     }
 
-    /// Asks the one node that hands out the turns for a repository.
-    async fn ask_for_turn(&self, repository: &str, token: &str, is_over: bool) -> bool {
+    /// Asks the one node that hands out the turns for something.
+    async fn ask_for_turn(&self, subject: &str, token: &str, is_over: bool) -> bool {
         let turn = Turn {
-            repository: repository.to_owned(),
+            subject: subject.to_owned(),
             token: token.to_owned(),
             is_over,
         };
         let snapshot = self.context.snapshot();
-        let mut ranked = duty::ranked(&snapshot, repository).into_iter();
+        let mut ranked = duty::ranked(&snapshot, subject).into_iter();
         let keeper = ranked.find(|node| node.report.iter().any(|r| r.level >= VERIFY_LEVEL));
         let nodes = &self.context.nodes;
         match keeper.and_then(|node| nodes.by_id(&node.id)) {
@@ -70,6 +71,21 @@ impl DataManager {
             }
             _ => self.grant_turn(turn),
         }
+    }
+
+    /// Returns the token that ends the turn.
+    async fn wait_for_turn(&self, subject: &str) -> Result<String, AgentError> {
+        let (token, deadline) = (random_id(), Instant::now() + 2 * TURN_TIME);
+        while !self.ask_for_turn(subject, &token, false).await {
+            if Instant::now() > deadline {
+                return Err(AgentError::failed(format!(
+                    "the nodes do not agree which of them creates {subject}"
+                ))
+                .help("`wharfie status` shows which node does not answer"));
+            }
+            sleep(TURN_INTERVAL).await;
+        }
+        Ok(token)
     }
 
     /// Lists a repository, which is created if it does not exist. Before 0.17, restic fails alike for a missing repository and
@@ -84,16 +100,7 @@ impl DataManager {
         }
         let name = restic.repository.trim_start_matches("local:");
         let name = name.trim_end_matches('/').to_owned();
-        let (token, deadline) = (random_id(), Instant::now() + 2 * TURN_TIME);
-        while !self.ask_for_turn(&name, &token, false).await {
-            if Instant::now() > deadline {
-                return Err(AgentError::failed(format!(
-                    "{name} does not exist, and the nodes do not agree which of them creates it"
-                ))
-                .help("`wharfie status` shows which node does not answer"));
-            }
-            sleep(TURN_INTERVAL).await;
-        }
+        let token = self.wait_for_turn(&name).await?;
         let created = restic.init().await;
         self.ask_for_turn(&name, &token, true).await;
         let Err(not_created) = created else {
@@ -214,6 +221,19 @@ impl DataManager {
         stack: &str,
         request: SetUpBackups,
     ) -> Result<BackupSheet, AgentError> {
+        // Two commands would make two passwords.
+        let subject = own_name(stack, BACKUP_PASSWORD);
+        let token = self.wait_for_turn(&subject).await?;
+        let sheet = self.set_up_alone(stack, request).await;
+        self.ask_for_turn(&subject, &token, true).await;
+        sheet
+    }
+
+    async fn set_up_alone(
+        &self,
+        stack: &str,
+        request: SetUpBackups,
+    ) -> Result<BackupSheet, AgentError> {
         let [password_name, variables_name] =
             [BACKUP_PASSWORD, BACKUP_ENVIRONMENT].map(|key| own_name(stack, key));
         check_name(&password_name).map_err(AgentError::invalid)?;
@@ -222,7 +242,6 @@ impl DataManager {
                 "a repository is not valid, or has a password",
             ));
         }
-        let _alone = self.setting_up.lock().await;
         let (secrets, note) = (&self.stacks.secrets, "volume setup-backups");
         let given = request.password.as_deref().map(parse_password);
         if given.as_ref().is_some_and(String::is_empty) {
@@ -234,7 +253,10 @@ impl DataManager {
                 Some(given) => given,
                 None if is_new => URL_SAFE_NO_PAD.encode(rand::random::<[u8; 24]>()),
                 None => {
-                    let stored = self.read_secret(stack, BACKUP_PASSWORD).await?;
+                    let stored = self.read_secret(stack, BACKUP_PASSWORD).await;
+                    let stored = stored.map_err(|e| {
+                        e.help("until `wharfie up`, only the node that has created it can read it")
+                    })?;
                     parse_password(&stored.unwrap_or_default())
                 }
             },

@@ -17,6 +17,7 @@ use wharfie_api::bytes;
 use wharfie_core::condition::Code;
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{DataSet, Problem};
+use wharfie_core::protection::is_path;
 use wharfie_mirror::{Mirror, Scan, Source};
 
 use super::capture::{budget, warm_up};
@@ -78,6 +79,19 @@ impl DataManager {
     pub(super) fn is_unmounted(&self, volume: &str) -> bool {
         let mountpoint = self.store.get().map(|store| store.mountpoint_of(volume));
         mountpoint.is_some_and(|path| path.is_symlink() && !path.exists())
+    }
+
+    /// Fails if one of some volumes is. What lies below its mount point is not its data.
+    pub(super) fn check_are_mounted(&self, members: &[String]) -> Result<(), AgentError> {
+        match members
+            .iter()
+            .find(|member| !is_path(member) && self.is_unmounted(member))
+        {
+            Some(volume) => Err(AgentError::failed(format!(
+                "the btrfs file system of {volume} is not mounted yet"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Mounts, grows and removes images, and migrates the volumes that ask for one.

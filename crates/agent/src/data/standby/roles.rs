@@ -243,6 +243,7 @@ impl DataManager {
                 }
             })?;
         }
+        self.check_are_mounted(&term.members)?;
         let mut copies = replica.lock_urgently().await;
         let protection = self
             .set_of(&term)

@@ -21,9 +21,14 @@ use crate::data::store::Store;
 use crate::data::{DataManager, Writers};
 use crate::error::AgentError;
 
-/// The seeds of the standbys without a copy, by the ids of their nodes.
+/// The seeds of the standbys without a copy.
 #[derive(Default)]
-pub(super) struct Seeds(BTreeMap<String, Seed>);
+pub(super) struct Seeds {
+    /// By the ids of their nodes.
+    all: BTreeMap<String, Seed>,
+    /// Whether one has arrived since this was last cleared.
+    pub(super) has_arrival: bool,
+}
 
 struct Seed {
     /// Ends with whether the node has the files.
@@ -73,17 +78,18 @@ impl Seeds {
         let snapshot = manager.context.snapshot();
         let copies = data::copies(&snapshot, term, now());
         let has_copy = |id: &String| copies.iter().any(|copy| copy.node.id == *id);
-        self.0
+        self.all
             .retain(|id, _| !has_copy(id) && standbys.iter().any(|node| node.id == *id));
         let mut ready = Vec::new();
         for node in standbys {
-            let failures = match self.0.get_mut(&node.id) {
+            let failures = match self.all.get_mut(&node.id) {
                 None if has_copy(&node.id) => None,
                 None => Some(0),
                 Some(seed) if seed.has_arrived => None,
                 Some(seed) if !seed.task.0.is_finished() => continue,
                 Some(seed) => {
                     seed.has_arrived = (&mut seed.task.0).await.unwrap_or(false);
+                    self.has_arrival |= seed.has_arrived;
                     (!seed.has_arrived).then_some(seed.failures + 1)
                 }
             };
@@ -122,7 +128,7 @@ impl Seeds {
                 has_arrived: false,
                 failures,
             };
-            self.0.insert(id, seed);
+            self.all.insert(id, seed);
         }
         ready
     }

@@ -18,6 +18,7 @@ use super::{Copies, Duty, Replica};
 use crate::context::now;
 use crate::data::DataManager;
 use crate::data::capture::Captured;
+use crate::data::content::Found;
 use crate::data::link::{Priority, on_thread, receive_message, send_message};
 use crate::error::AgentError;
 
@@ -42,20 +43,22 @@ pub(super) struct Schedule {
 }
 
 impl Sender<'_> {
-    /// Makes the mirror show the set as it is now.
+    /// Makes the mirror show the set as it is now. `found` is its content, if that has to be there.
     async fn capture(
         &self,
         mirror: &Arc<Mirror>,
         copies: &mut Copies,
+        found: Option<Found>,
         priority: Priority,
     ) -> Result<Captured, AgentError> {
         let (manager, set) = (self.manager, self.set);
-        let found = manager.check_content(set).await?;
         let was_consistent = std::mem::take(&mut copies.is_consistent);
         let captured = manager
             .capture(set, mirror, was_consistent, priority)
             .await?;
-        manager.note_copied(set, found, mirror).await?;
+        if let Some(found) = found {
+            manager.note_copied(set, found, mirror).await?;
+        }
         let mirror = Arc::clone(mirror);
         on_thread(priority, move || mirror.hash_clones()).await?;
         copies.is_consistent = true;
@@ -82,6 +85,10 @@ impl DataManager {
             .seeds
             .advance(self, replica, (term, set), nodes)
             .await;
+        // The mirror may be as old as the beginning of the seed.
+        if std::mem::take(&mut schedule.seeds.has_arrival) {
+            schedule.last = None;
+        }
         let every = Duration::from_millis(set.protection.every().unsigned_abs());
         let intervals = Backoff {
             first: every,
@@ -118,9 +125,13 @@ impl DataManager {
         };
         if is_due || !copies.is_consistent {
             schedule.last = Some((Instant::now(), set.protection.clone()));
-            let captured = sender
-                .capture(&mirror, &mut copies, Priority::Background)
-                .await;
+            let captured = async {
+                let found = Some(self.check_content(set).await?);
+                sender
+                    .capture(&mirror, &mut copies, found, Priority::Background)
+                    .await
+            };
+            let captured = captured.await;
             // `down -v` has removed the volumes meanwhile.
             if captured.is_err() && self.context.cache.stack(&set.stack).is_none() {
                 return *schedule = Schedule::default();
@@ -181,7 +192,13 @@ impl DataManager {
             set: &set,
         };
         let mirror = self.open_mirror(replica, Priority::Normal).await?;
-        let captured = sender.capture(&mirror, copies, Priority::Normal).await?;
+        // Only before the first pass: a service may remove the last file of a volume when it stops.
+        if delivery.prepares {
+            self.check_content(&set).await?;
+        }
+        let captured = sender
+            .capture(&mirror, copies, None, Priority::Normal)
+            .await?;
         let sent = sender.send(&mirror, &captured, node, delivery).await;
         copies.is_consistent &= mirror.is_trusted();
         sent

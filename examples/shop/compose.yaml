@@ -41,7 +41,7 @@ services:
     stop_grace_period: 1m
     # Runs on each backup that is verified, once `data` has backups.
     x-wharfie:
-      verify: psql -U shop -Atc 'SELECT count(*) FROM orders'
+      verify: psql -h /tmp -U shop -Atc 'SELECT count(*) FROM orders'
 
   cache:
     image: shop/redis

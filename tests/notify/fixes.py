@@ -21,6 +21,7 @@ STEPS: dict[str, Callable[[Lab], None]] = {}
 CRASH = {"command": ["sh", "-c", "echo no config; exit 3"]}
 SERVER = {"command": ["sh", "-c", "mkdir -p /w; echo ok >/w/index.html; exec httpd -f -h /w"]}
 DATA = {
+    "pull_policy": "never",
     "volumes": ["data:/data"],
     "network_mode": "none",
     "command": ["sh", "-c", "touch /data/first; exec sleep infinity"],
@@ -397,7 +398,7 @@ def freeze_long(case: Case) -> None:
         "command": [
             "sh",
             "-c",
-            "head -c 300M /dev/urandom >/data/a; touch /data/b; while touch /data/a; do sleep 0.2; done",
+            "head -c 300000000 /dev/urandom >/data/a; touch /data/b; while touch /data/a; do sleep 0.2; done",
         ]
     }
     budget = 60_000
@@ -408,8 +409,9 @@ def freeze_long(case: Case) -> None:
         case.up(DATA | busy, volume(freeze=f"{budget}ms"))
         host.wharfie("exec", "-T", "app", "test", "-e", "/data/b")
         frozen = re.findall(r"frozen for (\d+) ms", host.wharfie("volume", "snapshot", "data", code=None))
+        is_long = frozen and 3 * int(frozen[0]) >= budget
         budget = 2 * int(frozen[0]) if frozen else 2 * budget
-        expect("freeze-long" in json.dumps(host.listing("status")), "the freeze is short")
+        expect(is_long, f"the freeze is {frozen} ms")
 
     eventually(copy)
     case.appears()

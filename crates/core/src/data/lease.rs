@@ -152,7 +152,8 @@ impl Voter {
             self.grant = Grant {
                 ballot: *ballot,
                 node: node.clone(),
-                is_held: *ask == Ask::Hold,
+                // If the command is interrupted, the former primary still has no timer.
+                is_held: *ask == Ask::Hold || *ask == Ask::Force && was_held,
             };
             self.expires = now + LEASE_MS;
         }

@@ -140,7 +140,7 @@ impl World {
         let role = agent.controller.role(&node.term, now);
         let is_usable = matches!(role, Role::Held | Role::Leased { .. }) && node.has_engine;
         let is_permitted = std::mem::take(&mut agent.is_starting) && !agent.has_failed;
-        let skips_hold = self.mutation == Some(Mutation::NoHold);
+        let skips_hold = role == Role::Held || self.mutation == Some(Mutation::NoHold);
         if is_usable && node.container.is_none() && (is_permitted || skips_hold) {
             self.last_id += 1;
             node.container = Some(Container {
@@ -155,7 +155,7 @@ impl World {
                 Some(event)
             }
             (Some(Event::Promote(_)), Role::Standby) => Some(Event::Promote(Some(0))),
-            (Some(Event::Promote(_)), Role::Fenced) => Some(Event::Promote(None)),
+            (Some(Event::Promote(_)), Role::Fenced | Role::Held) => Some(Event::Promote(None)),
             (_, Role::Installing) if node.has_engine => Some(Event::Installed),
             (_, Role::SteppingDown) if node.has_engine => {
                 node.container = None;

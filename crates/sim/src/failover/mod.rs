@@ -18,6 +18,8 @@ use agent::Agent;
 const TICK_MS: Millis = 100;
 /// Faults happen until this time.
 const HEALED: Millis = 300_000;
+/// At this time an operator follows the advice of `status`, after a promotion that was interrupted.
+const REPEATED: Millis = HEALED + 50_000;
 /// By this time one node writes again. In some runs it then loses its Engine for good.
 const SETTLED: Millis = HEALED + 90_000;
 const END: Millis = SETTLED + 70_000;
@@ -216,6 +218,14 @@ impl World {
         }
     }
 
+    fn repeat_promotion(&mut self) {
+        let is_ahead = |node: &Node| node.grant.ballot.epoch > node.term.epoch;
+        if self.nodes.iter().any(is_ahead) {
+            let primary = self.nodes[0].term.node.parse().unwrap_or_default();
+            self.command(primary, Event::Promote(None));
+        }
+    }
+
     fn command(&mut self, node: usize, event: Event) {
         if let Some(agent) = &mut self.nodes[node].agent {
             agent.command = Some(event);
@@ -268,6 +278,8 @@ impl World {
                     .iter_mut()
                     .for_each(|node| drop(node.agent.take_if(|agent| agent.is_closing)));
                 self.repair();
+            } else if self.now == REPEATED && self.has_operator {
+                self.repeat_promotion();
             } else if self.now < HEALED && self.random.random_ratio(1, 40) {
                 self.fault();
             }
@@ -295,9 +307,13 @@ impl World {
         }
         match self.writers().as_slice() {
             [writer] => Ok(*writer),
-            writers => Err(format!(
-                "the nodes {writers:?} write, long after the last fault"
-            )),
+            writers => {
+                let describe = |n: &Node| format!("\n{:?} {:?} {:?}", n.term, n.grant, n.record);
+                let nodes: String = self.nodes.iter().map(describe).collect();
+                Err(format!(
+                    "the nodes {writers:?} write, long after the last fault{nodes}"
+                ))
+            }
         }
     }
 }

@@ -140,8 +140,11 @@ impl Voter {
         } = request;
         let continues = *node == self.grant.node && *ballot >= self.grant.ballot;
         let is_newer = ballot.epoch > self.grant.ballot.epoch;
+        // A promotion that was interrupted has inherited the primary's hold. Only a command may finish it.
+        let is_inherited = self.grant.is_held && self.grant.node != term.node;
         let is_granted = match ask {
             Ask::Renew | Ask::Hold => continues,
+            Ask::Probe | Ask::TakeOver if is_inherited => false,
             Ask::Probe => *node == self.grant.node || self.has_expired(now),
             Ask::TakeOver => continues || is_newer && self.has_expired(now),
             Ask::Force => continues || is_newer,

@@ -256,12 +256,11 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
             configure(standby=1, every=f"{every}m", rate=0, **btrfs)
             rates[every] = transactions(h1, duration)
         frozen = logged_freezes()[first:]
-        settle(h1)
-        without = (before + transactions(h1, 60)) / 2
     show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")
     print(f"all freezes, in ms: {frozen}")
     for every, rate in rates.items():
-        show(f"every: {every}m", rate, "without copies, before and after", without, "tps")
+        show(f"every: {every}m", rate, "no copies, on btrfs", before, "tps")
+        show(f"every: {every}m", rate, "no copies, on ext4", on_ext4, "tps")
 
 
 def many_files(hosts: list[LabHost], count: int) -> None:

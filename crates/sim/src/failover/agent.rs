@@ -290,13 +290,12 @@ impl World {
             } => {
                 node.learn(agent.term.next(epoch, &primary, 0));
                 self.takeovers += usize::from(matches!(cause, TermCause::Failover(_)));
-                self.has_warned |= matches!(
-                    cause,
-                    TermCause::Promotion {
-                        is_fenced: false,
-                        ..
+                if matches!(cause, TermCause::Promotion { is_fenced, .. } if !is_fenced) {
+                    self.has_warned |= node.record.held_in_boot.is_some();
+                    for (other, node) in self.nodes.iter_mut().enumerate() {
+                        node.is_suspect |= other != index;
                     }
-                );
+                }
             }
             Action::VerifyCopy => agent.answer = Some(Event::CopyVerified(0)),
         }

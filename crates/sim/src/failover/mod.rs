@@ -69,6 +69,8 @@ struct Node {
     record: Record,
     // Until the host loses power.
     has_engine: bool,
+    /// Whether a promotion with a majority has warned that this node may still write.
+    is_suspect: bool,
     container: Option<Container>,
     agent: Option<Agent>,
 }
@@ -93,7 +95,7 @@ struct World {
     takeovers: usize,
     /// Whether an operator promotes nodes.
     has_operator: bool,
-    /// Whether a promotion has warned that the former primary may still write.
+    /// Whether a promotion without a majority has warned that the former primary may write.
     has_warned: bool,
 }
 
@@ -121,6 +123,7 @@ impl World {
                 ..Record::default()
             },
             has_engine: true,
+            is_suspect: false,
             container: None,
             agent: None,
         };
@@ -185,7 +188,7 @@ impl World {
         match self.random.random_range(0..18) {
             0 => node.agent = None,
             1 => {
-                (node.agent, node.container) = (None, None);
+                (node.agent, node.container, node.is_suspect) = (None, None, false);
                 node.clock.0 = self.random.random_range(0..1_000_000);
                 node.boots += u32::from(self.mutation != Some(Mutation::HoldAfterBoot));
             }
@@ -298,9 +301,9 @@ impl World {
                     self.send(node, to, Message::Term(self.nodes[node].term.clone()));
                 }
             }
-            if let writers @ [_, _, ..] = self.writers().as_slice()
-                && !self.has_warned
-            {
+            let mut writers = self.writers();
+            writers.retain(|writer| !self.nodes[*writer].is_suspect);
+            if writers.len() > 1 && !self.has_warned {
                 return Err(format!("at {} ms the nodes {writers:?} write", self.now));
             }
             self.now += TICK_MS;
@@ -335,6 +338,9 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
     let mut world = World::new(seed, mutation);
     let writer = world.run_until(SETTLED)?;
     world.has_warned = false;
+    for node in &mut world.nodes {
+        node.is_suspect = false;
+    }
     match seed % 5 {
         // Its container outlives the Engine.
         0 => {}
@@ -373,18 +379,20 @@ mod tests {
         // With the first seeds that do. After a change of the model, the search goes on from there.
         for (mutation, first) in [
             (Mutation::NoFence, 0),
-            (Mutation::NoHold, 292),
-            (Mutation::LateTimer, 5),
-            (Mutation::UnsavedRelease, 16),
-            (Mutation::HoldAfterBoot, 1816),
-            (Mutation::HastyPromotion, 12),
+            (Mutation::NoHold, 295),
+            (Mutation::LateTimer, 46),
+            (Mutation::UnsavedRelease, 23),
+            (Mutation::HoldAfterBoot, 500),
+            (Mutation::HastyPromotion, 36),
             (Mutation::TrustsSilentEngine, 354),
             (Mutation::ForgottenLease, 180),
             (Mutation::WallClock, 693),
         ] {
             let has_two_writers =
                 |seed| run(seed, Some(mutation)).is_err_and(|e| e.starts_with("at "));
-            assert!((first..10_000).any(has_two_writers), "{mutation:?}");
+            let found = (first..10_000).find(|seed| has_two_writers(*seed));
+            println!("{mutation:?}: seed {found:?}");
+            assert!(found.is_some(), "{mutation:?}");
         }
     }
 }

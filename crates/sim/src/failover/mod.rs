@@ -271,6 +271,14 @@ impl World {
         (0..self.nodes.len()).filter(writes).collect()
     }
 
+    /// Ends a node's container, and runs until it has started another.
+    fn replace_container(&mut self, node: usize) {
+        self.nodes[node].container = None;
+        while self.nodes[node].container.is_none() && self.now < END {
+            let _ = self.run_until(self.now + TICK_MS);
+        }
+    }
+
     /// Runs until a time, and returns the node that writes then.
     fn run_until(&mut self, end: Millis) -> Result<usize, String> {
         let count = self.nodes.len();
@@ -347,11 +355,14 @@ pub fn run(seed: u64, mutation: Option<Mutation>) -> Result<usize, String> {
         1 => world.nodes[writer].container = None,
         // The Engine ends while the set is held for a new container.
         2 => {
+            world.replace_container(writer);
             world.nodes[writer].container = None;
-            while world.nodes[writer].container.is_none() && world.now < END {
-                let _ = world.run_until(world.now + TICK_MS);
-            }
-            world.nodes[writer].container = None;
+        }
+        // That container outlives the Engine without a fence, so its node has to stay the primary.
+        3 => {
+            world.replace_container(writer);
+            world.nodes[writer].has_engine = false;
+            return world.run_until(END).map(|_| world.takeovers);
         }
         _ => return Ok(world.takeovers),
     }
@@ -384,9 +395,9 @@ mod tests {
             (Mutation::UnsavedRelease, 23),
             (Mutation::HoldAfterBoot, 500),
             (Mutation::HastyPromotion, 36),
-            (Mutation::TrustsSilentEngine, 354),
-            (Mutation::ForgottenLease, 180),
-            (Mutation::WallClock, 693),
+            (Mutation::TrustsSilentEngine, 3),
+            (Mutation::ForgottenLease, 561),
+            (Mutation::WallClock, 153),
         ] {
             let has_two_writers =
                 |seed| run(seed, Some(mutation)).is_err_and(|e| e.starts_with("at "));

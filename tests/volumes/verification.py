@@ -152,4 +152,24 @@ def interrupted_verification(hosts: list[LabHost]) -> None:
     wait_until_well(h1)
 
 
-VERIFICATIONS = [verification_is_confined, interrupted_verification]
+def storage_lost_during_verification(hosts: list[LabHost]) -> None:
+    """At whichever command of restic the storage goes away, the backup does not count as failed."""
+    h1 = hosts[0]
+    repository, programs = backed_up(h1, "away"), h1.lab.directory / "programs-of-h1"
+    programs.mkdir()
+    h1.kill_agent()
+    h1.agent_variables = (f"PATH={programs}:/usr/sbin:/usr/bin",)
+    h1.start_agent()
+    for verb in ("stats", "restore"):
+        script = f'#!/bin/sh\n[ "$1" != {verb} ] || mv {repository} {repository}.away\nexec /usr/bin/restic "$@"\n'
+        (programs / "restic").write_text(script)
+        (programs / "restic").chmod(0o755)
+        error = " ".join(h1.wharfie("volume", "verify", "data", code=1).split())
+        expect("cannot be verified" in error, f"after `restic {verb}` the error is {error}")
+        Path(f"{repository}.away").rename(repository)
+    (programs / "restic").unlink()
+    h1.wharfie("volume", "verify", "data")
+    wait_until_well(h1)
+
+
+VERIFICATIONS = [verification_is_confined, interrupted_verification, storage_lost_during_verification]

@@ -59,6 +59,11 @@ pub(super) fn exists(path: &Path) -> bool {
     path.symlink_metadata().is_ok()
 }
 
+/// Whether a path is a directory, and no link to one.
+pub(super) fn is_directory(path: &Path) -> bool {
+    path.symlink_metadata().is_ok_and(|found| found.is_dir())
+}
+
 fn is_empty(path: &Path) -> bool {
     !exists(path) || fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }

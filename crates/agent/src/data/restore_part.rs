@@ -6,6 +6,8 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
 use wharfie_api::data::{RestorePart, SnapshotInfo};
 use wharfie_core::data::DataSet;
 use wharfie_core::data::retention::Cause;
@@ -13,7 +15,7 @@ use wharfie_host::LocalVolume;
 use wharfie_mirror::{Mirror, copy_over, remove, sync_file_system};
 
 use super::capture::locate;
-use super::install::{exists, new_snapshot, try_rename};
+use super::install::{exists, is_directory, new_snapshot, try_rename};
 use super::link::{Priority, on_thread};
 use super::store::copy_path;
 use super::{DataManager, Progress, WorkDirectory, random_id};
@@ -34,10 +36,6 @@ fn parse_path(text: &str) -> Result<PathBuf, AgentError> {
         }
     }
     Ok(path)
-}
-
-fn is_directory(path: &Path) -> bool {
-    path.symlink_metadata().is_ok_and(|found| found.is_dir())
 }
 
 /// The directories that lead to a path, the outermost first. That one is empty.
@@ -85,22 +83,36 @@ fn create_parents(from: &Path, to: &Path, path: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Renames a file or directory, and removes whatever had the new name. A crash leaves one of the two there.
+fn put_in_place(draft: &Path, target: &Path) -> io::Result<()> {
+    if !exists(target) {
+        return fs::rename(draft, target);
+    }
+    match renameat_with(CWD, draft, CWD, target, RenameFlags::EXCHANGE) {
+        Ok(()) => remove(draft),
+        // Some file systems cannot exchange, such as NFS.
+        Err(Errno::INVAL) if is_directory(target) || is_directory(draft) => {
+            let former = draft.with_added_extension("former");
+            fs::rename(target, &former)?;
+            fs::rename(draft, target)?;
+            remove(&former)
+        }
+        Err(Errno::INVAL) => fs::rename(draft, target),
+        Err(e) => remove(draft).and(Err(e.into())),
+    }
+}
+
 /// Moves a path from one tree into another, in the place of what is there.
 fn transplant(from: &Path, to: &Path, path: &Path, scratch: &Path) -> io::Result<()> {
     create_parents(from, to, path)?;
     let (source, target) = (below(from, path), below(to, path));
-    let [draft, former] =
-        [(); 2].map(|()| target.with_file_name(format!(".wharfie-{}", random_id())));
+    let draft = target.with_file_name(format!(".wharfie-{}", random_id()));
     if !try_rename(&source, &draft)? {
         copy(&source, &draft, scratch).or_else(|e| remove(&draft).and(Err(e)))?;
     }
     let parent = target.with_file_name("");
     sync_file_system(&parent)?;
-    if is_directory(&target) || exists(&target) && is_directory(&draft) {
-        fs::rename(&target, &former)?;
-    }
-    fs::rename(&draft, &target)?;
-    remove(&former)?;
+    put_in_place(&draft, &target)?;
     sync_file_system(&parent)
 }
 

@@ -44,15 +44,12 @@ pub(super) fn offer(manager: &Arc<DataManager>) {
 }
 
 impl DataManager {
-    /// The snapshots of the nodes that answer, the latest first.
+    /// The snapshots of the nodes that are up, the latest first. Fails if one of those does not answer: a restore would take an
+    /// older snapshot for the latest, without a warning.
     pub(super) async fn all_snapshots(&self) -> Result<Vec<SnapshotInfo>, AgentError> {
         let nodes = &self.context.nodes;
         let mut others = nodes.remaining();
-        others.retain(|node| {
-            !node.me
-                && node.may_answer()
-                && nodes.report_of(node).is_some_and(|r| r.level >= DATA_LEVEL)
-        });
+        others.retain(|node| !node.me && node.may_answer() && nodes.has_level(node, DATA_LEVEL));
         let ask = |node| nodes.ask::<Vec<SnapshotInfo>>(node, routes::SNAPSHOT_LS_OWN, &());
         let mut all = self.own_snapshots().await?;
         for answer in join_all(others.iter().map(ask)).await {
@@ -113,10 +110,7 @@ impl DataManager {
         let nodes = &self.context.nodes;
         let node = nodes.find(&snapshot.node)?;
         let name = &node.name;
-        if nodes
-            .report_of(&node)
-            .is_none_or(|report| report.level < VERIFY_LEVEL)
-        {
+        if !nodes.has_level(&node, VERIFY_LEVEL) {
             return Err(AgentError::failed(format!(
                 "snapshot {id} is on node {name}, whose version of wharfie cannot send it"
             ))

@@ -198,6 +198,12 @@ impl Nodes {
         }
     }
 
+    /// Whether a node has reported a version with the features of a level.
+    pub(crate) fn has_level(&self, node: &Node, level: u32) -> bool {
+        self.report_of(node)
+            .is_some_and(|report| report.level >= level)
+    }
+
     /// Waits for the first reports of nodes that came up a moment ago. Only these tell their versions and capacities.
     pub(crate) async fn wait_for_first_reports(&self) {
         let is_expected = |node: &Node| {

@@ -28,7 +28,7 @@ pub struct BackupState {
     pub attempted: Millis,
     /// Why it failed. Empty while it runs, unless the one before has failed.
     pub error: String,
-    /// What to do about that, if there is more to say than to fix the cause.
+    /// Advice for that error, if there is more to say than to fix the cause.
     pub fix: String,
     /// The instant that the last backup shows.
     pub succeeded: Option<Millis>,
@@ -61,6 +61,17 @@ pub struct Latest<'a> {
     pub taken: Millis,
 }
 
+/// The facts that decide whether a capture may become a backup.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct BackupContent {
+    /// Whether any member has a file.
+    pub has_files: bool,
+    /// Whether a user has accepted that each member has lost its files.
+    pub is_emptiness_accepted: bool,
+    /// Whether the repository has a backup of the set.
+    pub has_earlier_backup: bool,
+}
+
 impl BackupState {
     /// When the next backup is due. Missed ones are made up for once.
     #[must_use]
@@ -88,9 +99,55 @@ impl BackupState {
         if self.is_empty { None } else { self.succeeded }
     }
 
+    /// Lets the next backup follow the latest one of its stack. `of_stack` are the states of all sets of that stack.
+    ///
+    /// # Errors
+    /// Another cluster has written that backup, and this one does not take over.
+    pub fn continue_history<'s>(
+        &mut self,
+        set: &DataSet,
+        latest: Latest<'_>,
+        mut of_stack: impl Iterator<Item = &'s Self>,
+        takes_over: bool,
+    ) -> Result<(), Problem> {
+        self.is_foreign = !takes_over && !of_stack.any(|of| of.owns(&self.repository, latest));
+        if self.is_foreign {
+            return Err(Problem {
+                code: Code::BackupForeign,
+                text: format!(
+                    "another cluster has written the last backup of stack {} to {}",
+                    set.stack, self.repository
+                ),
+                fix: how_to_take_over(set),
+            });
+        }
+        latest.id.clone_into(&mut self.continued);
+        Ok(())
+    }
+
+    /// Notes the content of the next backup. Returns whether that is empty, so that it does not count.
+    ///
+    /// # Errors
+    /// An empty backup would follow one with files.
+    pub fn note_content(&mut self, set: &DataSet, content: BackupContent) -> Result<bool, Problem> {
+        self.may_be_empty &= !content.has_files;
+        let is_empty = !content.has_files && !self.may_be_empty && !content.is_emptiness_accepted;
+        if is_empty && !self.is_empty && content.has_earlier_backup {
+            let name = set.name();
+            return Err(Problem {
+                code: Code::BackupFailed,
+                text: format!("{name} has no files, and would become the latest backup"),
+                fix: format!(
+                    "`wharfie volume restore --backup {name}` brings the last one back. If it may be empty: `wharfie volume accept {name}`"
+                ),
+            });
+        }
+        self.is_empty |= is_empty;
+        Ok(is_empty)
+    }
+
     /// Whether a backup of the set's stack in a repository is one of this cluster.
-    #[must_use]
-    pub fn owns(&self, repository: &str, latest: Latest<'_>) -> bool {
+    fn owns(&self, repository: &str, latest: Latest<'_>) -> bool {
         if !self.writer.is_empty() {
             return latest.writer == Some(&self.writer) || latest.id == self.continued;
         }
@@ -167,8 +224,7 @@ pub fn backup_problem(
 }
 
 /// The fix for a set whose history belongs to another cluster.
-#[must_use]
-pub fn how_to_take_over(set: &DataSet) -> String {
+fn how_to_take_over(set: &DataSet) -> String {
     format!(
         "in a drill, leave it at that. If this cluster replaces the other one: `wharfie volume backup --take-over {}`. If both are to stay, give one of them another repository",
         set.name()
@@ -220,6 +276,49 @@ mod tests {
             Some(Code::BackupFailed)
         );
         assert_eq!(code(&state(None, ""), HOUR), Some(Code::BackupMissing));
+    }
+
+    #[test]
+    fn a_foreign_history_is_continued_only_after_a_take_over() {
+        let set = DataSet::default();
+        let latest = Latest {
+            id: "last",
+            writer: Some("them"),
+            taken: 0,
+        };
+        let mut state = BackupState::default();
+        let mut claim = |writer: &str, takes_over| {
+            let sibling = BackupState {
+                writer: writer.to_owned(),
+                ..BackupState::default()
+            };
+            let claimed = state.continue_history(&set, latest, [&sibling].into_iter(), takes_over);
+            (claimed.is_ok(), state.is_foreign, state.continued.clone())
+        };
+        assert_eq!(claim("us", false), (false, true, String::new()));
+        assert_eq!(claim("us", true), (true, false, "last".to_owned()));
+        assert_eq!(claim("them", false), (true, false, "last".to_owned()));
+    }
+
+    #[test]
+    fn an_empty_backup_follows_no_good_one_unless_a_user_accepts_it() {
+        let set = DataSet::default();
+        let after_another = |has_files| BackupContent {
+            has_files,
+            has_earlier_backup: true,
+            ..BackupContent::default()
+        };
+        let mut first = BackupState::default();
+        assert_eq!(first.note_content(&set, BackupContent::default()), Ok(true));
+        assert_eq!(first.note_content(&set, after_another(false)), Ok(true));
+
+        let mut state = BackupState::default();
+        assert!(state.note_content(&set, after_another(false)).is_err());
+        state.may_be_empty = true;
+        assert_eq!(state.note_content(&set, after_another(false)), Ok(false));
+        // The acceptance ends with the next files.
+        assert_eq!(state.note_content(&set, after_another(true)), Ok(false));
+        assert!(state.note_content(&set, after_another(false)).is_err());
     }
 
     #[test]

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use futures_util::future::BoxFuture;
 use tracing::{info, warn};
 use wharfie_api::data::SnapshotInfo;
-use wharfie_core::data::backups::how_to_take_over;
+use wharfie_core::data::backups::BackupContent;
 use wharfie_core::data::{BackupState, DataSet};
 use wharfie_core::protection::Backup;
 use wharfie_core::{builds, names};
@@ -43,10 +43,10 @@ const VOLUMES: &str = "volumes.json";
 const STACK: &str = "stack.backup";
 const IMAGES: &str = "images";
 
-/// Who asks for a backup.
+/// The occasion of a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Occasion {
-    /// It is left out while the set has no files.
+    /// A scheduled backup is left out while the set has no files.
     Schedule,
     Command,
     /// A command that makes this cluster the writer of the stack's backups.
@@ -86,6 +86,7 @@ impl DataManager {
             work,
             cache: store.0.join("restic-cache"),
             key_hint: String::new(),
+            version: None,
         })
     }
 
@@ -262,17 +263,10 @@ impl DataManager {
         if let Some(latest) = all.iter().find(|backup| backup.info.stack == set.stack) {
             let states = self.context.cache.objects.of(&BACKUP_STATE);
             let prefix = format!("{}/", set.stack);
-            let mut of_stack = states.iter().filter(|(key, _)| key.starts_with(&prefix));
-            let is_own = of_stack.any(|(_, of)| of.owns(&state.repository, latest.as_latest()));
-            if !is_own && occasion != Occasion::TakeOver {
-                state.is_foreign = true;
-                return Err(AgentError::failed(format!(
-                    "another cluster has written the last backup of stack {} to {}",
-                    set.stack, state.repository
-                ))
-                .help(how_to_take_over(set)));
-            }
-            state.continued.clone_from(&latest.info.id);
+            let of_stack = states.iter().filter(|(key, _)| key.starts_with(&prefix));
+            let of_stack = of_stack.map(|(_, state)| state);
+            let takes_over = occasion == Occasion::TakeOver;
+            state.continue_history(set, latest.as_latest(), of_stack, takes_over)?;
         }
         if state.writer.is_empty() {
             state.writer = random_id() + &random_id();
@@ -299,15 +293,14 @@ impl DataManager {
             .capture_with_hooks(set, directory.clone(), Priority::Background, progress)
             .await?;
         let has_files = self.note_copied(set, found, &mirror).await?;
-        state.may_be_empty &= !has_files;
-        let is_empty = !has_files && !self.may_be_empty(set, state);
+        let content = BackupContent {
+            has_files,
+            is_emptiness_accepted: self.is_emptiness_accepted(set),
+            has_earlier_backup: !of_member(all, set, &set.members[0]).is_empty(),
+        };
+        let is_empty = state.note_content(set, content)?;
         let name = set.name();
-        if is_empty && !state.is_empty && !of_member(all, set, &set.members[0]).is_empty() {
-            return Err(AgentError::failed(format!("{name} has no files, and would become the latest backup"))
-                .help(format!("`wharfie volume restore --backup {name}` brings the last one back. If it may be empty: `wharfie volume accept {name}`")));
-        }
         if is_empty {
-            state.is_empty = true;
             if occasion == Occasion::Schedule {
                 return Ok(None);
             }
@@ -354,9 +347,9 @@ impl DataManager {
         }))
     }
 
-    /// Whether a user has accepted backups of a set without any files.
-    fn may_be_empty(&self, set: &DataSet, state: &BackupState) -> bool {
-        state.may_be_empty || set.members.iter().all(|m| self.known(m).may_be_empty)
+    /// Whether a user has accepted on this node that each member of a set has lost its files.
+    fn is_emptiness_accepted(&self, set: &DataSet) -> bool {
+        set.members.iter().all(|m| self.known(m).may_be_empty)
     }
 
     /// Saves the images of a stack that were not pulled. One that this node cannot get is left out, since the data matters
@@ -444,7 +437,9 @@ async fn maintain(
         progress.at("checking the repository");
         state.check_error = match restic.check(progress).await {
             Ok(()) => String::new(),
-            Err(e) if matches!(e.cause, Cause::Locked | Cause::NoAnswer) => return Err(e.error),
+            Err(e) if matches!(e.cause, Cause::Locked | Cause::NoAnswer | Cause::DiskFull) => {
+                return Err(e.error);
+            }
             Err(e) => e.error.text(),
         };
         state.checked = now();

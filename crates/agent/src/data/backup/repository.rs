@@ -10,8 +10,9 @@ use wharfie_api::data::SnapshotInfo;
 use wharfie_core::data::backups::Latest;
 use wharfie_time::Backoff;
 
-use super::restic::{Cause, Restic, ResticError};
+use super::restic::{Cause, Restic, ResticError, Version};
 use crate::data::Progress;
+use crate::data::link::{Priority, on_thread};
 use crate::error::AgentError;
 
 /// Time for one small question. restic itself tries for up to 15 minutes.
@@ -30,6 +31,8 @@ const HOST: &str = "wharfie";
 pub(super) const WRITER_PREFIX: &str = "written-by-";
 /// Length of the ids that users see.
 const SHORT_ID: usize = 8;
+/// The first version of restic that restores holes.
+const SPARSE_VERSION: Version = [0, 15, 0];
 
 /// A snapshot in the output of `restic snapshots --json`.
 #[derive(Deserialize)]
@@ -91,8 +94,11 @@ pub(super) fn tags(stack: &str, members: &[String]) -> String {
     format!("stack={stack}{}", members.collect::<String>())
 }
 
-fn unreadable(e: &serde_json::Error) -> AgentError {
-    AgentError::failed(format!("the output of restic cannot be read: {e}"))
+fn unreadable(e: &serde_json::Error) -> ResticError {
+    ResticError {
+        cause: Cause::NoAnswer,
+        error: AgentError::failed(format!("the output of restic cannot be read: {e}")),
+    }
 }
 
 impl Restic<'_> {
@@ -146,7 +152,7 @@ impl Restic<'_> {
     /// Two nodes of 0.2.0 could create one repository at once. The key of the slower one then opens it, and restic may try the
     /// other first. Keys cannot be listed until one works, but a hint may be the beginning of an id.
     async fn find_key(&mut self, useless: &str) -> bool {
-        // It has to be unique. The digit of the key that is known to be useless is the likeliest to need a second one.
+        // A hint has to be unique. The digit of the key that is known to be useless is the likeliest to need a second one.
         let mut beginnings = Vec::from_iter((0..16).map(|digit| format!("{digit:x}")));
         beginnings.sort_by_key(|digit| !useless.starts_with(digit));
         for beginning in [String::new()].into_iter().chain(beginnings) {
@@ -163,11 +169,10 @@ impl Restic<'_> {
 
     /// The backups that Wharfie has made, the latest first. Other commands come after this one.
     pub(super) async fn list(&mut self) -> Result<Vec<Stored>, ResticError> {
-        let other = |error| ResticError {
+        self.check_version().await.map_err(|error| ResticError {
             cause: Cause::NoAnswer,
             error,
-        };
-        self.check_version().await.map_err(other)?;
+        })?;
         let mut listed = self.list_once().await;
         if let Err(ResticError {
             cause: Cause::UselessKey(id),
@@ -178,10 +183,7 @@ impl Restic<'_> {
             listed = self.list_once().await;
         }
         let listed = serde_json::from_str::<Option<Vec<Listed>>>(&listed?);
-        let listed = listed
-            .map_err(|e| other(unreadable(&e)))?
-            .into_iter()
-            .flatten();
+        let listed = listed.map_err(|e| unreadable(&e))?.into_iter().flatten();
         let mut all = Vec::from_iter(listed.filter_map(|one| one.describe(&self.repository)));
         all.sort_by_key(|backup| std::cmp::Reverse(backup.info.taken));
         Ok(all)
@@ -267,7 +269,7 @@ impl Restic<'_> {
     }
 
     /// The space that a backup takes when it is restored.
-    pub(super) async fn size(&self, id: &str) -> Result<u64, AgentError> {
+    pub(super) async fn size(&self, id: &str) -> Result<u64, ResticError> {
         let arguments = ["stats", "--json", "--mode=restore-size", "--", id];
         let output = self.read(&arguments, TIMEOUT).await?;
         let stats: serde_json::Value = serde_json::from_str(&output).map_err(|e| unreadable(&e))?;
@@ -280,15 +282,10 @@ impl Restic<'_> {
         id: &str,
         only: Option<&str>,
         directory: &Path,
-    ) -> Result<(), AgentError> {
+    ) -> Result<(), ResticError> {
         let target = directory.to_string_lossy();
         let mut arguments = vec!["restore", "--quiet", "--verify", "--target", &target];
-        // Since 0.15.
-        if self
-            .read(&["restore", "--help"], QUERY_TIMEOUT)
-            .await?
-            .contains("--sparse")
-        {
+        if self.version.is_some_and(|known| known >= SPARSE_VERSION) {
             arguments.push("--sparse");
         }
         let escape = |path: String, special| path.replace(special, &format!("\\{special}"));
@@ -299,15 +296,15 @@ impl Restic<'_> {
         });
         arguments.extend(pattern.iter().flat_map(|pattern| ["--include", pattern]));
         arguments.extend(["--", id]);
-        if self.read(&arguments, TIMEOUT).await.is_ok() {
-            return Ok(());
-        }
+        let failure = match self.read(&arguments, TIMEOUT).await {
+            Err(failure) if failure.cause == Cause::Other => failure,
+            ended => return ended.map(drop),
+        };
         // Another node may have pruned meanwhile, which moves data to other files.
-        let failed = directory.to_owned();
-        wharfie_spawn::spawn_blocking(move || wharfie_mirror::remove(&failed))
-            .await
-            .map_err(std::io::Error::other)??;
-        Ok(self.read(&arguments, TIMEOUT).await.map(drop)?)
+        let partial = directory.to_owned();
+        let removed = on_thread(Priority::Normal, move || wharfie_mirror::remove(&partial));
+        removed.await.map_err(|_| failure)?;
+        self.read(&arguments, TIMEOUT).await.map(drop)
     }
 
     /// Removes the backups with some tags that a policy does not keep, and their data.

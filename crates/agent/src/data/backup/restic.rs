@@ -39,13 +39,15 @@ const MIN_VERSION: Version = [0, 14, 0];
 /// If memory runs out, the kernel should end a backup before a service. The agent's own score protects it.
 const OOM_SCORE: &str = "500";
 
-type Version = [u32; 3];
+pub(super) type Version = [u32; 3];
 
 /// Why restic has failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// It did not run, or did not end.
+    /// restic did not run, or did not end.
     NoAnswer,
+    /// The disk that restic writes to is full.
+    DiskFull,
     /// Another process has a lock.
     Locked,
     WrongPassword,
@@ -74,6 +76,8 @@ pub(super) struct Restic<'w> {
     pub(super) cache: PathBuf,
     /// The beginning of the id of the key to try first.
     pub(super) key_hint: String,
+    /// Known after [`Self::check_version`], unless restic prints none.
+    pub(super) version: Option<Version>,
 }
 
 fn cannot_run(e: &std::io::Error) -> AgentError {
@@ -98,8 +102,9 @@ pub(super) async fn version() -> Result<Option<Version>, AgentError> {
 
 impl Restic<'_> {
     /// Fails if restic is missing, or too old for the repository's variables.
-    pub(super) async fn check_version(&self) -> Result<(), AgentError> {
-        let Some(version) = version().await? else {
+    pub(super) async fn check_version(&mut self) -> Result<(), AgentError> {
+        self.version = version().await?;
+        let Some(version) = self.version else {
             return Ok(());
         };
         let used = NEWER_VARIABLES
@@ -182,11 +187,11 @@ impl Restic<'_> {
             .and_then(|mut c| c.spawn());
         let mut child = spawned.map_err(|e| no_answer(cannot_run(&e)))?;
         if let Some(id) = child.id() {
-            // It may have ended already.
+            // The process may have ended already.
             let _ = setpriority_process(Pid::from_raw(id.cast_signed()), BACKGROUND_NICE);
             let _ = std::fs::write(format!("/proc/{id}/oom_score_adj"), OOM_SCORE);
         }
-        // What it has printed so far says why it does not end.
+        // After a timeout, the output so far has the cause.
         let (mut errors, stderr) = (Vec::new(), child.stderr.take());
         let read_errors = async {
             if let Some(mut stderr) = stderr {
@@ -242,6 +247,7 @@ fn cause(reason: &str) -> Cause {
         Some((id, _)) => Cause::UselessKey(id.to_owned()),
         None if reason.contains("repository is already locked") => Cause::Locked,
         None if reason.contains("wrong password") => Cause::WrongPassword,
+        None if reason.contains("no space left") => Cause::DiskFull,
         None => Cause::Other,
     }
 }
@@ -317,6 +323,7 @@ mod tests {
         let locked = "unable to create lock in backend: repository is already locked by PID 7";
         let key = "config or key 03d4 is damaged: ciphertext verification failed";
         assert_eq!(cause(locked), Cause::Locked);
+        assert_eq!(cause("write a: no space left on device"), Cause::DiskFull);
         assert_eq!(cause(key), Cause::UselessKey("03d4".to_owned()));
         assert_eq!(
             cause("unable to create lock in backend: read-only"),

@@ -13,9 +13,9 @@ use wharfie_host::LocalVolume;
 
 use super::credentials::Credentials;
 use super::repository::Stored;
-use super::restic::{Cause as ResticCause, Restic};
+use super::restic::{Cause as ResticCause, Restic, ResticError};
 use super::{IMAGES, Occasion, STACK, VOLUMES, of_member};
-use crate::data::install::{Install, new_snapshot};
+use crate::data::install::{Install, is_directory, new_snapshot};
 use crate::data::store::{copy_name, copy_path};
 use crate::data::{DataManager, Progress, WorkDirectory, tasks};
 use crate::error::AgentError;
@@ -47,13 +47,15 @@ pub(super) async fn fetch(
     restic: &Restic<'_>,
     backup: &SnapshotInfo,
     progress: &Progress,
-) -> Result<Fetched, AgentError> {
+) -> Result<Fetched, ResticError> {
     progress.at(format!("downloading {}", backup.members.join(" and ")));
     let directory = restic.work.path.join(format!("backup-{}", backup.id));
     restic.restore(&backup.id, None, &directory).await?;
-    let damaged = |what: &str| AgentError::failed(format!("backup {} lacks {what}", backup.id));
+    let damaged = |what: &str| ResticError {
+        cause: ResticCause::Other,
+        error: AgentError::failed(format!("backup {} lacks {what}", backup.id)),
+    };
     // A link in the place of a volume would give its containers a directory of the host.
-    let is_directory = |path: &Path| path.symlink_metadata().is_ok_and(|found| found.is_dir());
     let has = |member: &String| {
         let copy = copy_path(&directory, member);
         let is_file = is_path(member) && copy.symlink_metadata().is_ok_and(|found| found.is_file());

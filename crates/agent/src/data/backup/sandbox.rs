@@ -71,7 +71,7 @@ fn restored(mount: &Mount, copies: &BTreeMap<String, PathBuf>) -> Option<io::Res
     )
 }
 
-/// What a container gets for a bind mount that is in no backup. `scratch` is a directory for copies.
+/// The stand-in for a bind mount that is in no backup. `scratch` is a directory for copies.
 fn stand_in(mount: &Mount, project: &Project, scratch: &Path) -> io::Result<Option<Mount>> {
     let Ok(path) = Path::new(&mount.source).canonicalize() else {
         return Ok(None);

@@ -20,11 +20,12 @@ use super::restic::{self, Cause, Restic};
 use crate::data::{DataManager, random_id};
 use crate::error::AgentError;
 
-/// How long a node may take to create a repository. It has died otherwise.
+/// A turn that is not renewed within this time ends, since its node has died.
 const TURN_TIME: Duration = Duration::from_secs(90);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const TURN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Asks for the turn to create a repository or its password, or ends it.
+/// Asks for the turn to create a repository or its password, renews it, or ends it.
 #[derive(Serialize, Deserialize)]
 pub(in crate::data) struct Turn {
     /// The name of the repository, or of its password.
@@ -49,8 +50,16 @@ impl DataManager {
         turns.retain(|_, (token, since)| {
             since.elapsed() < TURN_TIME && !(turn.is_over && *token == turn.token)
         });
-        let new = || (turn.token.clone(), Instant::now());
-        turn.is_over || turns.entry(turn.subject).or_insert_with(new).0 == turn.token
+        if turn.is_over {
+            return true;
+        }
+        let is_free = turns
+            .get(&turn.subject)
+            .is_none_or(|(token, _)| *token == turn.token);
+        if is_free {
+            turns.insert(turn.subject, (turn.token, Instant::now()));
+        }
+        is_free
     }
 
     /// Asks the one node that hands out the turns for something.
@@ -73,19 +82,35 @@ impl DataManager {
         }
     }
 
-    /// Returns the token that ends the turn.
-    async fn wait_for_turn(&self, subject: &str) -> Result<String, AgentError> {
-        let (token, deadline) = (random_id(), Instant::now() + 2 * TURN_TIME);
+    /// Does some work while no other node or command does any on the same subject.
+    async fn in_turn<T>(
+        &self,
+        subject: &str,
+        work: impl Future<Output = T>,
+    ) -> Result<T, AgentError> {
+        let token = random_id();
+        let deadline = Instant::now() + 2 * TURN_TIME;
         while !self.ask_for_turn(subject, &token, false).await {
             if Instant::now() > deadline {
                 return Err(AgentError::failed(format!(
-                    "the nodes do not agree which of them creates {subject}"
+                    "another command is still creating {subject}, or a node does not answer"
                 ))
-                .help("`wharfie status` shows which node does not answer"));
+                .help("try again, unless `wharfie status` shows such a node"));
             }
             sleep(TURN_INTERVAL).await;
         }
-        Ok(token)
+        let renew = async {
+            loop {
+                sleep(RENEWAL_INTERVAL).await;
+                self.ask_for_turn(subject, &token, false).await;
+            }
+        };
+        let done = tokio::select! {
+            done = work => done,
+            never = renew => never,
+        };
+        self.ask_for_turn(subject, &token, true).await;
+        Ok(done)
     }
 
     /// Lists a repository, which is created if it does not exist. Before 0.17, restic fails alike for a missing repository and
@@ -100,10 +125,7 @@ impl DataManager {
         }
         let name = restic.repository.trim_start_matches("local:");
         let name = name.trim_end_matches('/').to_owned();
-        let token = self.wait_for_turn(&name).await?;
-        let created = restic.init().await;
-        self.ask_for_turn(&name, &token, true).await;
-        let Err(not_created) = created else {
+        let Err(not_created) = self.in_turn(&name, restic.init()).await? else {
             return Ok(Vec::new());
         };
         // Another node may have been faster.
@@ -148,59 +170,56 @@ impl DataManager {
     fn nodes_to_check(&self) -> Vec<Node> {
         let nodes = &self.context.nodes;
         let mut all = nodes.remaining();
-        all.retain(|node| {
-            let is_current = nodes
-                .report_of(node)
-                .is_some_and(|r| r.level >= VERIFY_LEVEL);
-            node.me || node.may_answer() && is_current
-        });
+        all.retain(|node| node.me || node.may_answer() && nodes.has_level(node, VERIFY_LEVEL));
         all.sort_by_key(|node| !node.me);
         all
     }
 
-    /// Names of the nodes that say that they lack restic.
-    pub(in crate::data) async fn nodes_without_restic(&self) -> Vec<String> {
-        let (nodes, check) = (self.nodes_to_check(), RepositoryCheck::default());
-        let answers = join_all(nodes.iter().map(|node| self.check_on(node, &check))).await;
-        let lacking = nodes.into_iter().zip(answers);
-        let lacking =
-            lacking.filter(|(_, answer)| answer.as_ref().is_err_and(|e| !e.is_unavailable()));
-        lacking.map(|(node, _)| node.name).collect()
+    /// Sorts nodes into those that pass a check, and those that fail it.
+    async fn check_all<'n>(
+        &self,
+        nodes: &'n [Node],
+        check: &RepositoryCheck,
+    ) -> (Vec<Node>, Vec<(&'n Node, AgentError)>) {
+        let answers = join_all(nodes.iter().map(|node| self.check_on(node, check))).await;
+        let (mut passed, mut failures) = (Vec::new(), Vec::new());
+        for (node, answer) in nodes.iter().zip(answers) {
+            match answer {
+                Ok(()) => passed.push(node.clone()),
+                Err(failure) => failures.push((node, failure)),
+            }
+        }
+        (passed, failures)
     }
 
-    /// Creates a repository on the first node that can, and returns why others do not open it.
+    /// Names of the nodes that say that they lack restic.
+    pub(in crate::data) async fn nodes_without_restic(&self) -> Vec<String> {
+        let nodes = self.nodes_to_check();
+        let (_, failures) = self.check_all(&nodes, &RepositoryCheck::default()).await;
+        let lacking = failures.iter().filter(|(_, e)| !e.is_unavailable());
+        lacking.map(|(node, _)| node.name.clone()).collect()
+    }
+
+    /// Creates a repository on the first node with restic, and returns why others do not open it.
     async fn prepare_repository(
         &self,
         repository: &str,
         credentials: &Credentials,
     ) -> Result<Vec<String>, AgentError> {
-        let (nodes, mut warnings) = (self.nodes_to_check(), Vec::new());
+        let nodes = self.nodes_to_check();
+        let (with_restic, mut failures) = self.check_all(&nodes, &RepositoryCheck::default()).await;
+        let Some((first, others)) = with_restic.split_first() else {
+            return Err(AgentError::all(failures.into_iter().map(|(_, e)| e)));
+        };
         let mut check = RepositoryCheck {
             repository: Some(repository.to_owned()),
             credentials: credentials.clone(),
             creates: true,
         };
-        let mut failures = Vec::new();
-        let mut rest = nodes.iter();
-        for node in rest.by_ref() {
-            match self.check_on(node, &check).await {
-                Ok(()) => break,
-                // Each node would take as long to find the same.
-                Err(e) if !e.what.contains("restic is not installed") => return Err(e),
-                Err(e) => failures.push((node, e)),
-            }
-        }
-        if failures.len() == nodes.len() {
-            return Err(AgentError::all(failures.into_iter().map(|(_, e)| e)));
-        }
+        self.check_on(first, &check).await?;
         check.creates = false;
-        let rest = Vec::from_iter(rest);
-        let answers = join_all(rest.iter().map(|node| self.check_on(node, &check))).await;
-        failures.extend(
-            rest.into_iter()
-                .zip(answers)
-                .filter_map(|(n, a)| Some((n, a.err()?))),
-        );
+        failures.extend(self.check_all(others, &check).await.1);
+        let mut warnings = Vec::new();
         for (node, failure) in failures {
             let (node, why) = (&node.name, failure.text());
             warnings.push(format!(
@@ -223,10 +242,8 @@ impl DataManager {
     ) -> Result<BackupSheet, AgentError> {
         // Two commands would make two passwords.
         let subject = own_name(stack, BACKUP_PASSWORD);
-        let token = self.wait_for_turn(&subject).await?;
-        let sheet = self.set_up_alone(stack, request).await;
-        self.ask_for_turn(&subject, &token, true).await;
-        sheet
+        self.in_turn(&subject, self.set_up_alone(stack, request))
+            .await?
     }
 
     async fn set_up_alone(

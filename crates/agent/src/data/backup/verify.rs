@@ -17,6 +17,7 @@ use wharfie_core::protection::Backup;
 use wharfie_mirror::spare_bytes;
 use wharfie_time::millis;
 
+use super::restic::{Cause, Restic, ResticError};
 use super::restore::{fetch, find};
 use super::settings;
 use crate::context::now;
@@ -42,6 +43,17 @@ pub(super) enum NotVerified {
 impl<E: Into<AgentError>> From<E> for NotVerified {
     fn from(error: E) -> Self {
         Self::CannotRun(error.into())
+    }
+}
+
+/// Tells a backup that cannot be read from a storage that has gone away, and from a full disk.
+async fn judge(restic: &mut Restic<'_>, failure: ResticError) -> NotVerified {
+    if matches!(failure.cause, Cause::DiskFull | Cause::NoAnswer) {
+        return failure.into();
+    }
+    match restic.list().await {
+        Ok(_) => NotVerified::Failed(failure.error.what),
+        Err(unreachable) => unreachable.into(),
     }
 }
 
@@ -192,7 +204,7 @@ impl DataManager {
                 .restore_beside(set, id, &work, &mut copies, progress)
                 .await?;
             for other in &others {
-                // It has a verification of its own.
+                // The other set has a verification of its own.
                 let restored = self
                     .restore_beside(other, "", &work, &mut copies, progress)
                     .await;
@@ -233,8 +245,10 @@ impl DataManager {
         let backup = find(&mut restic, set, &set.members[0], id).await?;
         // The cache would hide damage from this node alone.
         restic.cache = work.path.join("cache");
-        let failed = |e: AgentError| NotVerified::Failed(e.what);
-        let needed = restic.size(&backup.id).await.map_err(failed)?;
+        let needed = match restic.size(&backup.id).await {
+            Ok(needed) => needed,
+            Err(failure) => return Err(judge(&mut restic, failure).await),
+        };
         let spare = spare_bytes(&work.path)?;
         if needed > spare {
             let (needed, spare) = (bytes::decimal(needed), bytes::decimal(spare));
@@ -246,12 +260,7 @@ impl DataManager {
         }
         let fetched = match fetch(&restic, &backup, progress).await {
             Ok(fetched) => fetched,
-            Err(e) if e.what.contains("no space left") => return Err(e.into()),
-            Err(e) => {
-                // A storage that has gone away meanwhile says nothing about the backup.
-                restic.list().await?;
-                return Err(failed(e));
-            }
+            Err(failure) => return Err(judge(&mut restic, failure).await),
         };
         let copy = |member: &String| (member.clone(), copy_path(&fetched.directory, member));
         let restored = Vec::from_iter(backup.members.iter().map(copy));
@@ -262,7 +271,8 @@ impl DataManager {
                 .try_fold(false, |is, (_, p)| Ok(is || has_files(p)?))
         };
         let state = self.backup_state(set, &settings(set)?);
-        if !on_thread(Priority::Normal, is_filled).await? && !self.may_be_empty(set, &state) {
+        let may_be_empty = state.may_be_empty || self.is_emptiness_accepted(set);
+        if !on_thread(Priority::Normal, is_filled).await? && !may_be_empty {
             return Err(NotVerified::Failed(format!(
                 "backup {} has no files",
                 backup.id

@@ -13,6 +13,7 @@ import sys
 import time
 import traceback
 from collections.abc import Iterable
+from functools import partial
 from pathlib import Path
 
 from tests.chaos import oracle
@@ -41,9 +42,9 @@ def keep_evidence(cluster: Cluster, directory: Path) -> None:
     print(f"  The logs are in {directory}.")
 
 
-def failing_steps(steps: Iterable[Step], evidence: Path, *, hold: bool = False) -> list[Step] | None:
+def failing_steps(steps: Iterable[Step], evidence: Path, *, is_on_btrfs: bool, hold: bool = False) -> list[Step] | None:
     """Performs steps on a new cluster. After a failure, returns those that it has begun."""
-    cluster, begun = Cluster(), []
+    cluster, begun = Cluster(is_on_btrfs=is_on_btrfs), []
     try:
         cluster.start()
         driver = Driver(cluster)
@@ -75,6 +76,7 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=1, help="the first seed [default: 1]")
     parser.add_argument("--seeds", type=int, default=4, help="number of seeds, each on a new cluster [default: 4]")
     parser.add_argument("--seconds", type=int, default=900, help="begin no step of a seed after this [default: 900]")
+    parser.add_argument("--btrfs", action="store_true", help="keep the database on btrfs, as even seeds do")
     parser.add_argument("--shrink", action="store_true", help="cut the steps of a failure down to a few")
     parser.add_argument("--logs", type=Path, default=Path("target/chaos"), help="where the logs of failures are kept")
     parser.add_argument("--hold", action="store_true", help="after a failure, keep the lab until Ctrl-C")
@@ -97,21 +99,24 @@ def main() -> int:
         end = time.monotonic() + options.seconds
         yield from itertools.takewhile(lambda _: time.monotonic() < end, generate(seed))
 
-    def still_fails(steps: list[Step]) -> bool:
+    def still_fails(steps: list[Step], *, is_on_btrfs: bool) -> bool:
         print(f"trying {written(steps)}", flush=True)
-        return bool(failing_steps(steps, options.logs / "shrunk"))
+        return bool(failing_steps(steps, options.logs / "shrunk", is_on_btrfs=is_on_btrfs))
 
     seeds = range(options.seed, options.seed + options.seeds)
     runs = {"steps": options.steps} if options.steps else {f"seed-{seed}": steps_of(seed) for seed in seeds}
+    on_btrfs = {f"seed-{seed}" for seed in seeds if seed % 2 == 0}
     failed = []
     for name, steps in runs.items():
         print(name, flush=True)
-        found = failing_steps(steps, options.logs / name, hold=options.hold)
+        is_on_btrfs = options.btrfs or name in on_btrfs
+        found = failing_steps(steps, options.logs / name, is_on_btrfs=is_on_btrfs, hold=options.hold)
         if found is not None:
             failed.append(name)
         if found:
-            found = shrink(found, still_fails) if options.shrink else found
-            print(f'  To repeat it: make test-chaos CHAOS="{written(found)}"', flush=True)
+            found = shrink(found, partial(still_fails, is_on_btrfs=is_on_btrfs)) if options.shrink else found
+            flag = "--btrfs " if is_on_btrfs else ""
+            print(f'  To repeat it: make test-chaos CHAOS="{flag}{written(found)}"', flush=True)
     print(f"{len(runs) - len(failed)} passed, {len(failed)} failed")
     return 1 if failed else 0
 

@@ -15,6 +15,7 @@ from tests.lab.checks import complete
 from tests.lab.inbox import Inbox
 from tests.lab.repository import Repository
 from tests.lab.traffic import Traffic
+from tests.volumes.repositories import make_secrets
 
 STATE_DISK_SIZE = "96m"
 
@@ -22,8 +23,10 @@ STATE_DISK_SIZE = "96m"
 class Cluster:
     """Creates nothing before `start`. `lab.remove` works at any stage."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_on_btrfs: bool = False) -> None:
         self.lab = Lab()
+        self.is_on_btrfs = is_on_btrfs
+        self.backup_repository = self.lab.directory / "repository"
         self.traffic = Traffic(self.lab, Request, CLIENT)
         self.numbers = itertools.count(1)
         self.worlds = {World(Front("r0"), secret="s0", commit="c0")}
@@ -33,6 +36,8 @@ class Cluster:
         self.removed_with = ""
         # The ids of the snapshots that commands have acknowledged.
         self.snapshots: set[str] = set()
+        # The same for backups, with the time at which each command began.
+        self.backups: dict[str, float] = {}
 
     def start(self) -> None:
         for name in HOSTS:
@@ -48,7 +53,9 @@ class Cluster:
         complete(h1.wharfie_command("secret", "create", "front/token", "-"), stdin="s0")
         h1.wharfie("-f", self.write(h1, "front", stacks.front("r0")), "up", "-d", "--wait")
         (h2.srv / "store/files").mkdir(parents=True)
-        h2.wharfie("-f", self.write(h2, "store", stacks.store()), "up", "-d", "--wait")
+        make_secrets(h2, "store")
+        store = stacks.store(self.backup_repository, is_on_btrfs=self.is_on_btrfs)
+        h2.wharfie("-f", self.write(h2, "store", store), "up", "-d", "--wait")
         h3.wharfie("git", "add", "pushed", self.repository.serve(), "--every", "5s")
         for host in self.members:
             self.traffic.start(host)

@@ -1,5 +1,6 @@
 """The commands of steps: what each runs, when it makes sense, and what the manual promises for it."""
 
+import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from threading import Lock
@@ -86,6 +87,16 @@ def action_for(cluster: Cluster, command: Command, host: LabHost) -> Action | No
         case "snapshot":
             arguments = ["volume", "snapshot", "store_data"]
             return Action(arguments, subject="store", then=lambda output: cluster.snapshots.add(output.strip()))
+        case "backup":
+            arguments, began = ["volume", "backup", "store_data"], time.monotonic()
+
+            def note(output: str) -> None:
+                cluster.backups[output.strip()] = began
+
+            return Action(arguments, subject="backup", then=note, repeat=arguments)
+        case "verify":
+            arguments = ["volume", "verify", "store_data"]
+            return Action(arguments, subject="verify", repeat=arguments)
         case "drain" if is_whole:
             return Action(["node", "drain", argument], model.setting(drained=argument), interrupts={*stacks.WRITERS})
         case "undrain" if drained := {world.drained for world in cluster.worlds} - {""}:

@@ -134,6 +134,7 @@ class Driver:
         else:
             oracle.refuse_loss(lost, "without a failover")
         self.lost |= {write.line for write in lost}
+        oracle.check_backups(cluster, self.lost)
         if cluster.snapshots:
             listed = cluster.members[0].wharfie("volume", "snapshots")
             expect(all(id in listed for id in cluster.snapshots), f"{cluster.snapshots} are not all in:\n{listed}")

@@ -12,6 +12,7 @@ from tests.chaos.stacks import COPY_INTERVAL_SECONDS, PUSHED_REPLICAS, WRITERS
 from tests.chaos.traffic import Request
 from tests.lab import Failure, LabHost, eventually, expect
 from tests.lab.host import PROJECT_LABEL, SERVICE_LABEL
+from tests.volumes.repositories import restic
 
 # docs/volumes.md: `status` reports a copy that is older. It had reported nothing when the step began.
 MAX_LOSS_SECONDS = 2 * COPY_INTERVAL_SECONDS + 60
@@ -282,6 +283,15 @@ def check_loss_in_failover(old: LabHost, lost: list[Request], fault_began: float
     snapshots = [one for one in old.listing("volume", "snapshots") if one["Cause"] == "unreplicated"]
     kept = {line for one in snapshots for line in Path(one["Path"], "store_data/log").read_text().splitlines()}
     refuse_loss([write for write in lost if write.line not in kept], "and no snapshot has them")
+
+
+def check_backups(cluster: Cluster, lost: set[str]) -> None:
+    """restic finds in each backup all writes from before its command, but for those that a failover has lost."""
+    writes = [r for r in cluster.traffic.requests if r.service == "db" and not r.failed and r.line not in lost]
+    for id, began in cluster.backups.items():
+        lines = set(restic(cluster.backup_repository, "dump", "--no-lock", id, "/data/store_data/log").splitlines())
+        refuse_loss([write for write in writes if write.ended < began and write.line not in lines], f"in backup {id}")
+    cluster.backups.clear()
 
 
 def wait_for_job(db: Task) -> None:

@@ -1,6 +1,7 @@
 """The compose files. Their only image is the lab's busybox."""
 
 import json
+from pathlib import Path
 from typing import Any
 
 REPLICAS = 3
@@ -48,8 +49,8 @@ def pushed(revision: str) -> str:
     return json.dumps({"services": {"site": replicated("site.lan", revision, PUSHED_REPLICAS)}})
 
 
-def store() -> str:
-    """A volume that fails over by itself, a bind mount that waits for its host, and a job that writes to the first."""
+def store(repository: Path, *, is_on_btrfs: bool) -> str:
+    """A volume that has backups and fails over by itself, a bind mount that waits for its host, and a job."""
 
     def writer(name: str, source: str, failover: str) -> dict[str, Any]:
         copies = {"standby": 1, "every": f"{COPY_INTERVAL_SECONDS}s", "failover": failover}
@@ -69,4 +70,5 @@ def store() -> str:
         "x-wharfie": {"schedule": {"cron": "@every 10s", "timeout": "30s"}},
     }
     services = {"db": writer("db", "data", "auto"), "files": writer("files", "./files", "manual"), "tick": tick}
-    return json.dumps({"name": "store", "services": services, "volumes": {"data": {}}})
+    settings = {"backup": {"to": str(repository), "schedule": "@yearly"}} | ({"btrfs": "256m"} if is_on_btrfs else {})
+    return json.dumps({"name": "store", "services": services, "volumes": {"data": {"x-wharfie": settings}}})

@@ -383,6 +383,17 @@ def volume_uncovered(case: Case) -> None:
 
 
 @row
+def btrfs_pending(case: Case) -> None:
+    (host,) = case.start()
+    case.up(DATA, volume())
+    case.up(DATA, volume(btrfs="256m"))
+    case.appears()
+    case.advises("wait")
+    case.wait_until_well()
+    expect("btrfs" in host.wharfie("exec", "-T", "app", "df", "-T", "/data"), "all is well before the migration")
+
+
+@row
 def btrfs_failed(case: Case) -> None:
     case.start()
     case.up(DATA, volume(btrfs="900t"))

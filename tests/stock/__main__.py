@@ -50,6 +50,7 @@ SCENARIO: list[Callable[[Bed], None]] = [
     systemd.docker_stop,
     systemd.dom0,
     systemd.reboot,
+    volumes.btrfs,
 ]
 STEPS = {step.__name__.replace("_", "-"): step for step in SCENARIO}
 LOG_LINES = 60

@@ -1,4 +1,4 @@
-"""Steps about copies of volumes. They need the kernel's freezer and its packet filter."""
+"""Steps about copies of volumes. They need the kernel's freezer, its packet filter and btrfs."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -7,7 +7,7 @@ from tests.lab import StockServer, expect
 from tests.lab.stock import init_pid
 from tests.stock.checks import check_contains, check_equal, wait_until
 from tests.stock.machines import SPARE_HOST, Bed
-from tests.stock.steps_cluster import third_node, wait_until_well
+from tests.stock.steps_cluster import boot_id, third_node, wait_for_boot, wait_until_well
 
 # Appends to one file and then to another. At no instant is the second one ahead, or the first one by more than a line.
 COUNTER = f"""
@@ -21,6 +21,17 @@ services:
     deploy: {{placement: {{constraints: [node.hostname != {SPARE_HOST}]}}}}
 volumes:
   data: {{x-wharfie: {{standby: 1, every: 20s, failover: auto, freeze: 1m}}}}
+"""
+LARGE = """
+services:
+  db:
+    image: stock/base
+    init: true
+    restart: always
+    command: [sh, -c, "echo started >>/data/starts; sync; exec sleep 1000000"]
+    volumes: ["data:/data"]
+volumes:
+  data: {x-wharfie: {standby: 1, every: 10s, freeze: 1m%s}}
 """
 COPIES = "/var/lib/docker/wharfie-data"
 
@@ -66,3 +77,35 @@ def failover(bed: Bed) -> None:
         check_equal("the container of the old primary", primary.container("counter", "db"), "")
         check_contains(bed.wharfie("volume snapshots counter_data"), "unreplicated")
         bed.wharfie("-p counter down -v")
+
+
+def btrfs(bed: Bed) -> None:
+    """A volume is migrated to btrfs. It keeps its data through restarts of the agent, the Engine and the server."""
+    bed.wharfie("-p large -f - up -d", stdin=LARGE % "")
+    wait_until_well(bed)
+    (primary,) = (vm for vm in bed.vms if vm.container("large", "db"))
+
+    def check(starts: int) -> None:
+        container = primary.container("large", "db")
+        expect(container, "the service does not run")
+        check_contains(primary.in_container(container, "df -T /data"), "btrfs")
+        expected = "\n".join(["started"] * starts)
+        check_equal("the volume", primary.in_container(container, "cat /data/starts"), expected)
+        check_equal("its copy", bed.other(primary).sh(f"cat {COPIES}/mirrors/*/data/large_data/starts"), expected)
+
+    bed.wharfie("-p large -f - up -d", stdin=LARGE % ", btrfs: 256m")
+    wait_until(lambda: check(starts=2))
+    primary.sh("systemctl restart wharfie")
+    wait_until(lambda: bed.wharfie("-p large restart"))
+    wait_until(lambda: check(starts=3))
+    primary.sh("systemctl restart docker")
+    wait_until(lambda: check(starts=4))
+    previous = boot_id(primary)
+    primary.sh("systemctl reboot", code=None)
+    primary.disconnect()
+    wait_for_boot(primary, previous)
+    wait_until(lambda: check(starts=5))
+    wait_until_well(bed)
+    bed.wharfie("-p large down -v")
+    left = "ls /var/lib/docker/volumes-btrfs; losetup --noheadings"
+    wait_until(lambda: check_equal("the images and loop devices", primary.sh(left), ""))

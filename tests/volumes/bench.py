@@ -214,6 +214,19 @@ def database(hosts: list[LabHost], scale: str, minutes: int) -> None:
     h1.wharfie("down", "-v")
 
 
+def wait_until_idle(host: LabHost) -> None:
+    """A standby reads all of its copy when it is new, and then once a day."""
+    assert host.agent
+    counters = Path(f"/proc/{host.agent.pid}/io")
+
+    def check() -> None:
+        before = int(counters.read_text().split()[1])
+        time.sleep(5)
+        expect(int(counters.read_text().split()[1]) - before < 50 << 20, "it still reads")
+
+    eventually(check, timeout=600)
+
+
 def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
     """The tables move to btrfs, and the log stays. The standby gets only idle processor time, but shares the disk."""
     h1 = hosts[0]
@@ -232,12 +245,17 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
         configure(**btrfs)
         eventually(lambda: expect(h1.listing("volume", "snapshots"), "it is not migrated"), timeout=1800)
 
-    btrfs = {"btrfs": f"{scale * 25}m"}
+    def rate_over(what: str, count: int) -> float:
+        rates = [transactions(h1, 60) for _ in range(count)]
+        print(f"transactions per second in each minute, {what}: {[round(rate) for rate in rates]}", flush=True)
+        return statistics.mean(rates)
+
+    btrfs = {"btrfs": f"{scale * 42}m"}
     configure(freeze="10m")
     eventually(lambda: wait_until_ready(h1), timeout=1800)
     print(run(["du", "-shc", *(str(volume(h1, name)) for name in ("pg_data", "pg_log"))]).splitlines()[-1])
     settle(h1)
-    on_ext4 = transactions(h1, 60)
+    on_ext4 = rate_over("on ext4", minutes)
     with under_load(h1, 3600) as load:
         h1.wharfie("volume", "snapshot", "data")
         (frozen_on_ext4,) = logged_freezes()
@@ -247,20 +265,19 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
     forget_snapshots()
     with apart(hosts[1:], in_memory=False):
         next_copy(h1, lambda: configure(standby=1, every="3h", rate=0, **btrfs))
+        wait_until_idle(standby(h1))
         settle(h1)
-        before = transactions(h1, 60)
-        show("no copies, on btrfs", before, "on ext4", on_ext4, "tps")
+        without_copies = rate_over("on btrfs", minutes)
         first = len(logged_freezes())
-        rates = {}
-        for every, duration in ((1, 180), (minutes, 60 * minutes - 1)):
-            configure(standby=1, every=f"{every}m", rate=0, **btrfs)
-            rates[every] = transactions(h1, duration)
+        configure(standby=1, rate=0, **btrfs)
+        # The first of these copies has the writes of several minutes.
+        rate_over("while the copies begin", 2)
+        with_copies = rate_over("with copies", minutes)
         frozen = logged_freezes()[first:]
+    print(*re.findall(r"(?:captured|sent a copy) .*", h1.log.read_text())[-2 * minutes :], sep="\n")
     show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")
-    print(f"all freezes, in ms: {frozen}")
-    for every, rate in rates.items():
-        show(f"every: {every}m", rate, "no copies, on btrfs", before, "tps")
-        show(f"every: {every}m", rate, "no copies, on ext4", on_ext4, "tps")
+    show("no copies, on btrfs", without_copies, "no copies, on ext4", on_ext4, "tps")
+    show("every: 1m", with_copies, "no copies, on ext4", on_ext4, "tps")
 
 
 def many_files(hosts: list[LabHost], count: int) -> None:

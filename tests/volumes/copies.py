@@ -7,6 +7,7 @@ from pathlib import Path
 from tests.lab import LabHost, eventually, expect, run
 from tests.volumes.hosts import (
     data_set,
+    deploy,
     pid,
     shell,
     sleeper,
@@ -16,6 +17,7 @@ from tests.volumes.hosts import (
     wait_for_problem,
     wait_until_well,
     write_stack,
+    writer,
 )
 from tests.volumes.repositories import make_secrets, restic
 
@@ -173,10 +175,10 @@ def btrfs(hosts: list[LabHost]) -> None:
         return [image for host in hosts for image in store(host).with_name("volumes-btrfs").glob("*")]
 
     up(h1, "big")
-    shell(h1, "head -c 250000000 /dev/urandom >/data/film")
+    shell(h1, "head -c 150000000 /dev/urandom >/data/film")
     digest = shell(h1, "md5sum /data/*")
     up(h1, "big", btrfs="256m")
-    wait_for_problem(h1, "a fifth of the")
+    wait_for_problem(h1, "its size has to be at least")
     up(h1, "big", btrfs="512m")
     wait_for_size(h1, 500)
     up(h1, "big", btrfs="1g")
@@ -210,6 +212,39 @@ def btrfs(hosts: list[LabHost]) -> None:
     wait_until_well(h1)
     h1.wharfie("down", "-v")
     eventually(lambda: expect(not images(), f"{images()} are left"))
+
+
+def busy_database_on_btrfs(hosts: list[LabHost]) -> None:
+    """Copies read only what btrfs names as changed. `diff` finds none that they have missed, also after a killed agent."""
+    h1 = hosts[0]
+    deploy(h1, "busy", writer("postgres"), btrfs="1g", standby=1, every="1s")
+    target = standby(h1)
+    snapshots = store(h1).with_name("volumes-btrfs")
+
+    def wait_for_copies(count: int) -> None:
+        labels: set[str] = set()
+
+        def check() -> None:
+            labels.update(label.read_text() for label in store(target).glob("mirrors/*/label"))
+            expect(len(labels) > count, f"{len(labels)} copies have arrived")
+
+        eventually(check, timeout=600)
+
+    def compare() -> None:
+        (copy,) = store(target).glob("mirrors/*/data")
+        for name in ("busy_data", "busy_log"):
+            run(["diff", "--recursive", "--no-dereference", "--brief", f"{volume(h1, name)}/", str(copy / name)])
+
+    wait_for_copies(10)
+    h1.kill_agent()
+    h1.start_agent()
+    wait_for_copies(20)
+    h1.wharfie("stop")
+    eventually(compare)
+    expect(not list(store(h1).glob("mirrors/*/data/*")), "the primary has a second copy of the tables")
+    eventually(lambda: expect(len(kept := list(snapshots.glob("*/snapshots/*"))) == 1, f"the snapshots are {kept}"))
+    deploy(h1, "busy", writer("postgres"), btrfs="1g")
+    eventually(lambda: expect(not (kept := list(snapshots.glob("*/snapshots/*"))), f"{kept} stay without a standby"))
 
 
 def data_of_the_release(hosts: list[LabHost]) -> None:
@@ -255,5 +290,6 @@ COPIES = [
     promotion_past_a_hold,
     snapshots_elsewhere,
     btrfs,
+    busy_database_on_btrfs,
     data_of_the_release,
 ]

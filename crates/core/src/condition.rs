@@ -194,6 +194,8 @@ codes! {
     VolumeReplaced = "volume-replaced", Critical, WhileTrue;
     /// A service with copies writes to an anonymous volume of its image.
     VolumeUncovered = "volume-uncovered", Warning, WhileTrue;
+    /// A volume is about to be migrated to btrfs, which restarts its services.
+    BtrfsPending = "btrfs-pending", Warning, WhileTrue;
     /// A volume does not get the btrfs file system that it asks for.
     BtrfsFailed = "btrfs-failed", Warning, WhileTrue;
     /// The copies of a volume freeze its containers for so long that they will soon fail.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
 
-use rustix::fs::{SeekFrom, seek};
+use rustix::fs::{Advice, SeekFrom, fadvise, seek};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use twox_hash::XxHash3_128;
@@ -113,6 +113,35 @@ impl Content<'_> {
         Ok(blocks)
     }
 
+    /// Hashes a file that differs from an earlier version only in some ranges of bytes, which are in order, and in its size.
+    pub(crate) fn hash_changes(
+        &self,
+        (old_size, old_blocks): (u64, &[Block]),
+        mut changed: Vec<Range<u64>>,
+    ) -> io::Result<Vec<Block>> {
+        // The blocks between the ranges would be read ahead.
+        fadvise(self.file, 0, None, Advice::Random)?;
+        if old_size != self.size {
+            let common = old_size.min(self.size);
+            changed.retain(|bytes| bytes.start < common);
+            changed.push(common..self.size);
+        }
+        let mut runs: Vec<Range<u64>> = Vec::new();
+        for bytes in changed {
+            let run = bytes.start / BLOCK_BYTES as u64..Block::count(bytes.end.min(self.size));
+            match runs.last_mut() {
+                Some(last) if run.start <= last.end => last.end = last.end.max(run.end),
+                _ if run.is_empty() => {}
+                _ => runs.push(run),
+            }
+        }
+        let mut blocks = Patched::new(old_blocks.to_vec());
+        for run in runs {
+            blocks.replace(&run, self.hash_range(run.clone())?);
+        }
+        Ok(blocks.finish(self.size))
+    }
+
     /// Hashes all blocks. Containers may be frozen meanwhile, so a large file gets several threads.
     pub(crate) fn hash(&self) -> io::Result<Vec<Block>> {
         let count = Block::count(self.size);
@@ -179,6 +208,12 @@ impl Patched {
         self.keep_before(number);
         self.old.next_if(|old| old.number == number);
         self.new.extend(block);
+    }
+
+    fn replace(&mut self, run: &Range<u64>, blocks: Vec<Block>) {
+        self.keep_before(run.start);
+        while self.old.next_if(|old| old.number < run.end).is_some() {}
+        self.new.extend(blocks);
     }
 
     fn keep_before(&mut self, number: u64) {

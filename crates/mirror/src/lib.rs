@@ -2,7 +2,7 @@
 //!
 //! A [`Mirror`] is a plain directory with an index: every entry with its attributes, and a hash of each block of each
 //! file. Comparing a tree or an index with another index gives a sequence of changes. These are applied to a directory,
-//! or compressed and sent.
+//! or compressed and sent. A [`View`] is such an index for trees that do not change.
 //!
 //! All functions block. They never follow a symbolic link inside a tree, since containers control what it contains.
 
@@ -10,6 +10,7 @@ mod attributes;
 mod blocks;
 mod change;
 mod compare;
+mod extents;
 mod files;
 mod index;
 mod mirror;
@@ -17,6 +18,7 @@ mod scan;
 mod space;
 mod transfer;
 mod verify;
+mod view;
 mod walk;
 mod wire;
 mod write_behind;
@@ -28,5 +30,6 @@ pub use scan::{Scan, Source, Stamps};
 pub use space::spare_bytes;
 pub use transfer::{Link, send_live};
 pub use verify::Cursor;
+pub use view::View;
 #[doc(hidden)]
 pub use wire::decode_for_fuzzing;

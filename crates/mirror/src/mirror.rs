@@ -2,19 +2,16 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, ErrorKind};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::OFlags;
-
-use crate::attributes::At;
 use crate::blocks::Content;
-use crate::change::{Change, Sink};
-use crate::files::{about, ignore_missing, remove, sync_file, sync_file_system};
-use crate::index::{Entry, Kind, Output, Reader, invalid};
+use crate::change::{Change, Sink, ignore};
+use crate::files::{ignore_missing, remove, sync_file, sync_file_system};
+use crate::index::{Entry, Kind, Output, Reader};
 use crate::scan::{Scan, Source};
-use crate::walk::{open_file, open_parent};
+use crate::walk::open_below;
 use crate::wire;
 use crate::write_behind::Cache;
 use crate::writer::Writer;
@@ -38,10 +35,6 @@ pub struct Mirror {
 
 fn boot_id() -> io::Result<Vec<u8>> {
     fs::read("/proc/sys/kernel/random/boot_id")
-}
-
-fn ignore(_: &Change<'_>) -> io::Result<()> {
-    Ok(())
 }
 
 impl Mirror {
@@ -208,13 +201,7 @@ impl Mirror {
         entry: &Entry,
         read: impl FnOnce(Content<'_>) -> io::Result<T>,
     ) -> io::Result<T> {
-        let open = || {
-            let (directory, name) = open_parent(root, &entry.path)?;
-            let directory = directory.as_fd();
-            open_file(At { directory, name }, OFlags::RDONLY)?
-                .ok_or_else(|| invalid("the file is missing"))
-        };
-        let (file, _) = open().map_err(|e| invalid(about(&entry.path)(e)))?;
+        let file = open_below(root, &entry.path)?;
         let size = match entry.kind {
             Kind::File { size } => size,
             _ => 0,

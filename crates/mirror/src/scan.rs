@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
@@ -10,11 +11,12 @@ use std::time::{Duration, SystemTime};
 use rustix::fs::{FileType, OFlags, Stat, fstatfs, readlinkat};
 
 use crate::attributes;
-use crate::blocks::Content;
+use crate::blocks::{Block, Content};
 use crate::change::Sink;
 use crate::compare::Comparison;
-use crate::index::{Attributes, Entry, Kind, Output, Reader, Record, Stamp, Totals};
-use crate::walk::{Found, file_type, open_file, walk};
+use crate::extents;
+use crate::index::{Attributes, Entry, Kind, Output, Reader, Record, Stamp, Totals, invalid};
+use crate::walk::{Found, file_type, open_below, open_file, walk};
 
 /// A stamp that is younger may stay the same after another write: some file systems count whole seconds.
 const STAMP_RESOLUTION: Duration = Duration::from_secs(2);
@@ -23,7 +25,7 @@ const STAMP_RESOLUTION: Duration = Duration::from_secs(2);
 const STAMPING_FILE_SYSTEMS: [u32; 6] = [
     0xEF53,
     0x5846_5342,
-    0x9123_683E,
+    extents::BTRFS_MAGIC,
     0x2FC1_2FC1,
     0xF2F5_2010,
     0xCA45_1A4E,
@@ -158,6 +160,17 @@ impl Scan {
         &self,
         base: Reader,
         sink: &mut dyn Sink,
+        output: Option<Output>,
+    ) -> io::Result<Totals> {
+        self.run_after(&[], base, sink, output)
+    }
+
+    /// The same, where `base` describes some `earlier` snapshots of btrfs.
+    pub(crate) fn run_after(
+        &self,
+        earlier: &[Source],
+        base: Reader,
+        sink: &mut dyn Sink,
         mut output: Option<Output>,
     ) -> io::Result<Totals> {
         let mut comparison = Comparison::new(base, sink);
@@ -166,7 +179,7 @@ impl Scan {
             let record = match (links.repeated(found), old) {
                 (Some(link), old) => Some(put_other(&mut comparison, old, link, None)?),
                 (None, Some(old)) if self.has_stamp(&old, &found.stat) => Some(old),
-                (None, old) => self.read(&mut comparison, old, found)?,
+                (None, old) => self.read(&mut comparison, old, found, earlier)?,
             };
             let Some(record) = record else { return Ok(()) };
             links.note(found, &record);
@@ -200,6 +213,7 @@ impl Scan {
         comparison: &mut Comparison<'_>,
         old: Option<Record>,
         found: &Found<'_>,
+        earlier: &[Source],
     ) -> io::Result<Option<Record>> {
         let (mut entry, file) = match open_entry(found) {
             Ok(Some(opened)) => opened,
@@ -229,7 +243,8 @@ impl Scan {
             ..
         }) = &old
         {
-            Some(comparison.patch_file((old, blocks), (&entry, content.hash()?), content)?)
+            let hashed = hash_after(earlier, (old, blocks), content)?;
+            Some(comparison.patch_file((old, blocks), (&entry, hashed), content)?)
         } else {
             Some(comparison.put_new_file(&entry, content)?)
         };
@@ -239,6 +254,32 @@ impl Scan {
             blocks,
             stamp,
         }))
+    }
+}
+
+/// Opens the file with a path of an index.
+pub(crate) fn open_among(sources: &[Source], path: &[u8]) -> io::Result<File> {
+    let mut parts = path.splitn(2, |byte| *byte == b'/');
+    let name = parts.next();
+    let source = sources.iter().find(|s| Some(s.name.as_bytes()) == name);
+    let root = File::open(&source.ok_or_else(|| invalid("the tree is missing"))?.path)?;
+    match parts.next() {
+        Some(rest) => open_below(&root.into(), rest),
+        None => Ok(root),
+    }
+}
+
+/// Hashes a file. If an earlier snapshot has its old version, only the blocks that were written since are read.
+fn hash_after(
+    earlier: &[Source],
+    (old, old_blocks): (&Entry, &[Block]),
+    content: Content<'_>,
+) -> io::Result<Vec<Block>> {
+    let changed = open_among(earlier, &old.path)
+        .and_then(|old_file| extents::changed_bytes(&old_file, content.file));
+    match (&old.kind, changed) {
+        (Kind::File { size }, Ok(changed)) => content.hash_changes((*size, old_blocks), changed),
+        _ => content.hash(),
     }
 }
 
@@ -257,7 +298,7 @@ fn put_other(
     })
 }
 
-type OpenFile = (std::fs::File, Stat);
+type OpenFile = (File, Stat);
 
 /// Describes an entry, and opens it if it is a file. `None` if something of another type has taken its place.
 fn open_entry(found: &Found<'_>) -> io::Result<Option<(Entry, Option<OpenFile>)>> {

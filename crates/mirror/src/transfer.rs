@@ -9,7 +9,7 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
 
-use crate::blocks::{Block, Patched, hash_run};
+use crate::blocks::{Block, Content, Patched, hash_run};
 use crate::change::{Change, Sink};
 use crate::compare::Comparison;
 use crate::files::{about, remove, replace_file, sync_file};
@@ -17,6 +17,7 @@ use crate::index::{Kind, Output, Reader, Record, Totals, invalid, read_array};
 use crate::mirror::{INDEX, JOURNAL, LABEL, Mirror, NEXT_INDEX, NEXT_LABEL};
 use crate::scan::Scan;
 use crate::space::{self, Budget};
+use crate::walk::open_below;
 use crate::wire::{Encoder, decode};
 use crate::write_behind::Cache;
 use crate::writer::Writer;
@@ -66,59 +67,67 @@ pub fn send_live(scan: &Scan, link: &mut dyn Link, known: &Path) -> io::Result<u
     Ok(bytes)
 }
 
+/// Sends the trees that an index describes. `distrust` is called if a file differs from that.
+pub(crate) fn send_indexed(
+    index_file: &Path,
+    open: &dyn Fn(&[u8]) -> io::Result<File>,
+    distrust: &dyn Fn() -> io::Result<()>,
+    link: &mut dyn Link,
+    known: &Path,
+) -> io::Result<()> {
+    let (base, mut index) = (agree_on_base(link, known)?, Reader::open(index_file)?);
+    let digest = index.totals.digest;
+    let mut encoder = Encoder::new(link);
+    if base.totals.digest == digest {
+        return encoder.apply(&Change::End { digest });
+    }
+    let mut comparison = Comparison::new(base, &mut encoder);
+    while let Some(Record { entry, blocks, .. }) = index.pop()? {
+        let old = comparison.advance(Some(&entry.path))?;
+        let Kind::File { size } = entry.kind else {
+            comparison.put_other(old, &entry)?;
+            continue;
+        };
+        let old = comparison.reusable(old, &entry)?;
+        if old
+            .as_ref()
+            .is_some_and(|old| old.entry == entry && old.blocks == blocks)
+        {
+            continue;
+        }
+        let mut sent = None;
+        if let Ok(file) = open(&entry.path) {
+            let content = Content { file: &file, size };
+            let old_blocks = old.as_ref().and_then(|old| old.blocks.as_deref());
+            sent = Some(match (&old, old_blocks, blocks.clone()) {
+                (Some(old), Some(old_blocks), Some(blocks)) => {
+                    comparison.patch_file((&old.entry, old_blocks), (&entry, blocks), content)?
+                }
+                _ => comparison.put_new_file(&entry, content)?,
+            });
+        }
+        if sent.is_none() || sent != blocks {
+            distrust()?;
+            return Err(about(&entry.path)(invalid(
+                "the local copy has changed on the disk",
+            )));
+        }
+    }
+    comparison.advance(None)?;
+    encoder.apply(&Change::End { digest })?;
+    remove(known)?;
+    fs::hard_link(index_file, known)
+}
+
 impl Mirror {
     /// Sends the copy, after [`Self::hash_clones`]. `known` is a file for the receiver's index, on the same file system.
     ///
     /// # Errors
     /// The stream fails. If this copy is damaged, it is read again when the mirror is opened next.
     pub fn send(&self, link: &mut dyn Link, known: &Path) -> io::Result<()> {
-        let (base, mut index) = (agree_on_base(link, known)?, self.index()?);
-        let digest = index.totals.digest;
-        let mut encoder = Encoder::new(link);
-        if base.totals.digest == digest {
-            return encoder.apply(&Change::End { digest });
-        }
         let root = File::open(&self.data)?.into();
-        let mut comparison = Comparison::new(base, &mut encoder);
-        while let Some(Record { entry, blocks, .. }) = index.pop()? {
-            let old = comparison.advance(Some(&entry.path))?;
-            if !matches!(entry.kind, Kind::File { .. }) {
-                comparison.put_other(old, &entry)?;
-                continue;
-            }
-            let old = comparison.reusable(old, &entry)?;
-            if old
-                .as_ref()
-                .is_some_and(|old| old.entry == entry && old.blocks == blocks)
-            {
-                continue;
-            }
-            let mut is_readable = false;
-            let sent = Self::with_content(&root, &entry, |content| {
-                is_readable = true;
-                match (&old, blocks.clone()) {
-                    (
-                        Some(Record {
-                            entry: old,
-                            blocks: Some(old_blocks),
-                            ..
-                        }),
-                        Some(blocks),
-                    ) => comparison.patch_file((old, old_blocks), (&entry, blocks), content),
-                    _ => comparison.put_new_file(&entry, content),
-                }
-            });
-            if !is_readable || Some(sent?) != blocks {
-                self.distrust()?;
-                return Err(about(&entry.path)(invalid(
-                    "the local copy has changed on the disk",
-                )));
-            }
-        }
-        comparison.advance(None)?;
-        encoder.apply(&Change::End { digest })?;
-        remove(known)?;
-        fs::hard_link(self.file(INDEX), known)
+        let open = |path: &[u8]| open_below(&root, path);
+        send_indexed(&self.file(INDEX), &open, &|| self.distrust(), link, known)
     }
 
     /// Receives changes, and writes them to the disk. With a label the result is a complete copy, which stays whole until

@@ -58,6 +58,17 @@ pub(crate) fn open_file(at: At<'_>, access: OFlags) -> io::Result<Option<(File, 
     Ok(Some((file.into(), stat)))
 }
 
+/// Opens a regular file below a root, to read it.
+pub(crate) fn open_below(root: &OwnedFd, path: &[u8]) -> io::Result<File> {
+    let open = || {
+        let (directory, name) = open_parent(root, path)?;
+        let directory = directory.as_fd();
+        open_file(At { directory, name }, OFlags::RDONLY)?
+            .ok_or_else(|| invalid("the file is missing"))
+    };
+    Ok(open().map_err(|e| invalid(about(path)(e)))?.0)
+}
+
 /// Opens the directory of a path below a root, and returns it with the last name.
 pub(crate) fn open_parent<'p>(root: &OwnedFd, path: &'p [u8]) -> io::Result<(OwnedFd, &'p [u8])> {
     let mut parents = checked_names(path)?;

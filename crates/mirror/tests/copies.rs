@@ -10,13 +10,14 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt, symlink};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{Duration, SystemTime};
 
 use proptest::prelude::*;
-use proptest::test_runner::RngSeed;
-use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use proptest::test_runner::{RngSeed, TestRunner};
+use rustix::fs::{FallocateFlags, XattrFlags, fallocate, ioctl_ficlone, lgetxattr, lsetxattr};
 use tempfile::TempDir;
-use wharfie_mirror::{Cursor, Mirror, Scan, Source, Stamps, copy_over, send_live};
+use wharfie_mirror::{Cursor, Mirror, Scan, Source, Stamps, View, copy_over, send_live};
 
 const BLOCK: u64 = 8 << 10;
 
@@ -575,5 +576,160 @@ fn a_tree_is_sent_without_a_local_copy() {
             describe(&hosts.path("target/volume")),
             describe(&hosts.path("live"))
         );
+    }
+}
+
+fn run(program: &str, options: &[&str], paths: &[&Path]) {
+    let output = Command::new(program).args(options).args(paths).output();
+    let output = output.unwrap_or_else(|e| panic!("cannot run {program}: {e}"));
+    assert!(output.status.success(), "{program}: {output:?}");
+}
+
+/// A btrfs file system in memory, mounted as the agent mounts its own. That needs root.
+struct Btrfs(TempDir);
+
+impl Btrfs {
+    fn new() -> Self {
+        let directory = TempDir::new_in("/dev/shm").unwrap();
+        let [image, point] = ["image", "point"].map(|name| directory.path().join(name));
+        File::create(&image).unwrap().set_len(1 << 30).unwrap();
+        fs::create_dir(&point).unwrap();
+        run("mkfs.btrfs", &["--quiet"], &[&image]);
+        run("mount", &["-o", "loop,nodatacow"], &[&image, &point]);
+        Self(directory)
+    }
+
+    fn volume(&self, name: &str) -> SnapshottedVolume {
+        let live = self.0.path().join("point").join(name);
+        run("btrfs", &["subvolume", "create"], &[&live]);
+        let hosts = Hosts::new();
+        let view = View::new(&hosts.path("view")).unwrap();
+        SnapshottedVolume {
+            live,
+            hosts,
+            view,
+            snapshots: 0,
+        }
+    }
+}
+
+impl Drop for Btrfs {
+    fn drop(&mut self) {
+        run("umount", &["--lazy"], &[&self.0.path().join("point")]);
+    }
+}
+
+struct SnapshottedVolume {
+    live: PathBuf,
+    hosts: Hosts,
+    view: View,
+    snapshots: usize,
+}
+
+impl SnapshottedVolume {
+    /// Sends a new snapshot to the standby, and compares the two. Returns how many bytes the search for changes has read.
+    fn replicate(&mut self) -> u64 {
+        let bytes_read = || {
+            let counters = fs::read_to_string("/proc/thread-self/io").unwrap();
+            let count = counters.split_whitespace().nth(1).unwrap();
+            count.parse::<u64>().unwrap()
+        };
+        self.snapshots += 1;
+        let path = self.live.with_extension(self.snapshots.to_string());
+        run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live, &path]);
+        let name = "volume".into();
+        let scan = Scan {
+            sources: vec![Source { name, path }],
+            ..Scan::default()
+        };
+        let before = bytes_read();
+        self.view = self.view.updated(&scan, self.view.sources()).unwrap();
+        let read = bytes_read() - before;
+        let (mut stream, mut other) = UnixStream::pair().unwrap();
+        let standby = self.hosts.open("standby");
+        std::thread::scope(|scope| {
+            scope.spawn(move || standby.receive(&mut other, Some(b"label")).unwrap());
+            let sent = self.view.send(&mut stream, &self.hosts.path("known"));
+            drop(stream);
+            sent.unwrap();
+        });
+        assert_eq!(self.hosts.copy("standby"), describe(&self.live));
+        read
+    }
+}
+
+/// Changes the extents of a file in other ways than by writing, or makes one of the changes of [`change`].
+fn change_extents(root: &Path, attempt: (u8, usize, usize, u64)) -> io::Result<()> {
+    let (action, one, other, number) = attempt;
+    let [one, other] = [one, other].map(|n| root.join(OsStr::from_bytes(NAMES[n])));
+    let open = || File::options().write(true).open(&one);
+    let (offset, length) = (number % 70 * BLOCK / 2, number % (5 * BLOCK) + 1);
+    let allocate = |flags| Ok(fallocate(open()?, flags, offset, length)?);
+    match action {
+        15 => allocate(FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE),
+        16 => allocate(FallocateFlags::ZERO_RANGE),
+        17 => allocate(FallocateFlags::KEEP_SIZE),
+        // The extents of a clone are as old as those of its original.
+        18 | 19 if one != other => {
+            let (file, original) = (open()?, File::open(other)?);
+            file.set_len(0)?;
+            Ok(ioctl_ficlone(file, original)?)
+        }
+        20 => {
+            let (file, size) = (open()?, one.metadata()?.len());
+            file.set_len(offset + length)?;
+            file.set_len(size)
+        }
+        18.. => write_at(&one, offset + number % 3 * 100, &noise(number, length)),
+        _ => change(root, attempt),
+    }
+}
+
+#[test]
+fn snapshots_of_btrfs_are_sent_whole_after_any_changes() {
+    let (btrfs, cases) = (Btrfs::new(), std::cell::Cell::new(0));
+    // These names have no directories.
+    let name = || prop::sample::select(vec![0, 4, 5]);
+    let changes = prop::collection::vec((0..26_u8, name(), name(), 0..1_000_000_u64), 1..10);
+    let mut runner = TestRunner::new(ProptestConfig {
+        cases: 40,
+        rng_seed: RngSeed::Fixed(1),
+        failure_persistence: None,
+        max_shrink_iters: 50,
+        ..ProptestConfig::default()
+    });
+    let result = runner.run(&prop::collection::vec(changes, 1..7), |rounds| {
+        let mut volume = btrfs.volume(&cases.replace(cases.get() + 1).to_string());
+        for (seed, name) in (0..).zip(["a", "a b", "a.b"]) {
+            fs::write(volume.live.join(name), noise(seed, 35 * BLOCK + seed)).unwrap();
+        }
+        volume.replicate();
+        for changes in rounds {
+            for one in changes {
+                let _ = change_extents(&volume.live, one);
+            }
+            volume.replicate();
+        }
+        Ok(())
+    });
+    result.unwrap();
+}
+
+#[test]
+fn of_a_snapshot_of_btrfs_only_the_written_blocks_are_read() {
+    let btrfs = Btrfs::new();
+    let mut volume = btrfs.volume("volume");
+    let table = volume.live.join("table");
+    // Too small for a second thread, whose reads would not count.
+    fs::write(&table, noise(0, 1000 * BLOCK)).unwrap();
+    assert!(volume.replicate() >= 1000 * BLOCK);
+    // The extents of later rounds need several searches.
+    for round in 1..5 {
+        for number in 0..50 {
+            let offset = (number * 20 + round * 3) * BLOCK;
+            write_at(&table, offset, &noise(round * 100 + number, BLOCK)).unwrap();
+        }
+        // Each block is read for its hash, and again for the change. The index has four blocks.
+        assert!(volume.replicate() < 110 * BLOCK);
     }
 }

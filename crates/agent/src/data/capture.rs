@@ -2,8 +2,9 @@
 //!
 //! Most is copied while the services run. Then their containers are frozen, and what has changed meanwhile is copied.
 //!
-//! A volume on [btrfs](super::btrfs) is not read during the freeze: it gets a snapshot of its file system, which is copied
-//! afterwards. The other members of its set wait for that in a second mirror.
+//! A volume on [btrfs](super::btrfs) is not read during the freeze: it gets a snapshot of its file system. The
+//! other members of its set are copied to a second mirror. Standbys are served from these two, and all other copies are made
+//! of them afterwards.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,7 +21,7 @@ use wharfie_core::heal::Millis;
 use wharfie_core::protection::{hook, is_path};
 use wharfie_host::freezer::Freezer;
 use wharfie_host::{Engine, ExecOptions, LocalVolume};
-use wharfie_mirror::{Mirror, Scan, Source, Stamps};
+use wharfie_mirror::{Mirror, Scan, Source, Stamps, View};
 use wharfie_time::millis;
 
 use super::freeze::while_frozen;
@@ -50,10 +51,32 @@ pub(super) struct Located {
 
 /// The result of a capture.
 pub(super) struct Captured {
-    /// The instant that the mirror shows.
+    /// The instant that it shows.
     pub(super) taken: Millis,
     pub(super) frozen: Duration,
     pub(super) volumes: Vec<LocalVolume>,
+}
+
+/// The last capture of a set, if it is still whole.
+pub(super) enum Previous {
+    None,
+    InMirror,
+    InView(Arc<View>),
+}
+
+/// Where a capture is.
+pub(super) enum Place {
+    /// Nothing has changed since the previous one.
+    Unchanged,
+    Mirror,
+    Snapshots(Snapshotted),
+}
+
+/// A set with volumes on btrfs at one instant.
+pub(super) struct Snapshotted {
+    /// The snapshots, and the trees of the second mirror.
+    pub(super) scan: Scan,
+    pub(super) snapshots: Vec<btrfs::Snapshot>,
 }
 
 /// The result of a freeze.
@@ -197,15 +220,15 @@ impl DataManager {
         Ok((set.members.iter().zip(paths).map(source).collect(), volumes))
     }
 
-    /// Makes a mirror show a set at one instant. If it shows an earlier instant and nothing has changed since, no container
-    /// is frozen.
+    /// Captures a set at one instant: in a mirror, or beside it if the set is on btrfs. If nothing has changed since the
+    /// previous capture, no container is frozen.
     pub(super) async fn capture(
         &self,
         set: &DataSet,
         mirror: &Arc<Mirror>,
-        is_consistent: bool,
+        previous: Previous,
         priority: Priority,
-    ) -> Result<Captured, AgentError> {
+    ) -> Result<(Captured, Place), AgentError> {
         let (engine, store) = (self.context.engine()?, self.store().await?);
         let (sources, volumes) = self.sources_of(set).await?;
         let failed = |e| cannot_copy(set, &e);
@@ -213,6 +236,7 @@ impl DataManager {
         let is_instant = |source: &Source| source.path.starts_with(store.btrfs());
         let (instant, plain): (Vec<Source>, Vec<Source>) =
             sources.into_iter().partition(is_instant);
+        let is_consistent = matches!(previous, Previous::InMirror);
         // At the end of a move the tasks are stopped, and one pass is enough.
         let is_last_pass =
             is_consistent && priority == Priority::Normal && writers.processes.is_empty();
@@ -224,20 +248,25 @@ impl DataManager {
                     is_last_pass || warm_up(&first, &writers, &warm_plain, is_consistent, budget)?;
                 return Ok(has_changed.then_some(first));
             }
-            let all = writers.scan(&[warm_instant.as_slice(), &warm_plain].concat())?;
-            if is_consistent && first.is_up_to_date(&all)? {
-                return Ok(None);
-            }
             let staging = Mirror::open(&first.file(STAGING))?;
+            if let Previous::InView(view) = previous
+                && staging.is_up_to_date(&writers.scan(&warm_plain)?)?
+            {
+                let all = [warm_instant, staging.as_scan()?.sources].concat();
+                if view.is_up_to_date(&writers.scan(&all)?)? {
+                    return Ok(None);
+                }
+            }
             warm_up(&staging, &writers, &warm_plain, false, budget)?;
             Ok(Some(Arc::new(staging)))
         };
         let Some(target) = on_thread(priority, warm).await.map_err(failed)? else {
-            return Ok(Captured {
+            let captured = Captured {
                 taken: began,
                 frozen: Duration::ZERO,
                 volumes,
-            });
+            };
+            return Ok((captured, Place::Unchanged));
         };
         let Frozen {
             taken,
@@ -245,15 +274,16 @@ impl DataManager {
             stamps,
             snapshots,
         } = self.freeze_and_copy(set, &target, &plain, &instant).await?;
-        if !instant.is_empty() {
-            let (mirror, staging) = (Arc::clone(mirror), Arc::clone(&target));
-            let copy = move || {
-                let mut sources = staging.as_scan()?.sources;
-                sources.extend(snapshots.iter().map(btrfs::Snapshot::source));
-                mirror.update(&Scan { sources, stamps })
-            };
-            on_thread(priority, copy).await.map_err(failed)?;
-        }
+        let place = if instant.is_empty() {
+            Place::Mirror
+        } else {
+            let staging = Arc::clone(&target);
+            let staged = on_thread(priority, move || staging.as_scan()).await;
+            let mut sources = staged.map_err(failed)?.sources;
+            sources.extend(snapshots.iter().map(btrfs::Snapshot::source));
+            let scan = Scan { sources, stamps };
+            Place::Snapshots(Snapshotted { scan, snapshots })
+        };
         let long_freeze = content::long_freeze(set, millis(frozen), target.bytes()?);
         self.show(set, Code::FreezeLong, long_freeze);
         debug!(
@@ -262,11 +292,12 @@ impl DataManager {
             took_ms = now() - began,
             "captured"
         );
-        Ok(Captured {
+        let captured = Captured {
             taken,
             frozen,
             volumes,
-        })
+        };
+        Ok((captured, place))
     }
 
     /// Freezes the containers of a set, to update a mirror with some of its members and to take snapshots of the others.
@@ -343,9 +374,17 @@ impl DataManager {
         mirror: &Arc<Mirror>,
         priority: Priority,
     ) -> Result<Captured, AgentError> {
-        let captured = self.capture(set, mirror, false, priority).await?;
-        let staging = mirror.file(STAGING);
-        on_thread(priority, move || wharfie_mirror::remove(&staging)).await?;
+        let (captured, place) = self.capture(set, mirror, Previous::None, priority).await?;
+        if let Place::Snapshots(Snapshotted { scan, snapshots }) = place {
+            let mirror = Arc::clone(mirror);
+            let copy = move || {
+                mirror.update(&scan)?;
+                drop(snapshots);
+                wharfie_mirror::remove(&mirror.file(STAGING))
+            };
+            let copied = on_thread(priority, copy).await;
+            copied.map_err(|e| cannot_copy(set, &e))?;
+        }
         Ok(captured)
     }
 
@@ -365,7 +404,7 @@ impl DataManager {
             Ok::<_, AgentError>((mirror, captured))
         };
         let captured = captured.await;
-        // It may undo what the first one has begun, so it runs in any case.
+        // The second command may undo what the first has begun, so it runs in any case.
         let after = self.run_hooks(set, "after-snapshot", progress).await;
         captured.and_then(|captured| after.map(|()| captured))
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use wharfie_core::condition::Code;
@@ -10,18 +10,16 @@ use wharfie_core::data::content::{self, Change, Content, Known};
 use wharfie_core::data::{DataSet, Problem};
 use wharfie_core::report::AnonymousVolumes;
 use wharfie_core::volumes::is_anonymous;
-use wharfie_mirror::Mirror;
 
 use super::capture::locate;
 use super::link::{Priority, on_thread};
-use super::store::copy_name;
 use super::{DataManager, Progress};
 use crate::error::AgentError;
 
 /// Prefix of the local keys of [`Known`], which end with a volume or a path.
 pub(super) const PREFIX: &str = "data-content/";
 
-/// What the members of a set have now.
+/// The present content of the members of a set.
 pub(super) struct Found {
     members: BTreeMap<String, Content>,
     /// [`super::State::replacements`] before they were read.
@@ -157,10 +155,9 @@ impl DataManager {
         &self,
         set: &DataSet,
         mut found: Found,
-        mirror: &Mirror,
+        path_in_copy: impl Fn(&str) -> PathBuf,
     ) -> Result<bool, AgentError> {
-        let data = Mirror::data_in(&mirror.file(""));
-        let copies = Vec::from_iter(found.members.keys().map(|m| data.join(copy_name(m))));
+        let copies = Vec::from_iter(found.members.keys().map(|m| path_in_copy(m)));
         let read_all = move || copies.iter().map(|copy| has_files(copy)).collect();
         let filled: Vec<bool> = on_thread(Priority::Normal, read_all).await?;
         // A dump that exists only between the commands around a snapshot is not missed later.

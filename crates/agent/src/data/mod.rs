@@ -75,7 +75,7 @@ pub(crate) struct DataManager {
     /// Held while a container waits for the migration of its volume, and for the snapshot of its update.
     migrating: tokio::sync::Mutex<()>,
     completing: tokio::sync::Mutex<()>,
-    /// What is wrong with the data on this node.
+    /// The problems of the data on this node.
     pub(crate) conditions: watch::Sender<Vec<Condition>>,
     /// This node's part of the report.
     pub(crate) reports: watch::Sender<BTreeMap<String, DataReport>>,
@@ -101,7 +101,7 @@ struct State {
     updates: BTreeMap<String, before_update::Pending>,
     /// The volumes whose btrfs images are being worked on.
     migrations: BTreeSet<String>,
-    /// Who may create a repository now, and since when.
+    /// The token of the command that may create a repository or a password, and its last renewal.
     turns: BTreeMap<String, (String, Instant)>,
 }
 

@@ -82,7 +82,7 @@ impl DataManager {
         code: Code,
         problem: Option<Problem>,
     ) {
-        // It has no regular copies, and nothing would end its problem.
+        // The set has no regular copies, and nothing would end its problem.
         if set.protection.is_empty() {
             return;
         }
@@ -97,6 +97,11 @@ impl DataManager {
             self.state().problems.insert(key, (set.clone(), condition));
         }
         self.report_conditions();
+    }
+
+    pub(super) fn has_problem(&self, set: &DataSet, member: &str, code: Code) -> bool {
+        let key = (backup_key(set), member.to_owned(), code);
+        self.state().problems.contains_key(&key)
     }
 
     fn report_conditions(&self) {

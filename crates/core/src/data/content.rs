@@ -14,7 +14,7 @@ use crate::protection::is_path;
 /// Below this size, a long freeze is caused by a busy host, and not by the data.
 const LARGE_BYTES: u64 = 256 << 20;
 
-/// What a node has found in the place of a volume or a path.
+/// The directory or file that a node has found in the place of a volume or a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Content {
@@ -24,11 +24,11 @@ pub struct Content {
     pub has_files: bool,
 }
 
-/// What a node remembers of a volume or a path.
+/// A node's record of a volume or a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Known {
-    /// What its last copy had. `None` after Wharfie itself has replaced it.
+    /// The content of its last copy. `None` after Wharfie itself has replaced it.
     pub copied: Option<Content>,
     /// Whether a user has accepted it without files.
     pub may_be_empty: bool,
@@ -44,7 +44,7 @@ pub enum Change {
 }
 
 impl Known {
-    /// What has happened to the data, if a copy of `found` must not replace the last one.
+    /// The change of the data, if a copy of `found` must not replace the last one.
     #[must_use]
     pub fn change(&self, found: Content) -> Option<Change> {
         let copied = self.copied.filter(|copied| copied.has_files)?;

@@ -140,7 +140,7 @@ pub fn standbys(
         .collect()
 }
 
-/// What the other nodes think of a primary.
+/// The state of a primary, as the other nodes see it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum PrimaryState {
     /// It answers, and has an Engine.
@@ -152,7 +152,7 @@ pub enum PrimaryState {
     Lost,
 }
 
-/// Who takes a set over without a command.
+/// The node that takes a set over without a command.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Succession {
     /// The state of the primary.

@@ -28,6 +28,7 @@ use wharfie_core::{builds, names};
 
 use super::capture::locate;
 use super::link::Priority;
+use super::store::copy_path;
 use super::{DataManager, Progress, WorkDirectory, random_id};
 use crate::context::now;
 use crate::data_status::backup_key;
@@ -289,10 +290,12 @@ impl DataManager {
         self.claim_history(set, &all, state, occasion).await?;
         let found = self.check_content(set).await?;
         let directory = work.path.join(format!("{WRITER_PREFIX}{}", state.writer));
-        let (mirror, captured) = self
+        let (_, captured) = self
             .capture_with_hooks(set, directory.clone(), Priority::Background, progress)
             .await?;
-        let has_files = self.note_copied(set, found, &mirror).await?;
+        let has_files = self
+            .note_copied(set, found, |member| copy_path(&directory, member))
+            .await?;
         let content = BackupContent {
             has_files,
             is_emptiness_accepted: self.is_emptiness_accepted(set),

@@ -5,7 +5,7 @@
 //! volumes-btrfs/NAME.ID.img
 //! volumes-btrfs/NAME.ID/data/             the subvolume
 //! volumes-btrfs/NAME.ID/used              exists once the link has led here
-//! volumes-btrfs/NAME.ID/snapshots/ID/     snapshots of the subvolume, while they are copied
+//! volumes-btrfs/NAME.ID/snapshots/ID/     snapshots of the subvolume: the last one for the standbys, and others while they are copied
 //! ```
 
 use std::ffi::OsStr;
@@ -264,6 +264,16 @@ impl Snapshot {
     pub(in crate::data) fn source(&self) -> Source {
         self.0.clone()
     }
+
+    /// Whether both are in one image, and have one name in copies.
+    pub(in crate::data) fn is_of_same_volume(&self, other: &Self) -> bool {
+        self.0.name == other.0.name && self.0.path.parent() == other.0.path.parent()
+    }
+
+    /// Whether its file system is nearly full, or gone.
+    pub(in crate::data) fn is_crowding(&self) -> bool {
+        !spare_bytes(&self.0.path).is_ok_and(|spare| spare > 0)
+    }
 }
 
 impl Drop for Snapshot {
@@ -271,7 +281,10 @@ impl Drop for Snapshot {
         let path = self.0.path.clone();
         // Without a thread it is left to the next agent.
         let _ = std::thread::Builder::new().spawn(move || {
-            if let Err(e) = run("btrfs", &["subvolume", "delete"], &[path.as_ref()]) {
+            // The image may be gone, with its volume.
+            if let Err(e) = run("btrfs", &["subvolume", "delete"], &[path.as_ref()])
+                && path.exists()
+            {
                 warn!("cannot delete {}: {e}", path.display());
             }
         });

@@ -21,7 +21,7 @@ use wharfie_core::protection::is_path;
 use wharfie_mirror::{Mirror, Scan, Source};
 
 use super::capture::{budget, warm_up};
-use super::install::{finish_snapshot, keep, new_snapshot};
+use super::install::{finish_snapshot, is_directory, keep, new_snapshot};
 use super::link::{Priority, on_thread};
 use super::store::Store;
 use super::{DataManager, Progress, Writers, tasks};
@@ -57,9 +57,14 @@ fn volumes_of(sets: &[DataSet]) -> Vec<(&DataSet, &String)> {
     all.collect()
 }
 
+/// The size of a file system for so much data. After a snapshot btrfs writes each block to a new place, and frees an extent
+/// only when all of its blocks have moved. So a database that is written at random takes twice its size for a while.
+fn least_size(data_bytes: u64) -> u64 {
+    data_bytes.saturating_mul(5) / 2
+}
+
 fn is_plain(store: &Store, volume: &str) -> bool {
-    let found = store.mountpoint_of(volume).symlink_metadata();
-    found.is_ok_and(|found| found.is_dir())
+    is_directory(&store.mountpoint_of(volume))
 }
 
 /// Puts a link to the image in the place of a volume's directory, in one step.
@@ -105,11 +110,10 @@ impl DataManager {
             let has_images = self.tend_images(&own).await;
             due.retain(|volume, _| own.iter().any(|set| set.btrfs.contains_key(volume)));
             for (set, volume) in volumes_of(&own) {
-                if !self
-                    .store()
-                    .await
-                    .is_ok_and(|store| is_plain(&store, volume))
-                {
+                let store = self.store().await;
+                let is_pending = store.is_ok_and(|store| is_plain(&store, volume));
+                self.show_pending(set, volume, is_pending);
+                if !is_pending {
                     continue;
                 }
                 if !due.contains_key(volume) || self.is_starting(set) {
@@ -191,7 +195,7 @@ impl DataManager {
     async fn keep_former(&self, set: &DataSet, volume: &str) -> Result<(), AgentError> {
         let store = self.store().await?;
         let former = store.mountpoint_of(volume).with_file_name(FORMER);
-        if !former.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+        if !is_directory(&former) {
             return Ok(());
         }
         let _alone = self.installing.lock().await;
@@ -205,6 +209,19 @@ impl DataManager {
             wharfie_mirror::remove(&former)
         };
         Ok(on_thread(Priority::Normal, retire).await?)
+    }
+
+    fn show_pending(&self, set: &DataSet, volume: &str, is_pending: bool) {
+        let is_shown = is_pending && !self.has_problem(set, volume, Code::BtrfsFailed);
+        let problem = is_shown.then(|| Problem {
+            code: Code::BtrfsPending,
+            text: format!(
+                "{volume} is being migrated to btrfs on {}, and its services will be restarted once",
+                self.context.nodes.me().name
+            ),
+            fix: "wait until its data is copied".to_owned(),
+        });
+        self.show_for(set, volume, Code::BtrfsPending, problem);
     }
 
     fn show_btrfs(&self, set: &DataSet, volume: &str, failure: Option<AgentError>) {
@@ -267,6 +284,7 @@ impl DataManager {
         if is_usable && self.check_identity(set).await.is_ok() {
             let migrated = self.copy_to_image(set, volume, stops_tasks).await;
             self.show_btrfs(set, volume, migrated.err());
+            self.show_pending(set, volume, false);
         }
     }
 
@@ -284,9 +302,9 @@ impl DataManager {
         let (own_sources, budget) = (sources.clone(), budget(set));
         let warm = move || {
             let needed = writers.scan(&own_sources)?.allocated_bytes()?;
-            if needed > size / 5 * 4 {
-                let (needed, size) = (bytes::decimal(needed), bytes::decimal(size));
-                let text = format!("it has {needed}, and a fifth of the {size} has to stay free");
+            if least_size(needed) > size {
+                let [needed, least] = [needed, least_size(needed)].map(bytes::decimal);
+                let text = format!("it has {needed}, so its size has to be at least {least}");
                 return Err(io::Error::other(text));
             }
             own_image.create(size, pid)?;

@@ -11,8 +11,8 @@ use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{DataSet, Term};
 use wharfie_host::BoxedStream;
-use wharfie_mirror::Mirror;
 
+use super::outgoing::Outgoing;
 use super::receive::{Message, SERVICE};
 use super::{Label, Replica};
 use crate::context::now;
@@ -44,10 +44,10 @@ pub(super) struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends the mirror. The caller holds `copies`.
+    /// Sends the last capture. The caller holds `copies`.
     pub(super) async fn send(
         &self,
-        mirror: &Arc<Mirror>,
+        outgoing: &Outgoing,
         captured: &Captured,
         node: &Node,
         delivery: &Delivery,
@@ -62,13 +62,13 @@ impl Sender<'_> {
                 volumes: captured.volumes.clone(),
             },
             age: (now() - captured.taken).max(0),
-            bytes: mirror.bytes()?,
+            bytes: outgoing.bytes()?,
             is_move: delivery.is_move,
             prepares: delivery.prepares,
         };
-        let mirror = Arc::clone(mirror);
+        let outgoing = outgoing.clone();
         self.deliver(node, offer, delivery, move |link, known| {
-            mirror.send(link, known)
+            outgoing.send(link, known)
         })
         .await
     }

@@ -32,7 +32,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 /// A controller, and what its actions have left behind.
 pub(super) struct Driver {
     controller: FailoverController,
-    /// What the disk has, unless a write was interrupted.
+    /// The record on the disk, unless a write was interrupted.
     saved: Option<Record>,
     fences: Fences,
     /// Why a container could not be fenced.

@@ -7,6 +7,7 @@ mod deliver;
 mod driver;
 mod failover;
 mod fences;
+mod outgoing;
 mod receive;
 mod roles;
 mod seed;
@@ -28,12 +29,12 @@ use wharfie_core::data::{DataSet, Term};
 use wharfie_core::heal::Millis;
 use wharfie_core::report::DataReport;
 use wharfie_host::LocalVolume;
-use wharfie_mirror::{Cursor, Mirror};
+use wharfie_mirror::{Cursor, Mirror, View};
 use wharfie_spawn::spawn;
 
 use super::link::{Priority, on_thread};
 use super::store::Store;
-use super::{DataManager, stored};
+use super::{DataManager, btrfs, stored};
 use crate::error::AgentError;
 
 pub(crate) use deliver::Delivery;
@@ -69,8 +70,12 @@ impl Label {
 /// The mirror of a replica, and what is known about it.
 #[derive(Default)]
 pub(crate) struct Copies {
-    /// Whether the mirror shows the data at one instant.
+    /// Whether the mirror, or the view if there is one, shows the data at one instant.
     is_consistent: bool,
+    /// On a primary with a volume on btrfs: the last capture, and the snapshots that it consists of.
+    view: Option<Arc<View>>,
+    snapshots: Vec<btrfs::Snapshot>,
+    captured_at: Millis,
     /// Where the verification of the copy goes on, and when it has last reached the end.
     scrub: (Cursor, Option<Instant>),
 }

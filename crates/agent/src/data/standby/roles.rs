@@ -212,7 +212,7 @@ impl DataManager {
     }
 
     /// Ends the containers of a former primary, and keeps its data as a snapshot. The mirror stays, so that only changes
-    /// have to come back.
+    /// have to come back, unless the set was sent from snapshots of btrfs.
     async fn step_down(&self, replica: &Replica) -> Result<(), AgentError> {
         let Some(term) = self
             .term(replica)
@@ -309,11 +309,12 @@ impl DataManager {
     /// Removes what this node has of a lineage that has ended. A complete copy becomes a snapshot. Returns false if the
     /// lineage is only about to begin.
     pub(super) async fn forget(&self, replica: &Replica) -> Result<bool, AgentError> {
-        let _copies = replica.lock_urgently().await;
+        let mut copies = replica.lock_urgently().await;
         let _driver = replica.driver.lock().await;
         if self.term(replica).is_some() {
             return Ok(false);
         }
+        *copies = Default::default();
         if let Some(store) = self.store.get().cloned() {
             let directory = store.mirror(&replica.lineage);
             let retired = on_thread(Priority::Background, move || {

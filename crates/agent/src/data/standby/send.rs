@@ -7,7 +7,6 @@ use tokio::time::Instant;
 use tracing::debug;
 use wharfie_api::Node;
 use wharfie_core::data::{self, DataSet, Term};
-use wharfie_mirror::Mirror;
 use wharfie_spawn::join_all;
 use wharfie_time::Backoff;
 
@@ -18,8 +17,7 @@ use super::{Copies, Duty, Replica};
 use crate::context::now;
 use crate::data::DataManager;
 use crate::data::capture::Captured;
-use crate::data::content::Found;
-use crate::data::link::{Priority, on_thread, receive_message, send_message};
+use crate::data::link::{Priority, receive_message, send_message};
 use crate::error::AgentError;
 
 /// Pauses before a standby is tried again. Its first refusal may only mean that it does not know the term yet.
@@ -33,37 +31,13 @@ pub(super) struct Schedule {
     /// When the last capture began, and the settings that it had.
     last: Option<(Instant, wharfie_core::protection::Protection)>,
     failures: u32,
-    /// The last capture, while the mirror has it.
+    /// The last capture, unless it has failed.
     captured: Option<Captured>,
     /// The standbys that have it.
     served: Vec<String>,
     /// When to try the others again, and how often they have failed.
     retry: Option<(Instant, u32)>,
     seeds: Seeds,
-}
-
-impl Sender<'_> {
-    /// Makes the mirror show the set as it is now. `found` is its content, if that has to be there.
-    async fn capture(
-        &self,
-        mirror: &Arc<Mirror>,
-        copies: &mut Copies,
-        found: Option<Found>,
-        priority: Priority,
-    ) -> Result<Captured, AgentError> {
-        let (manager, set) = (self.manager, self.set);
-        let was_consistent = std::mem::take(&mut copies.is_consistent);
-        let captured = manager
-            .capture(set, mirror, was_consistent, priority)
-            .await?;
-        if let Some(found) = found {
-            manager.note_copied(set, found, mirror).await?;
-        }
-        let mirror = Arc::clone(mirror);
-        on_thread(priority, move || mirror.hash_clones()).await?;
-        copies.is_consistent = true;
-        Ok(captured)
-    }
 }
 
 impl DataManager {
@@ -75,6 +49,9 @@ impl DataManager {
         set: &DataSet,
         schedule: &mut Schedule,
     ) {
+        if let Ok(mut copies) = replica.copies.try_lock() {
+            copies.release_costly_snapshots();
+        }
         let standbys = data::standbys(&self.context.snapshot(), set, term, now());
         let nodes = standbys
             .iter()
@@ -127,8 +104,7 @@ impl DataManager {
             schedule.last = Some((Instant::now(), set.protection.clone()));
             let captured = async {
                 let found = Some(self.check_content(set).await?);
-                sender
-                    .capture(&mirror, &mut copies, found, Priority::Background)
+                self.capture_outgoing(set, (&mirror, &mut copies), found, Priority::Background)
                     .await
             };
             let captured = captured.await;
@@ -148,9 +124,10 @@ impl DataManager {
         let Some(captured) = &schedule.captured else {
             return;
         };
+        let outgoing = copies.outgoing(&mirror);
         let send = async |node| {
             sender
-                .send(&mirror, captured, node, &Delivery::default())
+                .send(&outgoing, captured, node, &Delivery::default())
                 .await
         };
         let results = join_all(nodes.iter().map(send)).await;
@@ -165,7 +142,7 @@ impl DataManager {
                 }
             }
         }
-        copies.is_consistent &= mirror.is_trusted();
+        copies.is_consistent &= outgoing.is_trusted();
     }
 
     /// Gives a node a copy of the set as it is now, for a move.
@@ -196,11 +173,12 @@ impl DataManager {
         if delivery.prepares {
             self.check_content(&set).await?;
         }
-        let captured = sender
-            .capture(&mirror, copies, None, Priority::Normal)
+        let captured = self
+            .capture_outgoing(&set, (&mirror, copies), None, Priority::Normal)
             .await?;
-        let sent = sender.send(&mirror, &captured, node, delivery).await;
-        copies.is_consistent &= mirror.is_trusted();
+        let outgoing = copies.outgoing(&mirror);
+        let sent = sender.send(&outgoing, &captured, node, delivery).await;
+        copies.is_consistent &= outgoing.is_trusted();
         sent
     }
 

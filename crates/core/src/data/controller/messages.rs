@@ -1,4 +1,4 @@
-//! What the controller gets and returns.
+//! The inputs and outputs of the controller.
 
 use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
@@ -6,7 +6,7 @@ use wharfie_time::Millis;
 use crate::data::lease::{Holder, Request, Tally};
 use crate::data::{Succession, Term};
 
-/// What a node stores about its part in a lineage.
+/// A node's stored record of its part in a lineage.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Record {
@@ -20,12 +20,12 @@ pub struct Record {
     pub handed_over: Option<u64>,
 }
 
-/// What a node is for a data set.
+/// A node's role for a data set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Role {
     /// Another node is the primary. This one votes, and may have a copy.
     Standby,
-    /// It is the primary, and has to put its copy in place.
+    /// The node is the primary, and has to put its copy in place.
     Installing,
     /// Its containers reach the network until this time.
     Leased {
@@ -34,7 +34,7 @@ pub enum Role {
     },
     /// Only a command lets another node take over, so its containers need no timers.
     Held,
-    /// It is the primary, but no majority confirms that. Its containers are cut off.
+    /// The node is the primary, but no majority confirms that. Its containers are cut off.
     Fenced,
     /// Another node has taken over. This one has to end its containers, and put its data aside.
     SteppingDown,
@@ -63,7 +63,7 @@ pub struct FailoverFacts {
     pub succession: Succession,
 }
 
-/// What the Engine says about the containers of a set.
+/// The containers of a set, as far as the Engine knows them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Listing {
     /// All that run are known.
@@ -177,7 +177,7 @@ pub enum Refusal {
 /// The reaction to an event.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Step {
-    /// What to do. Without a result, the last one has an answer.
+    /// The actions to perform. Without a result, the last one has an answer.
     pub actions: Vec<Action>,
     /// How the work on the first event has ended, once the actions are done.
     pub result: Option<Result<(), Refusal>>,

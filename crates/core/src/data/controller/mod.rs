@@ -121,7 +121,7 @@ impl FailoverController {
         }
     }
 
-    /// What the node has stored, or is about to.
+    /// The record that the node has stored, or is about to.
     #[must_use]
     pub fn record(&self) -> &Record {
         &self.record

@@ -2,6 +2,7 @@
 
 import argparse
 import contextlib
+import os
 import re
 import statistics
 import subprocess
@@ -165,7 +166,21 @@ def cost_of_copies(what: str, primary: LabHost, configure: Callable[..., None], 
 
 
 @contextlib.contextmanager
-def apart(hosts: list[LabHost], in_memory: bool = True) -> Iterator[None]:
+def compressed_memory(directory: Path) -> Iterator[None]:
+    """Mounts a zram device of its own. tmpfs has no room for a large database beside its page cache."""
+    device = run(["zramctl", "--find", "--size", "40G", "--algorithm", "lz4"]).strip()
+    try:
+        run(["mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-T", "largefile", device])
+        directory.mkdir(exist_ok=True)
+        run(["mount", "-o", "discard", device, str(directory)])
+        yield
+    finally:
+        run(["umount", "--lazy", str(directory)], code=None)
+        run(["zramctl", "--reset", device], code=None)
+
+
+@contextlib.contextmanager
+def apart(hosts: list[LabHost], is_large: bool = False) -> Iterator[None]:
     """Like other machines, these hosts keep their copies off the primary's disk, and get only idle processor time."""
     is_unified = Path("/sys/fs/cgroup/cgroup.procs").exists()
     root = Path("/sys/fs/cgroup" if is_unified else "/sys/fs/cgroup/cpu")
@@ -178,7 +193,10 @@ def apart(hosts: list[LabHost], in_memory: bool = True) -> Iterator[None]:
             own = cgroups(host.agent.pid)["" if is_unified else "cpu"]
             (idle / "cgroup.procs").write_text(str(host.agent.pid))
             undo.callback(Path(f"{root}{own}/cgroup.procs").write_text, str(host.agent.pid))
-        if in_memory:
+        if is_large:
+            for host in hosts:
+                undo.enter_context(compressed_memory(store(host)))
+        else:
             undo.enter_context(copies_in_memory(hosts, "8G"))
         yield
 
@@ -228,7 +246,7 @@ def wait_until_idle(host: LabHost) -> None:
 
 
 def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
-    """The tables move to btrfs, and the log stays. The standby gets only idle processor time, but shares the disk."""
+    """The tables move to btrfs, and the log stays."""
     h1 = hosts[0]
 
     def configure(**settings: object) -> None:
@@ -263,9 +281,14 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
         print(f"the migration under load stopped the database for {gap(h1, h1, migrate):.1f} s", flush=True)
         load.terminate()
     forget_snapshots()
-    with apart(hosts[1:], in_memory=False):
+    with apart(hosts[1:], is_large=True):
         next_copy(h1, lambda: configure(standby=1, every="3h", rate=0, **btrfs))
-        wait_until_idle(standby(h1))
+        wait_until_idle(target := standby(h1))
+        # On another machine it would take none of the primary's page cache.
+        for file in store(target).glob("mirrors/*/data/**/*"):
+            if file.is_file():
+                with file.open("rb") as content:
+                    os.posix_fadvise(content.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
         settle(h1)
         without_copies = rate_over("on btrfs", minutes)
         first = len(logged_freezes())

@@ -177,14 +177,22 @@ def btrfs(hosts: list[LabHost]) -> None:
     up(h1, "big")
     shell(h1, "head -c 150000000 /dev/urandom >/data/film")
     digest = shell(h1, "md5sum /data/*")
+    up(h1, "big", btrfs="900t")
+    wait_for_problem(h1, "can spare")
     up(h1, "big", btrfs="256m")
-    wait_for_problem(h1, "its size has to be at least")
-    up(h1, "big", btrfs="512m")
-    wait_for_size(h1, 500)
-    up(h1, "big", btrfs="1g")
+    wait_for_size(h1, 350)
     process = pid(h1, "big")
+    # More than it has room for at first.
+    for number in range(12):
+        shell(h1, f"head -c 30000000 /dev/urandom >/data/part{number} && sync /data/part{number}")
+    shell(h1, "rm /data/part*")
+    up(h1, "big", btrfs="1g")
     wait_for_size(h1, 1000)
     expect(pid(h1, "big") == process, "the service was restarted for more space")
+    run(["btrfs", "subvolume", "create", str(volume(h1, "big_data") / "inner")])
+    error = h1.wharfie("volume", "snapshot", "data", code=1)
+    expect("inner is a subvolume" in " ".join(error.split()), f"the error is {error}")
+    shell(h1, "rmdir /data/inner")
     h1.wharfie("volume", "snapshot", "data")
     shell(h1, "rm /data/film; sync")
     h1.power_off()
@@ -215,7 +223,7 @@ def btrfs(hosts: list[LabHost]) -> None:
 
 
 def busy_database_on_btrfs(hosts: list[LabHost]) -> None:
-    """Copies read only what btrfs names as changed. `diff` finds none that they have missed, also after a killed agent."""
+    """Copies read only what btrfs names as changed. `diff` finds nothing missed, also after a killed agent."""
     h1 = hosts[0]
     deploy(h1, "busy", writer("postgres"), btrfs="1g", standby=1, every="1s")
     target = standby(h1)

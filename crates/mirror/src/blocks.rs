@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::sync::LazyLock;
@@ -15,6 +16,8 @@ use twox_hash::XxHash3_128;
 pub(crate) const BLOCK_BYTES: usize = 8 << 10;
 /// Blocks that are read at once. They fit into the processor's cache.
 pub(crate) const RUN_BLOCKS: u64 = 32;
+/// Scattered runs that the disk is asked for at once. Waiting for each alone costs more processor time.
+const RUNS_IN_FLIGHT: usize = 64;
 /// Least number of blocks for which a thread is started.
 const BLOCKS_PER_THREAD: u64 = 512;
 pub(crate) static ZEROS: [u8; BLOCK_BYTES] = [0; BLOCK_BYTES];
@@ -136,8 +139,19 @@ impl Content<'_> {
             }
         }
         let mut blocks = Patched::new(old_blocks.to_vec());
-        for run in runs {
-            blocks.replace(&run, self.hash_range(run.clone())?);
+        for batch in runs.chunks(RUNS_IN_FLIGHT) {
+            for run in batch {
+                let length = NonZeroU64::new(Block::offset(RUN_BLOCKS.min(run.end - run.start)));
+                fadvise(
+                    self.file,
+                    Block::offset(run.start),
+                    length,
+                    Advice::WillNeed,
+                )?;
+            }
+            for run in batch {
+                blocks.replace(run, self.hash_range(run.clone())?);
+            }
         }
         Ok(blocks.finish(self.size))
     }

@@ -63,11 +63,6 @@ impl<F: FnMut(&Change<'_>) -> io::Result<()>> Sink for F {
     }
 }
 
-/// The sink of a scan that only writes an index.
-pub(crate) fn ignore(_: &Change<'_>) -> io::Result<()> {
-    Ok(())
-}
-
 /// Writes a run of blocks. Those of zeros become holes, which a new file has already.
 pub(crate) fn write_run(
     sink: &mut dyn Sink,

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use crate::blocks::Content;
-use crate::change::{Change, Sink, ignore};
+use crate::change::{Change, Sink};
 use crate::files::{ignore_missing, remove, sync_file, sync_file_system};
 use crate::index::{Entry, Kind, Output, Reader};
 use crate::scan::{Scan, Source};
@@ -35,6 +35,10 @@ pub struct Mirror {
 
 fn boot_id() -> io::Result<Vec<u8>> {
     fs::read("/proc/sys/kernel/random/boot_id")
+}
+
+fn ignore(_: &Change<'_>) -> io::Result<()> {
+    Ok(())
 }
 
 impl Mirror {

@@ -69,13 +69,13 @@ pub fn send_live(scan: &Scan, link: &mut dyn Link, known: &Path) -> io::Result<u
 
 /// Sends the trees that an index describes. `distrust` is called if a file differs from that.
 pub(crate) fn send_indexed(
-    index_file: &Path,
+    (index_file, mut index): (&Path, Reader),
     open: &dyn Fn(&[u8]) -> io::Result<File>,
     distrust: &dyn Fn() -> io::Result<()>,
     link: &mut dyn Link,
     known: &Path,
 ) -> io::Result<()> {
-    let (base, mut index) = (agree_on_base(link, known)?, Reader::open(index_file)?);
+    let base = agree_on_base(link, known)?;
     let digest = index.totals.digest;
     let mut encoder = Encoder::new(link);
     if base.totals.digest == digest {
@@ -127,7 +127,13 @@ impl Mirror {
     pub fn send(&self, link: &mut dyn Link, known: &Path) -> io::Result<()> {
         let root = File::open(&self.data)?.into();
         let open = |path: &[u8]| open_below(&root, path);
-        send_indexed(&self.file(INDEX), &open, &|| self.distrust(), link, known)
+        send_indexed(
+            (&self.file(INDEX), self.index()?),
+            &open,
+            &|| self.distrust(),
+            link,
+            known,
+        )
     }
 
     /// Receives changes, and writes them to the disk. With a label the result is a complete copy, which stays whole until

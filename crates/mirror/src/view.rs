@@ -1,12 +1,14 @@
 //! Trees that do not change, such as snapshots, with an index. They are sent like a mirror, and need no copy.
 
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::change::ignore;
+use rustix::fs::{Advice, fadvise};
+
+use crate::change::Change;
 use crate::files::remove;
-use crate::index::{Output, Reader};
+use crate::index::{Kind, Output, Reader, invalid};
 use crate::scan::{Scan, Source, open_among};
 use crate::transfer::{Link, send_indexed};
 
@@ -33,14 +35,29 @@ impl View {
     /// The view that replaces this one. Its trees must not change while it is in use.
     ///
     /// `earlier` are those of the present trees that are read-only snapshots of the same btrfs as their successors. Of
-    /// their files, only the blocks that were written since are read.
+    /// their files, only the blocks that were written since are read. The trees in `uncached` are read without staying in the
+    /// page cache: a snapshot has its own pages, and would push those of its original out.
     ///
     /// # Errors
     /// A tree cannot be read, or the disk is full. The index stays as it was then.
-    pub fn updated(&self, scan: &Scan, earlier: &[Source]) -> io::Result<Self> {
+    pub fn updated(
+        &self,
+        scan: &Scan,
+        earlier: &[Source],
+        uncached: &[Source],
+    ) -> io::Result<Self> {
         let next = self.index.with_added_extension("next");
         let (base, output) = (Reader::open(&self.index)?, Output::create(&next)?);
-        scan.run_after(earlier, base, &mut ignore, Some(output))?;
+        let mut evict = |change: &Change<'_>| {
+            if let Change::Put(entry) = change
+                && matches!(entry.kind, Kind::File { .. })
+                && let Ok(file) = open_among(uncached, &entry.path)
+            {
+                fadvise(file, 0, None, Advice::DontNeed)?;
+            }
+            Ok(())
+        };
+        scan.run_after(earlier, base, &mut evict, Some(output))?;
         fs::rename(next, &self.index)?;
         Ok(Self {
             index: self.index.clone(),
@@ -83,8 +100,11 @@ impl View {
     pub fn send(&self, link: &mut dyn Link, known: &Path) -> io::Result<()> {
         let open = |path: &[u8]| open_among(&self.sources, path);
         let distrust = || remove(&self.index);
-        // An empty index would remove the receiver's files.
-        File::open(&self.index)?;
-        send_indexed(&self.index, &open, &distrust, link, known)
+        let index = Reader::open(&self.index)?;
+        // Another transfer has removed it. It would read as empty, and remove the receiver's files.
+        if index.peek().is_none() {
+            return Err(invalid("the local copy has changed on the disk"));
+        }
+        send_indexed((&self.index, index), &open, &distrust, link, known)
     }
 }

@@ -579,6 +579,31 @@ fn a_tree_is_sent_without_a_local_copy() {
     }
 }
 
+#[test]
+fn a_view_whose_file_has_changed_sends_nothing() {
+    let hosts = Hosts::new();
+    let table = hosts.path("live/table");
+    fs::write(&table, "first").unwrap();
+    hosts.replicate("first");
+    let good = hosts.copy("standby");
+    fs::write(&table, "second").unwrap();
+    let view = View::new(&hosts.path("view")).unwrap();
+    let view = view.updated(&hosts.scan(), &[], &[]).unwrap();
+    fs::write(&table, "rotten").unwrap();
+    // The first attempt finds the damage.
+    for _ in 0..2 {
+        let (mut stream, mut other) = UnixStream::pair().unwrap();
+        let standby = hosts.open("standby");
+        std::thread::scope(|scope| {
+            scope.spawn(move || standby.receive(&mut other, Some(b"second")).unwrap_err());
+            view.send(&mut stream, &hosts.path("known")).unwrap_err();
+            drop(stream);
+        });
+        assert!(!view.is_trusted());
+        assert_eq!(hosts.copy("standby"), good);
+    }
+}
+
 fn run(program: &str, options: &[&str], paths: &[&Path]) {
     let output = Command::new(program).args(options).args(paths).output();
     let output = output.unwrap_or_else(|e| panic!("cannot run {program}: {e}"));
@@ -636,14 +661,18 @@ impl SnapshottedVolume {
         };
         self.snapshots += 1;
         let path = self.live.with_extension(self.snapshots.to_string());
-        run("btrfs", &["subvolume", "snapshot", "-r"], &[&self.live, &path]);
+        run(
+            "btrfs",
+            &["subvolume", "snapshot", "-r"],
+            &[&self.live, &path],
+        );
         let name = "volume".into();
         let scan = Scan {
             sources: vec![Source { name, path }],
             ..Scan::default()
         };
         let before = bytes_read();
-        self.view = self.view.updated(&scan, self.view.sources()).unwrap();
+        self.view = self.view.updated(&scan, self.view.sources(), &[]).unwrap();
         let read = bytes_read() - before;
         let (mut stream, mut other) = UnixStream::pair().unwrap();
         let standby = self.hosts.open("standby");

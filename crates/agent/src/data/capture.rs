@@ -316,7 +316,7 @@ impl DataManager {
             let (plain, instant) = (plain.to_vec(), instant.to_vec());
             let state_dir = self.context.state_dir();
             let frozen = on_thread(Priority::Normal, move || {
-                instant.iter().try_for_each(btrfs::flush)?;
+                instant.iter().try_for_each(btrfs::prepare_snapshot)?;
                 let (taken, scan) = (now(), before.scan(&plain)?);
                 let mut snapshots = Vec::new();
                 let frozen = while_frozen(&before.freezers, budget, &state_dir, || {

@@ -92,13 +92,23 @@ fn contains_mount(path: &Path) -> io::Result<bool> {
 }
 
 /// Adds the data of a member to a snapshot, unless that has it already. With `take` the original may be gone afterwards.
-pub(super) fn keep(live: &Path, snapshot: &Path, member: &str, take: bool) -> io::Result<()> {
+pub(super) fn keep(
+    store: &Store,
+    live: &Path,
+    snapshot: &Path,
+    member: &str,
+    take: bool,
+) -> io::Result<()> {
     let kept = copy_path(snapshot, member);
     if exists(&kept) || is_empty(live) || take && !contains_mount(live)? && try_rename(live, &kept)?
     {
         return Ok(());
     }
     let draft = snapshot.join("draft");
+    // An interrupted attempt has taken its space already.
+    if !exists(&draft) {
+        super::btrfs::check_room_for_copy(store, live)?;
+    }
     copy_over(live, &draft, snapshot)?;
     Store::rename(&draft, &kept)
 }
@@ -125,7 +135,7 @@ fn replace_members(store: &Store, install: &Install, paths: &[PathBuf]) -> io::R
         }
         let begun = copy.with_added_extension("begun");
         if !exists(&begun) {
-            keep(live, &snapshot, member, true)?;
+            keep(store, live, &snapshot, member, true)?;
             // From here on, what is found in the place is not the old data.
             wharfie_mirror::replace_file(&begun, b"")?;
         }

@@ -192,7 +192,8 @@ impl DataManager {
         let mut work: FuturesUnordered<BoxFuture<'static, ()>> = FuturesUnordered::new();
         work.push(Box::pin(Arc::clone(&self).clean_up()));
         work.push(Box::pin(Arc::clone(&self).begin_lineages()));
-        work.push(Box::pin(Arc::clone(&self).keep_btrfs()));
+        work.push(Box::pin(Arc::clone(&self).keep_images()));
+        work.push(Box::pin(Arc::clone(&self).migrate_volumes()));
         work.push(Box::pin(Arc::clone(&self).inspect_sets()));
         let (mut changes, mut terms) = (self.context.cache.changes(), self.context.cache.terms());
         changes.mark_changed();

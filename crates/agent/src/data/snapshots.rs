@@ -10,13 +10,14 @@ use wharfie_api::data::SnapshotInfo;
 use wharfie_core::condition::Code;
 use wharfie_core::data::retention::{self, Cause, Snapshot};
 use wharfie_core::data::{DataSet, Problem};
+use wharfie_core::protection::is_path;
 use wharfie_host::LocalVolume;
 use wharfie_mirror::{Mirror, spare_bytes};
 
 use super::install::{Install, new_snapshot};
 use super::link::{Priority, on_thread};
 use super::store::Store;
-use super::{DataManager, Progress, tasks};
+use super::{DataManager, Progress, btrfs, tasks};
 use crate::context::now;
 use crate::error::AgentError;
 
@@ -229,10 +230,14 @@ impl DataManager {
         let engine = self.context.engine()?;
         // A standby must not get a mix of old and new data.
         let replica = self.replica_of(set);
-        let _no_copy = match &replica {
+        let mut copies = match &replica {
             Some(replica) => Some(replica.lock_urgently().await),
             None => None,
         };
+        // They would keep the space of all that is replaced.
+        if let Some(copies) = &mut copies {
+            copies.release_snapshots();
+        }
         let workers = tasks::workers_using(&self.stacks, &set.members);
         let locked = tasks::lock_stacks(&workers).await;
         self.check_is_here(set)?;
@@ -281,8 +286,13 @@ impl DataManager {
             .partition(|m| members.contains(m));
         left.iter()
             .for_each(|member| progress.note(format!("{member} stays as it is")));
-        let synced = copy.clone();
+        let (synced, own_store) = (copy.clone(), store.clone());
+        let volumes_of_set = members.iter().filter(|member| !is_path(member));
+        let paths = Vec::from_iter(volumes_of_set.map(|volume| store.mountpoint_of(volume)));
         on_thread(Priority::Normal, move || {
+            for path in paths {
+                btrfs::check_room_for_copy(&own_store, &path)?;
+            }
             wharfie_mirror::sync_file_system(&synced)
         })
         .await?;

@@ -154,12 +154,27 @@ pub fn long_freeze(set: &DataSet, frozen: Millis, bytes: u64) -> Option<Problem>
     })
 }
 
+/// The size of a btrfs file system for so much data. After a snapshot btrfs writes each block to a new place, and frees an
+/// extent only when all of its blocks have moved. So a database that is written at random takes twice its size for a while.
+#[must_use]
+pub fn btrfs_size(data_bytes: u64) -> u64 {
+    data_bytes.saturating_mul(5) / 2
+}
+
+/// The size to which a btrfs file system has to grow, if less than a fifth of it is free.
+#[must_use]
+pub fn btrfs_growth(size: u64, free: u64) -> Option<u64> {
+    // btrfs hands out its space in chunks, and a smaller step may add none.
+    const MIN_STEP_BYTES: u64 = 256 << 20;
+    (free < size / 5).then(|| size + (size / 4).max(MIN_STEP_BYTES))
+}
+
 /// The fix for a long freeze of a set of some size.
 #[must_use]
 pub fn how_to_shorten_freeze(bytes: u64) -> String {
     format!(
         "give its largest volume a file system with instant snapshots, such as `x-wharfie: {{btrfs: {}g}}`, or raise `x-wharfie.freeze`",
-        (2 * bytes).div_ceil(1 << 30).max(1)
+        btrfs_size(bytes).div_ceil(1 << 30).max(1)
     )
 }
 

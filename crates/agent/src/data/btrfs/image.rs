@@ -15,9 +15,10 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use rustix::fs::{FallocateFlags, fallocate};
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tracing::{info, warn};
 use wharfie_api::bytes;
+use wharfie_core::data::content::btrfs_growth;
 use wharfie_mirror::{Source, spare_bytes, sync_file_system};
 
 use crate::data::random_id;
@@ -25,6 +26,8 @@ use crate::data::store::Store;
 
 pub(super) const DATA: &str = "data";
 const USED: &str = "used";
+/// The extension of an image that has no file system yet.
+const DRAFT: &str = "draft";
 const SNAPSHOTS: &str = "snapshots";
 /// Files are overwritten in place between snapshots, as on ext4. Discards would give the reserved space back to the host.
 const MOUNT_OPTIONS: &str = "noatime,nodatacow,nodiscard";
@@ -67,7 +70,8 @@ impl Image {
     pub(super) fn all(store: &Store) -> Vec<Self> {
         let entries = fs::read_dir(store.btrfs()).into_iter().flatten().flatten();
         let files = entries.map(|entry| entry.path());
-        let files = files.filter(|file| file.extension().is_some_and(|end| end == "img"));
+        let is_image = |end: &OsStr| end == "img" || end == DRAFT;
+        let files = files.filter(|file| file.extension().is_some_and(is_image));
         files.map(|file| Self(file.with_extension(""))).collect()
     }
 
@@ -123,8 +127,7 @@ impl Image {
     /// Creates and mounts it, with an empty subvolume.
     pub(super) fn create(&self, size: u64, engine: i32) -> io::Result<()> {
         Store::create(&self.0)?;
-        // Until it has a file system, the clean-up would not know that it is unused.
-        let draft = self.0.with_file_name(format!("{}.draft", self.volume()));
+        let draft = self.0.with_added_extension(DRAFT);
         let format = || {
             Self::reserve(&File::create(&draft)?, &draft, size)?;
             let options = ["--quiet", "--nodiscard", "--metadata", "single"];
@@ -204,9 +207,19 @@ impl Image {
         wharfie_mirror::replace_file(&marker, text.as_bytes())
     }
 
+    /// Makes it larger if it is getting full.
+    pub(super) fn grow_if_needed(&self) -> io::Result<()> {
+        let disk = statvfs(&self.0)?;
+        let [size, free] = [disk.f_blocks, disk.f_bavail].map(|count| count * disk.f_frsize);
+        btrfs_growth(size, free).map_or(Ok(()), |size| self.grow(size))
+    }
+
     /// Removes an image that no volume leads to: that of a migration that has failed, or of a volume that the Engine has
     /// removed with its data.
     pub(super) fn remove_unless_used(&self, engine: i32) -> io::Result<()> {
+        if !self.file().exists() {
+            return self.remove();
+        }
         self.mount(engine)?;
         if self.0.join(USED).exists() && self.data().exists() {
             return Ok(());
@@ -233,12 +246,26 @@ impl Image {
 
     fn remove(&self) -> io::Result<()> {
         wharfie_mirror::remove(&self.file())?;
+        wharfie_mirror::remove(&self.0.with_added_extension(DRAFT))?;
         fs::remove_dir(&self.0)
     }
 }
 
-/// Writes what a snapshot would have to write while containers are frozen. The second pass has less to do.
-pub(in crate::data) fn flush(volume: &Source) -> io::Result<()> {
+/// Checks that a snapshot will have all of a volume, and writes what it would have to write while containers are frozen.
+pub(in crate::data) fn prepare_snapshot(volume: &Source) -> io::Result<()> {
+    let nested = run(
+        "btrfs",
+        &["subvolume", "list", "-o"],
+        &[volume.path.as_ref()],
+    )?;
+    if let Some((_, path)) = nested.split_once(" path data/") {
+        let path = wharfie_compose::printable(path.lines().next().unwrap_or_default());
+        let text = format!(
+            "{path} is a subvolume, which snapshots leave out; replace it with a directory"
+        );
+        return Err(io::Error::new(ErrorKind::Unsupported, text));
+    }
+    // The second pass has less to do.
     sync_file_system(&volume.path).and_then(|()| sync_file_system(&volume.path))
 }
 

@@ -319,6 +319,11 @@ impl DataManager {
                 },
             };
             self.show_problem(replica, Duty::Role, changed.err());
+            if let Ok(mut copies) = replica.copies.try_lock()
+                && copies.release_costly_snapshots()
+            {
+                schedule.end_retries();
+            }
             if let Some((term, set)) =
                 term.and_then(|term| Some((term.clone(), self.set_of(&term)?)))
             {

@@ -10,11 +10,11 @@ use wharfie_mirror::{Link, Mirror, Scan, View};
 
 use super::Copies;
 use crate::context::now;
-use crate::data::DataManager;
 use crate::data::capture::{Captured, Place, Previous, STAGING, Snapshotted, cannot_copy};
 use crate::data::content::Found;
 use crate::data::link::{Priority, on_thread};
 use crate::data::store::{copy_name, copy_path};
+use crate::data::{DataManager, btrfs};
 use crate::error::AgentError;
 
 /// How long snapshots are kept after their capture. They take the space of all blocks that are overwritten meanwhile.
@@ -62,6 +62,14 @@ impl Outgoing {
     }
 }
 
+/// Has a second mirror compared with the volumes again. A new view would take its damaged files for good ones.
+fn distrust(staging: &Path) -> io::Result<()> {
+    if !staging.exists() {
+        return Ok(());
+    }
+    Mirror::open_around(staging, &Mirror::data_in(staging))?.distrust()
+}
+
 impl Copies {
     pub(super) fn outgoing(&self, mirror: &Arc<Mirror>) -> Outgoing {
         match &self.view {
@@ -70,14 +78,19 @@ impl Copies {
         }
     }
 
-    /// Deletes the snapshots if they are old, or if their file system needs the space. The next capture reads all changed
-    /// files then.
-    pub(super) fn release_costly_snapshots(&mut self) {
-        let is_old = now() - self.captured_at > MAX_SNAPSHOT_AGE_MS;
-        if self.snapshots.iter().any(|one| is_old || one.is_crowding()) {
-            self.snapshots.clear();
-            self.is_consistent = false;
+    /// Deletes the snapshots. The next capture reads all changed files.
+    pub(in crate::data) fn release_snapshots(&mut self) {
+        self.is_consistent &= self.snapshots.is_empty();
+        self.snapshots.clear();
+    }
+
+    /// Deletes the snapshots if they are old, or if their file system needs the space. Returns whether it does.
+    pub(super) fn release_costly_snapshots(&mut self) -> bool {
+        let is_crowded = self.snapshots.iter().any(btrfs::Snapshot::is_crowding);
+        if is_crowded || now() - self.captured_at > MAX_SNAPSHOT_AGE_MS {
+            self.release_snapshots();
         }
+        is_crowded
     }
 
     /// Makes the view show new snapshots, and deletes the previous ones.
@@ -99,11 +112,14 @@ impl Copies {
                     Arc::new(View::new(&mirror.file(STAGING).join("view"))?)
                 }
             };
-            let earlier = previous
-                .iter()
-                .filter(|old| snapshots.iter().any(|new| new.is_of_same_volume(old)));
-            let earlier = Vec::from_iter(earlier.map(|old| old.source()));
-            Ok((view.updated(&scan, &earlier)?, snapshots))
+            let (mut earlier, mut read_whole) = (Vec::new(), Vec::new());
+            for new in &snapshots {
+                match previous.iter().find(|old| new.is_of_same_volume(old)) {
+                    Some(old) => earlier.push(old.source()),
+                    None => read_whole.push(new.source()),
+                }
+            }
+            Ok((view.updated(&scan, &earlier, &read_whole)?, snapshots))
         };
         let (view, snapshots) = on_thread(priority, update).await?;
         (self.view, self.snapshots) = (Some(Arc::new(view)), snapshots);
@@ -125,6 +141,11 @@ impl DataManager {
             (true, None) => Previous::InMirror,
             (true, Some(view)) => Previous::InView(Arc::clone(view)),
         };
+        if !copies.view.as_ref().is_some_and(|view| view.is_trusted()) {
+            copies.view = None;
+            let staging = mirror.file(STAGING);
+            on_thread(priority, move || distrust(&staging)).await?;
+        }
         let (captured, place) = self.capture(set, mirror, previous, priority).await?;
         match place {
             Place::Unchanged => {}

@@ -273,7 +273,7 @@ impl DataManager {
             Store::describe(&directory, &snapshot)?;
             for (member, path) in paths {
                 // A path may be a part of the user's project, so it stays.
-                keep(&path, &directory, &member, !is_path(&member))?;
+                keep(&store, &path, &directory, &member, !is_path(&member))?;
                 if !path.exists() {
                     std::fs::create_dir(&path)?;
                 }

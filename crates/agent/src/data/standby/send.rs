@@ -40,6 +40,13 @@ pub(super) struct Schedule {
     seeds: Seeds,
 }
 
+impl Schedule {
+    /// Leaves the standbys that lack the last capture to the next one. Each retry would need a freeze of its own.
+    pub(super) fn end_retries(&mut self) {
+        self.captured = None;
+    }
+}
+
 impl DataManager {
     /// Makes and sends a copy if one is due, or if a standby lacks the last one.
     pub(super) async fn send_if_due(
@@ -49,9 +56,6 @@ impl DataManager {
         set: &DataSet,
         schedule: &mut Schedule,
     ) {
-        if let Ok(mut copies) = replica.copies.try_lock() {
-            copies.release_costly_snapshots();
-        }
         let standbys = data::standbys(&self.context.snapshot(), set, term, now());
         let nodes = standbys
             .iter()

@@ -2,6 +2,8 @@
 
 import argparse
 import contextlib
+import functools
+import itertools
 import os
 import re
 import statistics
@@ -9,6 +11,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.lab import LabHost, eventually, expect, run
@@ -39,30 +42,25 @@ def show(what: str, ours: float, peer: str, theirs: float, unit: str = "s") -> N
     print(f"{what:<22} {ours:9.2f} {unit:<4} {peer:<38} {theirs:9.2f} {unit:<4} ratio {ours / theirs:.2f}", flush=True)
 
 
-def in_database(host: LabHost, program: str, *arguments: str) -> list[str]:
+def in_database(host: LabHost, program: str, *arguments: str, stack: str = "pg") -> list[str]:
     return host.lab.command(
-        "exec", host.name, "--", "docker", "exec", "pg-db-1", f"{POSTGRES}/{program}", *arguments, *PSQL
+        "exec", host.name, "--", "docker", "exec", f"{stack}-db-1", f"{POSTGRES}/{program}", *arguments, *PSQL
     )
 
 
-def pgbench(host: LabHost, duration: int) -> list[str]:
-    return in_database(host, "pgbench", "--no-vacuum", "--client", "2", "--time", str(duration))
+def pgbench(host: LabHost, duration: int, stack: str = "pg") -> list[str]:
+    return in_database(host, "pgbench", "--no-vacuum", "--client", "2", "--time", str(duration), stack=stack)
 
 
-def transactions(host: LabHost, duration: int) -> float:
-    return float(re.findall(r"tps = ([\d.]+)", run(pgbench(host, duration)))[0])
+def transactions(host: LabHost, duration: int, stack: str = "pg") -> float:
+    return float(re.findall(r"tps = ([\d.]+)", run(pgbench(host, duration, stack)))[0])
 
 
-def wait_until_ready(host: LabHost) -> None:
-    eventually(
-        lambda: run(
-            in_database(
-                host, "psql", "-c", "SELECT 1 / (count(*) > 0)::int FROM pg_extension WHERE extname = 'amcheck'"
-            )
-        )
-    )
+def wait_until_ready(host: LabHost, stack: str = "pg") -> None:
+    is_filled = "SELECT 1 / (count(*) > 0)::int FROM pg_extension WHERE extname = 'amcheck'"
+    eventually(lambda: run(in_database(host, "psql", "-c", is_filled, stack=stack)))
     time.sleep(2)
-    eventually(lambda: run(in_database(host, "psql", "-c", "SELECT 1")))
+    eventually(lambda: run(in_database(host, "psql", "-c", "SELECT 1", stack=stack)))
 
 
 @contextlib.contextmanager
@@ -116,15 +114,16 @@ def rsync_to(source: LabHost, target: LabHost) -> Iterator[Callable[..., float]]
             process.terminate()
 
 
-def settle(host: LabHost) -> None:
+def settle(host: LabHost, stack: str = "pg") -> None:
     """Each copy begins with the volumes in the page cache, and with nothing left to write."""
-    paths = [f"{volume(host, name)}/" for name in host.run("docker", "volume", "ls", "--quiet").split()]
+    names = host.run("docker", "volume", "ls", "--quiet", "--filter", f"name={stack}_").split()
+    paths = [f"{volume(host, name)}/" for name in names]
     run(["sh", "-c", 'find "$@" -type f -size +0 -exec cat {} + >/dev/null; sync', "sh", *paths])
 
 
-def next_copy(host: LabHost, deploy_again: Callable[[], None]) -> float:
+def next_copy(host: LabHost, deploy_again: Callable[[], None], stack: str = "pg") -> float:
     """Changed settings make a copy due. Returns the time from their deployment until a standby reports it."""
-    settle(host)
+    settle(host, stack)
     # The copy may begin before `up` returns.
     asked = time.monotonic()
     deploy_again()
@@ -166,17 +165,22 @@ def cost_of_copies(what: str, primary: LabHost, configure: Callable[..., None], 
 
 
 @contextlib.contextmanager
-def compressed_memory(directory: Path) -> Iterator[None]:
-    """Mounts a zram device of its own. tmpfs has no room for a large database beside its page cache."""
-    device = run(["zramctl", "--find", "--size", "40G", "--algorithm", "lz4"]).strip()
-    try:
+def copies_in_compressed_memory(hosts: list[LabHost]) -> Iterator[None]:
+    """tmpfs has no room for the copy of a large database beside its page cache."""
+    with contextlib.ExitStack() as undo:
+        device = run(["zramctl", "--find", "--size", "40G", "--algorithm", "lz4"]).strip()
+        undo.callback(eventually, lambda: run(["zramctl", "--reset", device]))
         run(["mkfs.ext4", "-q", "-E", "lazy_itable_init=0,lazy_journal_init=0", "-T", "largefile", device])
-        directory.mkdir(exist_ok=True)
-        run(["mount", "-o", "discard", device, str(directory)])
+        shared = hosts[0].lab.directory / "compressed"
+        shared.mkdir()
+        run(["mount", "-o", "discard", device, str(shared)])
+        undo.callback(run, ["umount", "--lazy", str(shared)])
+        for host in hosts:
+            (shared / host.name).mkdir()
+            store(host).mkdir(exist_ok=True)
+            run(["mount", "--bind", str(shared / host.name), str(store(host))])
+            undo.callback(run, ["umount", "--lazy", str(store(host))])
         yield
-    finally:
-        run(["umount", "--lazy", str(directory)], code=None)
-        run(["zramctl", "--reset", device], code=None)
 
 
 @contextlib.contextmanager
@@ -193,11 +197,7 @@ def apart(hosts: list[LabHost], is_large: bool = False) -> Iterator[None]:
             own = cgroups(host.agent.pid)["" if is_unified else "cpu"]
             (idle / "cgroup.procs").write_text(str(host.agent.pid))
             undo.callback(Path(f"{root}{own}/cgroup.procs").write_text, str(host.agent.pid))
-        if is_large:
-            for host in hosts:
-                undo.enter_context(compressed_memory(store(host)))
-        else:
-            undo.enter_context(copies_in_memory(hosts, "8G"))
+        undo.enter_context(copies_in_compressed_memory(hosts) if is_large else copies_in_memory(hosts, "8G"))
         yield
 
 
@@ -239,18 +239,30 @@ def wait_until_idle(host: LabHost) -> None:
 
     def check() -> None:
         before = int(counters.read_text().split()[1])
-        time.sleep(5)
+        time.sleep(3)
         expect(int(counters.read_text().split()[1]) - before < 50 << 20, "it still reads")
 
     eventually(check, timeout=600)
 
 
-def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
-    """The tables move to btrfs, and the log stays."""
+def evict(directory: Path) -> None:
+    """Removes the files below a directory from the page cache."""
+    for file in directory.rglob("*"):
+        if file.is_file():
+            with file.open("rb") as content:
+                os.posix_fadvise(content.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
+    """The tables move to btrfs, and the log stays. A twin on ext4 takes turns with it, since speeds drift."""
     h1 = hosts[0]
+    command, hours = writer("postgres_alone", str(scale)), itertools.count(1)
 
     def configure(**settings: object) -> None:
-        deploy(h1, "pg", writer("postgres_alone", str(scale)), **settings)
+        deploy(h1, "pg", command, **settings)
+
+    def ask_for_copy() -> None:
+        configure(btrfs="1g", standby=1, every=f"{next(hours)}h")
 
     def forget_snapshots() -> None:
         for snapshot in h1.listing("volume", "snapshots"):
@@ -260,20 +272,33 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
         return [int(found) for found in re.findall(r"captured .*frozen_ms=(\d+)", h1.log.read_text())]
 
     def migrate() -> None:
-        configure(**btrfs)
+        configure(btrfs="1g")
         eventually(lambda: expect(h1.listing("volume", "snapshots"), "it is not migrated"), timeout=1800)
 
-    def rate_over(what: str, count: int) -> float:
-        rates = [transactions(h1, 60) for _ in range(count)]
-        print(f"transactions per second in each minute, {what}: {[round(rate) for rate in rates]}", flush=True)
-        return statistics.mean(rates)
+    def one_round() -> tuple[float, float, float]:
+        """The last minute begins with a copy of the minute before, as each one does with `every: 1m`."""
+        evict(volume(h1, "pg_data"))
+        settle(h1, "twin")
+        on_ext4 = transactions(h1, 60, "twin")
+        evict(volume(h1, "twin_data"))
+        next_copy(h1, ask_for_copy)
+        evict(copies)
+        without_copy = transactions(h1, 60)
+        with ThreadPoolExecutor() as pool:
+            with_copy = pool.submit(transactions, h1, 60)
+            ask_for_copy()
+        rates = on_ext4, without_copy, with_copy.result()
+        print("on ext4 {:.0f} tps, on btrfs {:.0f}, with a copy {:.0f}".format(*rates), flush=True)
+        wait_until_idle(target)
+        return rates
 
-    btrfs = {"btrfs": f"{scale * 42}m"}
+    deploy(h1, "twin", command)
     configure(freeze="10m")
-    eventually(lambda: wait_until_ready(h1), timeout=1800)
+    for stack in ("twin", "pg"):
+        eventually(functools.partial(wait_until_ready, h1, stack), timeout=1800)
     print(run(["du", "-shc", *(str(volume(h1, name)) for name in ("pg_data", "pg_log"))]).splitlines()[-1])
+    evict(volume(h1, "twin_data"))
     settle(h1)
-    on_ext4 = rate_over("on ext4", minutes)
     with under_load(h1, 3600) as load:
         h1.wharfie("volume", "snapshot", "data")
         (frozen_on_ext4,) = logged_freezes()
@@ -282,25 +307,16 @@ def large_database(hosts: list[LabHost], scale: int, minutes: int) -> None:
         load.terminate()
     forget_snapshots()
     with apart(hosts[1:], is_large=True):
-        next_copy(h1, lambda: configure(standby=1, every="3h", rate=0, **btrfs))
-        wait_until_idle(target := standby(h1))
-        # On another machine it would take none of the primary's page cache.
-        for file in store(target).glob("mirrors/*/data/**/*"):
-            if file.is_file():
-                with file.open("rb") as content:
-                    os.posix_fadvise(content.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
-        settle(h1)
-        without_copies = rate_over("on btrfs", minutes)
-        first = len(logged_freezes())
-        configure(standby=1, rate=0, **btrfs)
-        # The first of these copies has the writes of several minutes.
-        rate_over("while the copies begin", 2)
-        with_copies = rate_over("with copies", minutes)
-        frozen = logged_freezes()[first:]
-    print(*re.findall(r"(?:captured|sent a copy) .*", h1.log.read_text())[-2 * minutes :], sep="\n")
+        next_copy(h1, ask_for_copy)
+        target = standby(h1)
+        copies = store(target) / "mirrors"
+        wait_until_idle(target)
+        evict(copies)
+        on_ext4, without_copy, with_copy = map(statistics.mean, zip(*(one_round() for _ in range(rounds)), strict=True))
+    frozen = logged_freezes()[1:]
     show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")
-    show("no copies, on btrfs", without_copies, "no copies, on ext4", on_ext4, "tps")
-    show("every: 1m", with_copies, "no copies, on ext4", on_ext4, "tps")
+    show("no copies, on btrfs", without_copy, "no copies, on ext4", on_ext4, "tps")
+    show("every: 1m", with_copy, "no copies, on ext4", on_ext4, "tps")
 
 
 def many_files(hosts: list[LabHost], count: int) -> None:
@@ -317,14 +333,14 @@ def many_files(hosts: list[LabHost], count: int) -> None:
     def configure(every: str) -> None:
         deploy(h1, "many", ["/usr/bin/sleep", "infinity"], standby=1, every=every, freeze="1m")
 
-    first = next_copy(h1, lambda: configure("1h"))
+    first = next_copy(h1, lambda: configure("1h"), "many")
     assert h1.agent
     status = Path(f"/proc/{h1.agent.pid}/status")
     # A freeze wakes the sleeping process. Its parent, the init, wakes by itself.
     init = pid(h1, "many")
     process = Path("/proc", Path(f"/proc/{init}/task/{init}/children").read_text().strip(), "status")
     switches = re.findall(r"ctxt_switches:\s+(\d+)", process.read_text())
-    unchanged = next_copy(h1, lambda: configure("2h"))
+    unchanged = next_copy(h1, lambda: configure("2h"), "many")
     woken = "frozen" if switches != re.findall(r"ctxt_switches:\s+(\d+)", process.read_text()) else "not frozen"
     peak = int(re.findall(r"VmHWM:\s+(\d+)", status.read_text())[0]) >> 10
     print(

@@ -189,7 +189,7 @@ def btrfs(hosts: list[LabHost]) -> None:
     up(h1, "big", btrfs="1g")
     wait_for_size(h1, 1000)
     expect(pid(h1, "big") == process, "the service was restarted for more space")
-    run(["btrfs", "subvolume", "create", str(volume(h1, "big_data") / "inner")])
+    h1.run("btrfs", "subvolume", "create", str(volume(h1, "big_data") / "inner"))
     error = h1.wharfie("volume", "snapshot", "data", code=1)
     expect("inner is a subvolume" in " ".join(error.split()), f"the error is {error}")
     shell(h1, "rmdir /data/inner")
@@ -227,7 +227,6 @@ def busy_database_on_btrfs(hosts: list[LabHost]) -> None:
     h1 = hosts[0]
     deploy(h1, "busy", writer("postgres"), btrfs="1g", standby=1, every="1s")
     target = standby(h1)
-    snapshots = store(h1).with_name("volumes-btrfs")
 
     def wait_for_copies(count: int) -> None:
         labels: set[str] = set()
@@ -238,10 +237,17 @@ def busy_database_on_btrfs(hosts: list[LabHost]) -> None:
 
         eventually(check, timeout=600)
 
+    def wait_for_snapshots(count: int) -> None:
+        def check() -> None:
+            kept = h1.run("sh", "-c", f"ls {store(h1).with_name('volumes-btrfs')}/*/snapshots").split()
+            expect(len(kept) == count, f"the file system has the snapshots {kept}")
+
+        eventually(check)
+
     def compare() -> None:
         (copy,) = store(target).glob("mirrors/*/data")
         for name in ("busy_data", "busy_log"):
-            run(["diff", "--recursive", "--no-dereference", "--brief", f"{volume(h1, name)}/", str(copy / name)])
+            h1.run("diff", "--recursive", "--no-dereference", "--brief", f"{volume(h1, name)}/", str(copy / name))
 
     wait_for_copies(10)
     h1.kill_agent()
@@ -250,9 +256,9 @@ def busy_database_on_btrfs(hosts: list[LabHost]) -> None:
     h1.wharfie("stop")
     eventually(compare)
     expect(not list(store(h1).glob("mirrors/*/data/*")), "the primary has a second copy of the tables")
-    eventually(lambda: expect(len(kept := list(snapshots.glob("*/snapshots/*"))) == 1, f"the snapshots are {kept}"))
+    wait_for_snapshots(1)
     deploy(h1, "busy", writer("postgres"), btrfs="1g")
-    eventually(lambda: expect(not (kept := list(snapshots.glob("*/snapshots/*"))), f"{kept} stay without a standby"))
+    wait_for_snapshots(0)
 
 
 def data_of_the_release(hosts: list[LabHost]) -> None:

@@ -160,7 +160,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/prerequisites volumes
 	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench
 	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench --file-system xfs --minutes 0 --files 0
-	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench --large --scale 680 --minutes 5
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.volumes.bench --large --scale 680 --minutes 3
 
 package: ## write static programs, .debs, images and install.sh to target/packages (ARCHS="amd64 arm64" for both)
 	@scripts/prerequisites package

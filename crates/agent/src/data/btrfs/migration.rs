@@ -107,7 +107,10 @@ impl DataManager {
     }
 
     fn show_pending(&self, set: &DataSet, volume: &str, is_pending: bool) {
-        let is_shown = is_pending && !self.has_problem(set, volume, Code::BtrfsFailed);
+        // A migration before the start restarts nothing.
+        let is_before_start = self.migrating.try_lock().is_err();
+        let is_shown =
+            is_pending && !is_before_start && !self.has_problem(set, volume, Code::BtrfsFailed);
         let problem = is_shown.then(|| Problem {
             code: Code::BtrfsPending,
             text: format!(

@@ -101,6 +101,12 @@ impl Mirror {
         Reader::open(&self.file(INDEX))
     }
 
+    /// Whether it has an index. Trees that were renamed into its directory have none, and only [`Self::as_scan`] finds them.
+    #[must_use]
+    pub fn has_index(&self) -> bool {
+        self.file(INDEX).exists()
+    }
+
     /// Size of the files, without holes.
     ///
     /// # Errors

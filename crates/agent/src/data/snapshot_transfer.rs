@@ -9,10 +9,10 @@ use wharfie_api::data::SnapshotInfo;
 use wharfie_api::{Fault, routes};
 use wharfie_core::data::{DATA_LEVEL, VERIFY_LEVEL};
 use wharfie_host::BoxedStream;
-use wharfie_mirror::Mirror;
+use wharfie_mirror::{Mirror, send_live};
 use wharfie_spawn::join_all;
 
-use super::link::{Priority, Transfer, on_thread, receive_message, send_message};
+use super::link::{BlockingStream, Priority, Transfer, on_thread, receive_message, send_message};
 use super::{DataManager, Progress};
 use crate::error::AgentError;
 use crate::nodes::ConnectionHandler;
@@ -70,9 +70,12 @@ impl DataManager {
             );
             let opened = on_thread(Priority::Normal, move || {
                 let mirror = Mirror::open(&from)?;
-                mirror.hash_clones()?;
-                mirror.sync()?;
-                mirror.verify(&mut Default::default(), None).map(|_| mirror)
+                if mirror.has_index() {
+                    mirror.hash_clones()?;
+                    mirror.sync()?;
+                    mirror.verify(&mut Default::default(), None)?;
+                }
+                Ok(mirror)
             });
             Ok::<_, AgentError>((work, opened.await?))
         };
@@ -84,9 +87,15 @@ impl DataManager {
         send_message(&mut stream, &answer).await?;
         let (work, mirror) = opened?;
         let known = work.path.join("index");
-        let transfer = Transfer::new(Priority::Normal);
-        transfer
-            .run(&mut stream, move |link| mirror.send(link, &known))
+        let send = move |link: &mut BlockingStream| {
+            if mirror.has_index() {
+                mirror.send(link, &known)
+            } else {
+                send_live(&mirror.as_scan()?, link, &known).map(drop)
+            }
+        };
+        Transfer::new(Priority::Normal)
+            .run(&mut stream, send)
             .await?;
         // The other node closes the stream when it has all.
         let _ = receive_message::<()>(&mut stream).await;

@@ -265,15 +265,17 @@ impl Move {
         let to = nodes::find(&inventory.nodes, &self.to)?;
         let mut from: Option<&Node> = None;
         let mut resolved = Vec::new();
+        let stack = context.stack(None).ok();
         for name in &self.names {
             let found = volume_copies::resolve(context, name, &inventory.sets, |set| {
                 (&set.stack, &set.members)
             })?;
-            resolved.push(
-                found
-                    .filter(|_| !inventory.is_observed(name))
-                    .map_or_else(|| name.clone(), |(_, member)| member),
-            );
+            let of_stack = stack.as_ref().map(|stack| format!("{stack}_{name}"));
+            let of_stack = of_stack.filter(|whole| inventory.is_observed(whole));
+            resolved.push(match found.map(|(_, member)| member).or(of_stack) {
+                Some(whole) if !inventory.is_observed(name) => whole,
+                _ => name.clone(),
+            });
         }
         let names: BTreeSet<&String> = resolved.iter().collect();
         for name in &names {

@@ -73,6 +73,11 @@ impl Restore {
     }
 
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        if let Some(path) = &self.path
+            && path.split('/').any(|name| name == "..")
+        {
+            return Err(Failure::usage(format!("{path} leads out of the volume")));
+        }
         let (set, volume) = find_set_or_last(context, &self.volume).await?;
         let nodes: Vec<Node> = context.agent().call(routes::NODE_LS).await?;
         if let Some(node) = nodes

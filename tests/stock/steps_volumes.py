@@ -107,5 +107,5 @@ def btrfs(bed: Bed) -> None:
     wait_until(lambda: check(starts=5))
     wait_until_well(bed)
     bed.wharfie("-p large down -v")
-    left = "ls /var/lib/docker/volumes-btrfs; losetup --noheadings"
+    left = "ls /var/lib/docker/volumes-btrfs; losetup --list --noheadings"
     wait_until(lambda: check_equal("the images and loop devices", primary.sh(left), ""))

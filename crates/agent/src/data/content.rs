@@ -97,6 +97,7 @@ impl DataManager {
     }
 
     pub(super) async fn read_content(&self, set: &DataSet) -> Result<Found, AgentError> {
+        self.check_are_mounted(&set.members)?;
         let replacements = self.state().replacements;
         let located = locate(&self.context.engine()?, &set.members).await;
         let paths = match located {

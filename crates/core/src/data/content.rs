@@ -154,19 +154,21 @@ pub fn long_freeze(set: &DataSet, frozen: Millis, bytes: u64) -> Option<Problem>
     })
 }
 
+/// The least free space of a btrfs file system. A fast writer must not use it up before the file system has grown.
+const BTRFS_HEADROOM_BYTES: u64 = 512 << 20;
+
 /// The size of a btrfs file system for so much data. After a snapshot btrfs writes each block to a new place, and frees an
 /// extent only when all of its blocks have moved. So a database that is written at random takes twice its size for a while.
 #[must_use]
 pub fn btrfs_size(data_bytes: u64) -> u64 {
-    data_bytes.saturating_mul(5) / 2
+    (data_bytes.saturating_mul(5) / 2).max(data_bytes.saturating_add(2 * BTRFS_HEADROOM_BYTES))
 }
 
-/// The size to which a btrfs file system has to grow, if less than a fifth of it is free.
+/// The size to which a btrfs file system has to grow, if it is getting full.
 #[must_use]
 pub fn btrfs_growth(size: u64, free: u64) -> Option<u64> {
-    // btrfs hands out its space in chunks, and a smaller step may add none.
-    const MIN_STEP_BYTES: u64 = 256 << 20;
-    (free < size / 5).then(|| size + (size / 4).max(MIN_STEP_BYTES))
+    let headroom = (size / 5).max(BTRFS_HEADROOM_BYTES);
+    (free < headroom).then(|| size + 3 * headroom / 2)
 }
 
 /// The fix for a long freeze of a set of some size.
@@ -181,6 +183,16 @@ pub fn how_to_shorten_freeze(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_file_system_has_room_when_it_is_new_and_after_it_has_grown() {
+        for data in [0, 100 << 20, 1 << 30, 1 << 40] {
+            let size = btrfs_size(data);
+            assert_eq!(btrfs_growth(size, size - data), None);
+            let grown = btrfs_growth(size, 0).unwrap();
+            assert_eq!(btrfs_growth(grown, grown - size), None);
+        }
+    }
 
     #[test]
     fn only_a_copy_with_files_is_defended() {

@@ -204,6 +204,11 @@ impl Image {
             &["filesystem", "resize", "max"],
             &[self.0.as_ref()],
         )?;
+        info!(
+            volume = self.volume(),
+            "its btrfs file system has {} now",
+            bytes::decimal(size)
+        );
         wharfie_mirror::replace_file(&marker, text.as_bytes())
     }
 
@@ -211,7 +216,25 @@ impl Image {
     pub(super) fn grow_if_needed(&self) -> io::Result<()> {
         let disk = statvfs(&self.0)?;
         let [size, free] = [disk.f_blocks, disk.f_bavail].map(|count| count * disk.f_frsize);
+        let free = free.saturating_sub(self.promised_bytes().unwrap_or(0));
         btrfs_growth(size, free).map_or(Ok(()), |size| self.grow(size))
+    }
+
+    /// The space of the writes that are still in the page cache. `statvfs` counts it as free.
+    fn promised_bytes(&self) -> Option<u64> {
+        let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
+        let read = |file: PathBuf| fs::read_to_string(file).unwrap_or_default();
+        // Its name is unique, and its path depends on the mount namespace.
+        let name = self.file().file_name()?.to_owned();
+        let is_own = |device: fs::DirEntry| {
+            Path::new(read(device.path().join("loop/backing_file")).trim_end()).ends_with(&name)
+        };
+        let mut all = entries(Path::new("/sys/fs/btrfs")).map(|entry| entry.path());
+        let own = all.find(|one| entries(&one.join("devices")).any(&is_own))?;
+        read(own.join("allocation/data/bytes_may_use"))
+            .trim_end()
+            .parse()
+            .ok()
     }
 
     /// Removes an image that no volume leads to: that of a migration that has failed, or of a volume that the Engine has

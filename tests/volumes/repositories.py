@@ -67,15 +67,18 @@ def shared_repositories(hosts: list[LabHost]) -> None:
 
 
 def useless_key(hosts: list[LabHost]) -> None:
-    """A repository has the keys of other creations, and restic tries one of those first."""
+    """A repository has the key of another creation, and restic tries that first."""
     h1 = hosts[0]
     repository, other = h1.lab.directory / "repository-twice", h1.lab.directory / "other"
-    restic(repository, "init")
-    (good,) = (repository / "keys").iterdir()
-    while not subprocess.run(restic_command(repository, "snapshots"), capture_output=True, check=False).returncode:
-        restic(other, "init")
-        shutil.copytree(other / "keys", repository / "keys", dirs_exist_ok=True)
-        shutil.rmtree(other)
+    for one in (repository, other):
+        restic(one, "init")
+    (good,), (useless,) = (list((one / "keys").iterdir()) for one in (repository, other))
+    shutil.copy(useless, repository / "keys")
+    # The order of the keys is that of the directory. If the good one is first, the two creations change their roles.
+    if not subprocess.run(restic_command(repository, "snapshots"), capture_output=True, check=False).returncode:
+        shutil.copy(other / "config", repository)
+        good = repository / "keys" / useless.name
+    run(restic_command(repository, "snapshots"), code=1)
     backed_up(h1, "twice")
     expect(list((repository / "keys").iterdir()) == [good], "a useless key is left")
     restic(repository, "check", "--read-data")

@@ -4,7 +4,7 @@
 //! same place on the disk.
 //!
 //! The formats are those of `linux/btrfs.h` and `linux/btrfs_tree.h`. FIEMAP would tell the same, but it also looks up who
-//! shares each extent, which takes several times as long.
+//! shares each extent, which takes longer.
 
 use std::collections::VecDeque;
 use std::fs::File;

@@ -87,7 +87,7 @@ impl DataManager {
         if let Some(set) = sets.find(|set| backup_key(set) == key) {
             let (store, work) = (self.store().await?, self.work_directory().await?);
             let (from, to) = (store.snapshot(&pending.id), work.path.join("mirror"));
-            // The snapshot is not listed while it changes. If the agent is killed meanwhile, the next one takes it anew.
+            // The snapshot is not listed while it changes. If the agent is killed meanwhile, the next agent takes the snapshot again.
             let open = move || {
                 if from.exists() {
                     Store::rename(&from, &to)?;

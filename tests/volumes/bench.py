@@ -4,7 +4,6 @@ import argparse
 import contextlib
 import functools
 import itertools
-import os
 import re
 import statistics
 import subprocess
@@ -118,7 +117,10 @@ def settle(host: LabHost, stack: str = "pg") -> None:
     """Each copy begins with the volumes in the page cache, and with nothing left to write."""
     names = host.run("docker", "volume", "ls", "--quiet", "--filter", f"name={stack}_").split()
     paths = [f"{volume(host, name)}/" for name in names]
-    run(["sh", "-c", 'find "$@" -type f -size +0 -exec cat {} + >/dev/null; sync', "sh", *paths])
+    # Only the host sees the mounts of its agent.
+    host.run(
+        "sh", "-c", 'find "$@" -maxdepth 0 && { find "$@" -type f -exec cat {} + >/dev/null; sync; }', "sh", *paths
+    )
 
 
 def next_copy(host: LabHost, deploy_again: Callable[[], None], stack: str = "pg") -> float:
@@ -245,12 +247,10 @@ def wait_until_idle(host: LabHost) -> None:
     eventually(check, timeout=600)
 
 
-def evict(directory: Path) -> None:
+def evict(host: LabHost, directory: Path) -> None:
     """Removes the files below a directory from the page cache."""
-    for file in directory.rglob("*"):
-        if file.is_file():
-            with file.open("rb") as content:
-                os.posix_fadvise(content.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+    drop = ["dd", "if={}", "iflag=nocache", "count=0", "status=none"]
+    host.run("find", f"{directory}/", "-ignore_readdir_race", "-type", "f", "-size", "+1M", "-exec", *drop, ";")
 
 
 def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
@@ -277,12 +277,12 @@ def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
 
     def one_round() -> tuple[float, float, float]:
         """The last minute begins with a copy of the minute before, as each one does with `every: 1m`."""
-        evict(volume(h1, "pg_data"))
+        evict(h1, volume(h1, "pg_data"))
         settle(h1, "twin")
         on_ext4 = transactions(h1, 60, "twin")
-        evict(volume(h1, "twin_data"))
+        evict(h1, volume(h1, "twin_data"))
         next_copy(h1, ask_for_copy)
-        evict(copies)
+        evict(target, copies)
         without_copy = transactions(h1, 60)
         with ThreadPoolExecutor() as pool:
             with_copy = pool.submit(transactions, h1, 60)
@@ -297,7 +297,7 @@ def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
     for stack in ("twin", "pg"):
         eventually(functools.partial(wait_until_ready, h1, stack), timeout=1800)
     print(run(["du", "-shc", *(str(volume(h1, name)) for name in ("pg_data", "pg_log"))]).splitlines()[-1])
-    evict(volume(h1, "twin_data"))
+    evict(h1, volume(h1, "twin_data"))
     settle(h1)
     with under_load(h1, 3600) as load:
         h1.wharfie("volume", "snapshot", "data")
@@ -311,7 +311,7 @@ def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
         target = standby(h1)
         copies = store(target) / "mirrors"
         wait_until_idle(target)
-        evict(copies)
+        evict(target, copies)
         on_ext4, without_copy, with_copy = map(statistics.mean, zip(*(one_round() for _ in range(rounds)), strict=True))
     frozen = logged_freezes()[1:]
     show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")

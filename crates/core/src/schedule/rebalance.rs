@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BinaryHeap};
 
 use super::choose::Branches;
-use super::placer::{Placer, REMOVED_NODE};
+use super::placer::{NO_NODE, Placer, REMOVED_NODE};
 use super::{Cluster, Move};
 use crate::assignment::Tasks;
 use crate::desired::Stack;
@@ -16,6 +16,7 @@ pub fn rebalance(stack: &Stack, current: &Tasks, cluster: &Cluster<'_>) -> Vec<M
     let none = Tasks::new();
     let mut placer = Placer::new(stack, current, &none, cluster);
     placer.keep_existing();
+    placer.keep_followers();
     let mut moves = Vec::new();
     for group in 0..placer.groups.len() {
         let index = placer.groups[group].members[0];
@@ -34,6 +35,20 @@ pub fn rebalance(stack: &Stack, current: &Tasks, cluster: &Cluster<'_>) -> Vec<M
 }
 
 impl Placer<'_> {
+    /// Reserves the capacity of the tasks that follow a global service. A placement does that only when it chooses nodes.
+    fn keep_followers(&mut self) {
+        for group in 0..self.groups.len() {
+            if self.groups[group].follows.is_none() {
+                continue;
+            }
+            for (index, slot) in self.tasks_of(group) {
+                if self.assigned[index][slot] == NO_NODE {
+                    self.assign(index, slot, self.previous[index][slot]);
+                }
+            }
+        }
+    }
+
     /// Spreads the tasks of one service, and returns their moves.
     fn even_out(&mut self, index: usize) -> Vec<Move> {
         let mut branches = Branches::new(&self.specs[index], &self.capacity);

@@ -620,6 +620,15 @@ fn moves_that_even_out() {
         service("y"),
     ]);
     assert_eq!(moves(&world, &tied, "db/1 a, db/2 a, x/1 a, y/1 a"), "");
+    // A task in the network of a global service keeps its reservation.
+    let mut follower = reserving("tool", 1, 0.0, GIB);
+    follower.network_mode = "service:vpn".to_owned();
+    let shared = stack([global("vpn"), follower, reserving("web", 2, 0.0, GIB)]);
+    let current = "tool/1 a, vpn/1 a, vpn/2 b, web/1 b, web/2 b";
+    world.nodes[0].memory = GIB;
+    assert_eq!(moves(&world, &shared, current), "");
+    world.nodes[0].memory = 2 * GIB;
+    assert_eq!(moves(&world, &shared, current), "web/2 b a");
 }
 
 #[test]

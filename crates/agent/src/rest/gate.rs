@@ -130,6 +130,12 @@ async fn admit(rest: &Arc<Rest>, request: Request, next: Next) -> Result<Respons
         return Err(refuse_unread(response, body).await);
     }
     call.body = read_body(body).await?;
+    if route.is_misplaced_array(&call.body) {
+        let failure = AgentError::invalid("the request is not valid: this route takes no array")
+            .help("/v1/openapi.json describes its body");
+        let response = error_response(StatusCode::BAD_REQUEST, failure);
+        return Err(AuditedCall::new(rest, &call).ends_with(response));
+    }
     if let Err(refusal) = rest.authorize(&call).await {
         return Err(AuditedCall::new(rest, &call).ends_with(refusal.into_response()));
     }

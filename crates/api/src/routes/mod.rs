@@ -39,6 +39,27 @@ mod tests {
     }
 
     #[test]
+    fn a_route_takes_an_array_only_if_its_document_says_so() {
+        let document: serde_json::Value = serde_json::from_str(OPENAPI_DOCUMENT).unwrap();
+        let mut verdicts = BTreeSet::new();
+        for route in all() {
+            let operation = &document["paths"][route.path][route.method.as_str().to_lowercase()];
+            let schema = &operation["requestBody"]["content"]["application/json"]["schema"];
+            let is_refused =
+                !schema.is_null() && schema["type"] != "null" && schema["type"] != "array";
+            assert_eq!(
+                route.is_misplaced_array(b"\n [{}, {}]"),
+                is_refused,
+                "{}",
+                route.path
+            );
+            assert!(!route.is_misplaced_array(br#"{"a": []}"#));
+            verdicts.insert(is_refused);
+        }
+        assert_eq!(verdicts.len(), 2);
+    }
+
+    #[test]
     fn names_stay_text_in_paths_and_queries() {
         let service = Some("a&b=c".to_owned());
         let route = STACK_PREVIOUS.at(["../x?{y}"]);

@@ -141,6 +141,8 @@ pub struct RouteSpec {
     pub filter: Option<Filter>,
     /// The object that `If-Match` refers to.
     pub versioned: Option<Versioned>,
+    /// The name of the type of its body, if it declares one.
+    body_type: Option<&'static str>,
 }
 
 impl RouteSpec {
@@ -164,7 +166,21 @@ impl RouteSpec {
             answer,
             filter: None,
             versioned: None,
+            body_type: None,
         }
+    }
+
+    pub(super) const fn with_body(mut self, body_type: &'static str) -> Self {
+        self.body_type = Some(body_type);
+        self
+    }
+
+    /// Whether a body is a JSON array, although the route takes something else. serde would read it as the fields of a struct
+    /// in their order, while the check of roles and the audit trail find fields by their names.
+    #[must_use]
+    pub fn is_misplaced_array(&self, body: &[u8]) -> bool {
+        let takes_none = |name: &str| name != "()" && !name.starts_with("Vec");
+        self.body_type.is_some_and(takes_none) && body.trim_ascii_start().starts_with(b"[")
     }
 
     pub(super) const fn needs(mut self, need: Need) -> Self {

@@ -129,7 +129,8 @@ macro_rules! routes {
 
         /// The specifications of the routes, in groups with a name.
         pub static GROUPS: &[(&str, &[RouteSpec])] = &[$(($group, &[$(
-            RouteSpec::new(Method::$method, $path, $action, $summary, answer!($form)) $(.$rule($($argument)?))*
+            RouteSpec::new(Method::$method, $path, $action, $summary, answer!($form))
+                $(.with_body(stringify!($body)))? $(.$rule($($argument)?))*
         ),*])),*];
 
         /// The schemas of the routes, in the order of [`GROUPS`].

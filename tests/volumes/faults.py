@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -10,9 +11,26 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from tests.lab import LabHost, eventually, expect, run
-from tests.volumes.hosts import copies_in_memory, data_sets, deploy, pid, standby, store, volume, wait_for_problem
+from tests.volumes.hosts import (
+    copies_in_memory,
+    data_sets,
+    database,
+    deploy,
+    pid,
+    shell,
+    standby,
+    store,
+    volume,
+    wait_for_problem,
+    write_stack,
+)
 
 IDLE = ["/usr/bin/sleep", "infinity"]
+SLOW_TO_STOP = [
+    "/usr/bin/sh",
+    "-c",
+    "trap 'touch /data/stopping; until rm /data/stop; do sleep 0.1; done; exit 0' INT; while :; do sleep 0.1; done",
+]
 ODD_FILES = r"""
 mkdir -p a/b 'with space' && echo one >a/b/one && ln a/b/one same && ln -s /etc/passwd outside && ln -s ../../.. up
 touch -- -dash "$(printf 'new\nline')" "$(printf '\377')" && mkfifo pipe && mknod null c 1 3
@@ -140,11 +158,8 @@ def move_from_full_disk(hosts: list[LabHost]) -> None:
 def target_lost_in_last_pass(hosts: list[LabHost]) -> None:
     """The target's agent is killed while a move stops the service, with and without standby copies."""
     h1, h2, _ = hosts
-    script = (
-        "trap 'touch /data/stopping; until rm /data/stop; do sleep 0.1; done; exit' INT; while :; do sleep 0.1; done"
-    )
     for settings in ({}, {"standby": 2}):
-        deploy(h1, "late", ["/usr/bin/sh", "-c", script], **settings)
+        deploy(h1, "late", SLOW_TO_STOP, **settings)
         eventually(lambda: expect(not any(found["problems"] for found in data_sets(h1)), "the copies are not well"))
         data, process = volume(h1, "late_data"), pid(h1, "late")
         with ThreadPoolExecutor() as pool:
@@ -207,6 +222,66 @@ def killed_agent(hosts: list[LabHost]) -> None:
     h1.wharfie("down", "-v", "-t", "0")
 
 
+def killed_while_stopping(hosts: list[LabHost]) -> None:
+    """The agent dies while it stops a service for a restore, and for a migration. The service has no restart policy."""
+    h1 = hosts[0]
+    service = database(SLOW_TO_STOP) | {"stop_grace_period": "5m"}
+    del service["restart"]
+
+    def configure(**settings: object) -> None:
+        write_stack(h1, "halt", {"db": service}, {"data": settings, "log": {}})
+        h1.wharfie("up", "-d")
+
+    def interrupt() -> None:
+        eventually(lambda: expect((data / "stopping").exists(), "the service is not being stopped"))
+        h1.kill_agent()
+        (data / "stopping").rename(data / "stop")
+        eventually(lambda: expect(not h1.containers(), "the service still runs"))
+        h1.start_agent()
+        eventually(lambda: expect(h1.containers(), "the service stays stopped"))
+        expect("exited" not in (status := h1.wharfie("status")), status)
+
+    configure()
+    data = volume(h1, "halt_data")
+    (data / "order").touch()
+    h1.wharfie("volume", "snapshot", "data")
+    with ThreadPoolExecutor() as pool:
+        pool.submit(h1.wharfie, "volume", "restore", "--yes", "data", code=None)
+        interrupt()
+    configure(btrfs="1g")
+    interrupt()
+    expect("order" in shell(h1, "ls /data").split(), "the data is gone")
+
+
+def refused_clone(hosts: list[LabHost]) -> None:
+    """OpenZFS 2.3 answers EAGAIN to a clone of fresh data. strace gives that answer in its place."""
+    h1 = hosts[0]
+    deploy(h1, "again", IDLE, standby=1, every="1s")
+    data, trace = volume(h1, "again_data"), h1.lab.directory / "trace"
+    (data / "first").touch()
+    target = standby(h1)
+    (mirror,) = store(h1).glob("mirrors/*")
+    assert h1.agent
+    injection = ["-e", "trace=ioctl", "-e", "inject=ioctl:error=EAGAIN", "-P", str(mirror / "clone")]
+    trace.touch()
+
+    def is_refused() -> None:
+        (data / "first").write_text("fresh")
+        expect(re.search("FICLONE.* EAGAIN", trace.read_text()), "no clone was refused")
+
+    def has_arrived() -> None:
+        copies = [read(copy) for copy in store(target).glob("mirrors/*/data/again_data/order")]
+        expect(copies == ["paid"], f"the standby has {copies}")
+
+    with subprocess.Popen(["strace", "-fqq", "-o", str(trace), *injection, "-p", str(h1.agent.pid)]) as strace:
+        try:
+            eventually(is_refused)
+            (data / "order").write_text("paid")
+            eventually(has_arrived)
+        finally:
+            strace.terminate()
+
+
 def read(file: Path) -> str:
     try:
         return file.read_text()
@@ -223,4 +298,6 @@ FAULTS = [
     move_from_full_disk,
     target_lost_in_last_pass,
     killed_agent,
+    killed_while_stopping,
+    refused_clone,
 ]

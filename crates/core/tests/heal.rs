@@ -233,6 +233,49 @@ fn the_cause_of_an_exit_is_determined_once_from_all_events() {
 }
 
 #[test]
+fn the_next_agent_starts_a_suspended_task_once_and_reports_no_crash() {
+    for (restart, code) in [("", 0), ("", 1), ("no", 143), ("on-failure:2", 0)] {
+        for is_still_stopping in [false, true] {
+            let mut db = service("db");
+            restart.clone_into(&mut db.restart);
+            let project = project(vec![db]);
+            let stack = stack(&project);
+            let mut node = Node::new(&project);
+            node.history
+                .suspend(&node.model.seen.containers[0], node.now);
+            node.history = node.history.durable();
+            if is_still_stopping {
+                assert_eq!(node.heal(&stack), []);
+            }
+            node.end_container(0, code);
+            let done = node.heal(&stack);
+            assert!(
+                matches!(done[..], [Operation::StartContainer { .. }]),
+                "{restart}: {done:?}"
+            );
+            assert_eq!(heal::troubles(&stack, &node.history), []);
+            assert_eq!(node.heal(&stack), []);
+            node.skip_backoff();
+            node.end_container(0, code);
+            assert_eq!(node.heal(&stack), [], "{restart}");
+        }
+    }
+}
+
+#[test]
+fn a_suspension_that_stopped_nothing_expires() {
+    let project = project(vec![service("import")]);
+    let stack = stack(&project);
+    let mut node = Node::new(&project);
+    node.history
+        .suspend(&node.model.seen.containers[0], node.now);
+    node.now += 3_600_000;
+    node.heal(&stack);
+    node.end_container(0, 0);
+    assert_eq!(node.heal(&stack), []);
+}
+
+#[test]
 fn a_stop_signal_that_is_reported_late_still_counts() {
     let project = project(vec![service("web")]);
     let stack = stack(&project);

@@ -7,9 +7,11 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use tracing::info;
 use wharfie_api::data::SnapshotInfo;
+use wharfie_core::Container;
 use wharfie_core::condition::Code;
 use wharfie_core::data::retention::{self, Cause, Snapshot};
 use wharfie_core::data::{DataSet, Problem};
+use wharfie_core::heal::TaskHistory;
 use wharfie_core::protection::is_path;
 use wharfie_host::LocalVolume;
 use wharfie_mirror::{Mirror, spare_bytes};
@@ -239,16 +241,25 @@ impl DataManager {
             copies.release_snapshots();
         }
         let workers = tasks::workers_using(&self.stacks, &set.members);
-        let locked = tasks::lock_stacks(&workers).await;
+        let mut locked = tasks::lock_stacks(&workers).await;
         self.check_is_here(set)?;
         let running = tasks::running_tasks(&engine, &locked, &set.members).await?;
-        let stopped: Vec<String> = running.into_iter().map(|container| container.id).collect();
+        let stopped: Vec<String> = running.iter().map(|c| c.id.clone()).collect();
+        // If this agent is killed, the next one starts them.
+        let suspend = |history: &mut TaskHistory, task: &Container| history.suspend(task, now());
+        tasks::record(&self.stacks, &mut locked, &running, suspend).await;
         progress.at("stopping the tasks");
-        if let Err(failure) = tasks::stop(&self.stacks, &engine, &locked, &set.members).await {
-            tasks::start(&self.stacks, &engine, &stopped).await;
-            return Err(failure);
+        let done = match tasks::stop(&self.stacks, &engine, &locked, &set.members).await {
+            Ok(()) => work(stopped).await,
+            Err(failure) => {
+                tasks::start(&self.stacks, &engine, &stopped).await;
+                Err(failure)
+            }
+        };
+        if let Ok(started) = tasks::running_users(&engine, &set.members).await {
+            tasks::record(&self.stacks, &mut locked, &started, TaskHistory::resume).await;
         }
-        work(stopped).await
+        done
     }
 
     /// Does some work while the tasks of a set are stopped.

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use tracing::warn;
 use wharfie_compose::model::{MountKind, Project};
 use wharfie_core::data::DataSet;
+use wharfie_core::heal::TaskHistory;
 use wharfie_core::protection::is_path;
 use wharfie_core::reconcile::lifecycle;
 use wharfie_core::{Container, Operation, Plan, Stack, labels};
@@ -159,6 +160,21 @@ pub(crate) async fn running_tasks(
         ))
         .help("stop it first")),
         None => Ok(running),
+    }
+}
+
+/// Changes the records of some containers in the task histories of their stacks, and stores those.
+pub(super) async fn record(
+    stacks: &StackManager,
+    locked: &mut [LockedStack<'_>],
+    containers: &[Container],
+    change: impl Fn(&mut TaskHistory, &Container),
+) {
+    for of in locked {
+        for container in containers.iter().filter(|c| stack_of(c) == of.worker.name) {
+            change(&mut of.state.controller.history, container);
+        }
+        stacks.save_history(&mut of.state).await;
     }
 }
 

@@ -360,7 +360,7 @@ impl StackManager {
     }
 
     /// Writes the task history to the disk, if it changed.
-    pub(super) async fn save_history(&self, state: &mut StackState) {
+    pub(crate) async fn save_history(&self, state: &mut StackState) {
         let durable = state.controller.history.durable();
         if durable == state.saved {
             return;

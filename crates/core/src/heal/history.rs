@@ -12,6 +12,9 @@ use crate::observed::{Container, Health, Observed, State};
 use crate::reason::Reason;
 use crate::share::LocalTasks;
 
+/// A suspended container that still runs after this time was not stopped after all.
+const SUSPENSION_TIMEOUT_MS: Millis = 10 * 60_000;
+
 /// Pauses between attempts to repair a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairTiming {
@@ -70,6 +73,9 @@ pub struct Record {
     /// It was stopped because its service was unused, and has not been started since.
     #[serde(default)]
     pub slept: bool,
+    /// When the agent began to stop it for work on its data. It is started again, whatever its restart policy says.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended: Option<Millis>,
     /// Restarts after failures, since the last request or the last successful end.
     #[serde(default)]
     pub restarts: u32,
@@ -160,6 +166,23 @@ impl TaskHistory {
         }
     }
 
+    /// Marks a task that the agent is about to stop for work on its data. Its end is no failure, and no completion.
+    pub fn suspend(&mut self, container: &Container, now: Millis) {
+        let key = task(&container.service, container.number);
+        let record = self.tasks.entry(key).or_default();
+        record.container.clone_from(&container.id);
+        record.end = None;
+        record.suspended = Some(now);
+    }
+
+    /// Records that the agent has started the container of a suspended task again.
+    pub fn resume(&mut self, container: &Container) {
+        let key = task(&container.service, container.number);
+        if let Some(record) = self.tasks.get_mut(&key) {
+            record.suspended = None;
+        }
+    }
+
     /// Resets the history of the tasks of services, because a request wants them to run.
     pub fn ask(&mut self, services: &[String]) {
         for (key, record) in &mut self.tasks {
@@ -180,6 +203,7 @@ impl TaskHistory {
                 if service_of(key) == service && record.asked {
                     record.asked = false;
                     record.end = None;
+                    record.suspended = None;
                 }
             }
         }
@@ -195,6 +219,7 @@ impl TaskHistory {
             asked: r.asked,
             halted: r.halted,
             slept: r.slept,
+            suspended: r.suspended,
             restarts: r.restarts,
             ..Record::default()
         };
@@ -265,10 +290,16 @@ impl Record {
             self.running = false;
             self.restarts = 0;
             self.has_run = false;
+            self.suspended = None;
         }
         self.has_run = container.is_running() || self.has_run && !events.resumed;
         match container.state {
             State::Running | State::Paused => {
+                // An agent that was killed may have left it in its grace period.
+                let is_overdue = |since: Millis| now - since > SUSPENSION_TIMEOUT_MS;
+                if self.end.is_some() || self.suspended.is_some_and(is_overdue) {
+                    self.suspended = None;
+                }
                 self.running = true;
                 self.end = None;
                 self.asked = false;
@@ -280,7 +311,9 @@ impl Record {
             }
             State::Exited | State::Dead => {
                 let code = container.exit_code.unwrap_or(0);
+                self.asked |= self.suspended.is_some();
                 let cut = events.signalled.contains(&container.id)
+                    || self.suspended.is_some()
                     || KILLED.contains(&code)
                     || (self.running && events.resumed)
                     || (self.running && events.fresh && code == UNSEEN);

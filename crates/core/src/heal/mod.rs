@@ -105,16 +105,15 @@ pub fn heal(
                     .map(|s| names::image(&stack.project, s)),
             );
         }
-        let known = history
-            .tasks
-            .get(key)
-            .is_some_and(|r| !r.container.is_empty());
+        let record = history.tasks.get(key);
+        let known = record.is_some_and(|r| !r.container.is_empty());
         let reason = match operation {
             Operation::CreateContainer { .. } if local.is_some() && !known => {
                 Reason::new(Cause::New, NEW)
             }
-            _ if history.tasks.get(key).is_some_and(|r| r.slept) => {
-                Reason::new(Cause::New, "it wakes up")
+            _ if record.is_some_and(|r| r.slept) => Reason::new(Cause::New, "it wakes up"),
+            Operation::StartContainer { .. } if record.is_some_and(|r| r.suspended.is_some()) => {
+                Reason::dependency("it was stopped for work on its data")
             }
             _ => why(operation, &by_name),
         };

@@ -29,6 +29,7 @@ from tests.volumes.hosts import (
 from tests.volumes.writers import POSTGRES
 
 PSQL = ["-h", "/tmp", "-U", "test", "postgres"]
+LONG_INTERVAL_MINUTES = 5
 
 
 def seconds(work: Callable[[], object]) -> float:
@@ -275,22 +276,36 @@ def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
         configure(btrfs="1g")
         eventually(lambda: expect(h1.listing("volume", "snapshots"), "it is not migrated"), timeout=1800)
 
-    def one_round() -> tuple[float, float, float]:
-        """The last minute begins with a copy of the minute before, as each one does with `every: 1m`."""
-        evict(h1, volume(h1, "pg_data"))
-        settle(h1, "twin")
-        on_ext4 = transactions(h1, 60, "twin")
-        evict(h1, volume(h1, "twin_data"))
+    def one_turn(stack: str, minutes: int, then: Callable[[], None]) -> list[float]:
+        """The rate in each minute of an interval, and in one more minute that begins with `then`."""
+        rates = [transactions(h1, 60, stack) for _ in range(minutes)]
+        with ThreadPoolExecutor() as pool:
+            last = pool.submit(transactions, h1, 60, stack)
+            then()
+        rates.append(last.result())
+        print(f"tps of {stack}:", *(f"{rate:.0f}" for rate in rates), flush=True)
+        # A checkpoint that has begun would go on during the other database's turn.
+        run(in_database(h1, "psql", "-c", "CHECKPOINT", stack=stack))
+        evict(h1, volume(h1, f"{stack}_data"))
+        return rates
+
+    def one_round(minutes: int) -> tuple[list[float], list[float]]:
         next_copy(h1, ask_for_copy)
         evict(target, copies)
-        without_copy = transactions(h1, 60)
-        with ThreadPoolExecutor() as pool:
-            with_copy = pool.submit(transactions, h1, 60)
-            ask_for_copy()
-        rates = on_ext4, without_copy, with_copy.result()
-        print("on ext4 {:.0f} tps, on btrfs {:.0f}, with a copy {:.0f}".format(*rates), flush=True)
+        settle(h1)
+        on_btrfs = one_turn("pg", minutes, ask_for_copy)
+        # The copy of a long interval may outlast its minute.
+        print(f"the copy was done {seconds(wait_for_copy):.0f} s after that minute", flush=True)
+        settle(h1, "twin")
+        return on_btrfs, one_turn("twin", minutes, lambda: None)
+
+    def wait_for_copy() -> None:
+        wait_until_idle(h1)
         wait_until_idle(target)
-        return rates
+
+    def compare(what: str, rounds: list[tuple[list[float], list[float]]], counted: slice) -> None:
+        on_btrfs, on_ext4 = (statistics.mean(rate for one in rounds for rate in one[side][counted]) for side in (0, 1))
+        show(what, on_btrfs, "no copies, on ext4", on_ext4, "tps")
 
     deploy(h1, "twin", command)
     configure(freeze="10m")
@@ -311,12 +326,14 @@ def large_database(hosts: list[LabHost], scale: int, rounds: int) -> None:
         target = standby(h1)
         copies = store(target) / "mirrors"
         wait_until_idle(target)
-        evict(target, copies)
-        on_ext4, without_copy, with_copy = map(statistics.mean, zip(*(one_round() for _ in range(rounds)), strict=True))
+        short = [one_round(1) for _ in range(rounds)]
+        long = [one_round(LONG_INTERVAL_MINUTES)]
     frozen = logged_freezes()[1:]
     show(f"longest of {len(frozen)} freezes", max(frozen), "on ext4", frozen_on_ext4, "ms")
-    show("no copies, on btrfs", without_copy, "no copies, on ext4", on_ext4, "tps")
-    show("every: 1m", with_copy, "no copies, on ext4", on_ext4, "tps")
+    compare("between copies", short + long, slice(-1))
+    # The first minute lacks the copy of the interval before it. The last one has that.
+    compare("every: 1m", short, slice(1, None))
+    compare(f"every: {LONG_INTERVAL_MINUTES}m", long, slice(1, None))
 
 
 def many_files(hosts: list[LabHost], count: int) -> None:

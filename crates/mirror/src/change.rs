@@ -45,6 +45,11 @@ fn as_bytes<S: Serializer>(bytes: &[u8], serializer: S) -> Result<S::Ok, S::Erro
 pub(crate) trait Sink {
     fn apply(&mut self, change: &Change<'_>) -> io::Result<()>;
 
+    /// Whether it needs [`Change::Write`] for the changed blocks of a file. They are read a second time for that.
+    fn needs_content(&self) -> bool {
+        true
+    }
+
     /// Whether it takes [`Change::Retire`], which needs hard links.
     fn can_reuse_files(&self) -> bool {
         false

@@ -178,6 +178,9 @@ impl<'s> Comparison<'s> {
         (new, expected): (&Entry, Vec<Block>),
         content: Content<'_>,
     ) -> io::Result<Vec<Block>> {
+        if !self.sink.needs_content() {
+            return self.put(new).map(|()| expected);
+        }
         let (mut blocks, mut bytes) = (Patched::new(expected), Vec::new());
         for run in runs {
             content.read(&run, &mut bytes)?;

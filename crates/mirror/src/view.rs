@@ -6,11 +6,30 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{Advice, fadvise};
 
-use crate::change::Change;
+use crate::change::{Change, Sink};
 use crate::files::remove;
 use crate::index::{Kind, Output, Reader, invalid};
 use crate::scan::{Scan, Source, open_among};
 use crate::transfer::{Link, send_indexed};
+
+/// Removes the files of some trees from the page cache once they are hashed.
+struct Evictor<'s>(&'s [Source]);
+
+impl Sink for Evictor<'_> {
+    fn apply(&mut self, change: &Change<'_>) -> io::Result<()> {
+        if let Change::Put(entry) = change
+            && matches!(entry.kind, Kind::File { .. })
+            && let Ok(file) = open_among(self.0, &entry.path)
+        {
+            fadvise(file, 0, None, Advice::DontNeed)?;
+        }
+        Ok(())
+    }
+
+    fn needs_content(&self) -> bool {
+        false
+    }
+}
 
 /// Trees with their index. It does not survive the process.
 #[derive(Debug)]
@@ -48,16 +67,7 @@ impl View {
     ) -> io::Result<Self> {
         let next = self.index.with_added_extension("next");
         let (base, output) = (Reader::open(&self.index)?, Output::create(&next)?);
-        let mut evict = |change: &Change<'_>| {
-            if let Change::Put(entry) = change
-                && matches!(entry.kind, Kind::File { .. })
-                && let Ok(file) = open_among(uncached, &entry.path)
-            {
-                fadvise(file, 0, None, Advice::DontNeed)?;
-            }
-            Ok(())
-        };
-        scan.run_after(earlier, base, &mut evict, Some(output))?;
+        scan.run_after(earlier, base, &mut Evictor(uncached), Some(output))?;
         fs::rename(next, &self.index)?;
         Ok(Self {
             index: self.index.clone(),

@@ -619,7 +619,8 @@ impl Btrfs {
         let [image, point] = ["image", "point"].map(|name| directory.path().join(name));
         File::create(&image).unwrap().set_len(1 << 30).unwrap();
         fs::create_dir(&point).unwrap();
-        run("mkfs.btrfs", &["--quiet"], &[&image]);
+        let node_size = format!("--nodesize={}", rustix::param::page_size());
+        run("mkfs.btrfs", &["--quiet", &node_size], &[&image]);
         run("mount", &["-o", "loop,nodatacow"], &[&image, &point]);
         Self(directory)
     }
@@ -758,7 +759,7 @@ fn of_a_snapshot_of_btrfs_only_the_written_blocks_are_read() {
             let offset = (number * 20 + round * 3) * BLOCK;
             write_at(&table, offset, &noise(round * 100 + number, BLOCK)).unwrap();
         }
-        // Each block is read for its hash, and again for the change. The index has four blocks.
-        assert!(volume.replicate() < 110 * BLOCK);
+        // Each block is read once. The index has four blocks.
+        assert!(volume.replicate() < 60 * BLOCK);
     }
 }

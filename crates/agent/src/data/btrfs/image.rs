@@ -130,7 +130,9 @@ impl Image {
         let draft = self.0.with_added_extension(DRAFT);
         let format = || {
             Self::reserve(&File::create(&draft)?, &draft, size)?;
-            let options = ["--quiet", "--nodiscard", "--metadata", "single"];
+            // After a snapshot, each scattered write inserts items into a node of a tree. That is cheapest in the smallest nodes.
+            let node_size = format!("--nodesize={}", rustix::param::page_size());
+            let options = ["--quiet", "--nodiscard", "--metadata=single", &node_size];
             run("mkfs.btrfs", &options, &[draft.as_ref()])?;
             Store::rename(&draft, &self.file())?;
             self.mount(engine)

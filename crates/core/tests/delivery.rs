@@ -254,6 +254,37 @@ fn an_image_waits_from_when_it_was_first_seen() {
 }
 
 #[test]
+fn a_postponed_check_is_repeated_ever_more_slowly_until_its_window_closes() {
+    const HOUR: i64 = 3_600_000;
+    let project = updated(json!({"mode": "auto", "schedule": "0 4 * * *"}));
+    let (policy, image) = (&updates::policies(&project)["db"], "db:16.1");
+    let seconds_of_checks = |retry_after: i64| {
+        let mut state = UpdateState {
+            image: image.to_owned(),
+            ..UpdateState::default()
+        };
+        let mut seconds = Vec::new();
+        while state.checked < 24 * HOUR {
+            let now = state.next_check(policy, image);
+            assert_eq!(
+                state.due(policy, image, now),
+                Some(updates::Occasion::Scheduled)
+            );
+            state.postponed = state.open_window(policy, image, now);
+            (state.checked, state.not_before) = (now, now + retry_after);
+            seconds.push((now - 4 * HOUR) / 1000);
+        }
+        seconds
+    };
+    assert_eq!(
+        seconds_of_checks(0),
+        [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512, 1024, 2048, 86_400]
+    );
+    assert_eq!(seconds_of_checks(HOUR / 4), [0, 900, 1800, 86_400]);
+    assert_eq!(seconds_of_checks(HOUR), [0, 86_400]);
+}
+
+#[test]
 fn a_later_up_goes_back_only_if_the_range_says_so() {
     let mut before = updated(json!({"mode": "auto", "versions": "16"}));
     "db:16.3".clone_into(&mut before.services.get_mut("db").unwrap().image);

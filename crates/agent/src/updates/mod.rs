@@ -225,6 +225,14 @@ impl UpdateManager {
             if !answers.contains_key(&question) {
                 answers.insert(question.clone(), self.ask(service, &mut pauses).await);
             }
+            if answers[&question]
+                .as_ref()
+                .is_err_and(|error| error.not_before.is_some())
+            {
+                state.postponed = state.open_window(&service.policy, service.image(), now());
+            } else if !is_requested {
+                state.postponed = None;
+            }
             (state.image, state.checked) = (service.image().to_owned(), now());
             match answers[&question].clone() {
                 Ok(found) if state.observe(found.clone(), service.digest()) => {

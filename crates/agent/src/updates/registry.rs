@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{ACCEPT, AUTHORIZATION, LINK, USER_AGENT, WWW_AUTHENTICATE};
+use axum::http::header::{ACCEPT, AUTHORIZATION, LINK, LOCATION, USER_AGENT, WWW_AUTHENTICATE};
 use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,16 +15,18 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::Deserialize;
 use tokio_rustls::TlsConnector;
+use url::Url;
 use wharfie_compose::model::is_sha256;
 use wharfie_core::heal::Millis;
 use wharfie_host::RegistryAccess;
 use wharfie_spawn::spawn_blocking;
 
 use crate::context::now;
-use crate::http_client::{self, AnyError};
+use crate::http_client::{self, AnyError, Reach};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_BODY_BYTES: usize = 8 << 20;
+const MAX_REDIRECTS: usize = 10;
 const MAX_PAGES: usize = 500;
 const MAX_TAGS: usize = 100_000;
 
@@ -126,6 +128,74 @@ impl Registry {
         url: &str,
         authorization: Option<&str>,
     ) -> Result<Response<Bytes>, RegistryError> {
+        let response = self
+            .send_once(method, url, authorization, Reach::Any)
+            .await?;
+        self.follow(response, method, url, authorization).await
+    }
+
+    /// Follows the redirects that begin with a response. Other servers get no login, and their challenges are not answered.
+    async fn follow(
+        &self,
+        mut response: Response<Bytes>,
+        method: &Method,
+        url: &str,
+        authorization: Option<&str>,
+    ) -> Result<Response<Bytes>, RegistryError> {
+        let failed =
+            |what: &str| RegistryError::from(format!("registry {} {what}", self.access.server));
+        let invalid = |e| failed(&format!("names an invalid address: {e}"));
+        let mut url = Url::parse(url).map_err(invalid)?;
+        let origin = url.origin();
+        for _ in 0..=MAX_REDIRECTS {
+            let location = response
+                .headers()
+                .get(LOCATION)
+                .and_then(|value| value.to_str().ok());
+            url = match location {
+                Some(location) if response.status().is_redirection() => {
+                    url.join(location).map_err(invalid)?
+                }
+                _ => return Ok(response),
+            };
+            if !self.allows(url.as_str()) {
+                return Err(failed("redirects to an address without TLS"));
+            }
+            if url.origin() == origin {
+                response = self
+                    .send_once(method, url.as_str(), authorization, Reach::Any)
+                    .await?;
+                continue;
+            }
+            let reach = if self.access.is_insecure {
+                Reach::Any
+            } else {
+                Reach::Remote
+            };
+            response = self.send_once(method, url.as_str(), None, reach).await?;
+            if response.status() == StatusCode::UNAUTHORIZED {
+                let other = url.origin().ascii_serialization();
+                return Err(failed(&format!(
+                    "redirects to {other}, which asks for a login of its own"
+                )));
+            }
+        }
+        Err(failed(&format!(
+            "redirects more than {MAX_REDIRECTS} times"
+        )))
+    }
+
+    fn allows(&self, url: &str) -> bool {
+        url.starts_with("https://") || self.access.is_insecure && url.starts_with("http://")
+    }
+
+    async fn send_once(
+        &self,
+        method: &Method,
+        url: &str,
+        authorization: Option<&str>,
+        reach: Reach,
+    ) -> Result<Response<Bytes>, RegistryError> {
         let exchange = async {
             let tls = url
                 .starts_with("https:")
@@ -134,6 +204,7 @@ impl Registry {
             let mut request = Request::builder()
                 .method(method)
                 .uri(url)
+                .extension(reach)
                 .header(USER_AGENT, concat!("wharfie/", env!("CARGO_PKG_VERSION")));
             request = request.header(
                 ACCEPT,
@@ -199,9 +270,7 @@ impl Registry {
         }
         let parameters = parameters(challenge);
         let realm = parameters.get("realm").copied().unwrap_or_default();
-        let is_allowed = realm.starts_with("https://")
-            || self.access.is_insecure && realm.starts_with("http://");
-        if !is_allowed {
+        if !self.allows(realm) {
             return Err(format!(
                 "registry {} asks for a login without TLS",
                 self.access.server
@@ -220,6 +289,14 @@ impl Registry {
             if realm.contains('?') { '&' } else { '?' }
         );
         let response = self.send(&Method::GET, &url, basic.as_deref()).await?;
+        if response.status().is_server_error() {
+            return Err(format!(
+                "the token server of registry {} answers {}",
+                self.access.server,
+                response.status()
+            )
+            .into());
+        }
         let Token {
             token,
             access_token,
@@ -239,7 +316,12 @@ impl Registry {
             )
         };
         let mut response = match self
-            .send(&method, &url(self), self.authorization.as_deref())
+            .send_once(
+                &method,
+                &url(self),
+                self.authorization.as_deref(),
+                Reach::Any,
+            )
             .await
         {
             Err(error)
@@ -250,7 +332,10 @@ impl Registry {
                 self.scheme = "http";
                 self.send(&method, &url(self), None).await?
             }
-            sent => sent?,
+            sent => {
+                self.follow(sent?, &method, &url(self), self.authorization.as_deref())
+                    .await?
+            }
         };
         if response.status() == StatusCode::UNAUTHORIZED {
             let challenge = response
@@ -326,7 +411,78 @@ impl Registry {
 
 #[cfg(test)]
 mod tests {
+    use axum::extract::Request;
+    use axum::response::{IntoResponse, Redirect, Response};
+
     use super::*;
+
+    /// Starts a server, and returns its address.
+    async fn serve(answer: impl Fn(Request) -> Response + Clone + Send + Sync + 'static) -> String {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let router =
+            axum::Router::new().fallback(move |request| std::future::ready(answer(request)));
+        wharfie_spawn::spawn(async { axum::serve(listener, router).await.unwrap() });
+        address
+    }
+
+    async fn digest_at(server: &str) -> Result<String, String> {
+        let access = RegistryAccess {
+            server: server.to_owned(),
+            repository: "app".to_owned(),
+            login: Some(("ada".to_owned(), "sesame".to_owned())),
+            is_insecure: true,
+        };
+        Registry::new(access)
+            .await
+            .digest("1")
+            .await
+            .map_err(|error| error.text)
+    }
+
+    fn challenge(text: &str) -> Response {
+        (StatusCode::UNAUTHORIZED, [(WWW_AUTHENTICATE, text)]).into_response()
+    }
+
+    #[tokio::test]
+    async fn a_redirect_keeps_the_login_only_on_the_same_server() {
+        let digest = || format!("sha256:{}", "ab".repeat(32));
+        let storage = serve(move |request| {
+            assert_eq!(request.headers().get(AUTHORIZATION), None);
+            [("docker-content-digest", digest())].into_response()
+        })
+        .await;
+        let registry = serve(move |request| match request.uri().path() {
+            _ if !request.headers().contains_key(AUTHORIZATION) => challenge("Basic"),
+            "/moved" => Redirect::temporary(&format!("http://{storage}/")).into_response(),
+            _ => Redirect::permanent("/moved").into_response(),
+        })
+        .await;
+        assert_eq!(digest_at(&registry).await, Ok(digest()));
+    }
+
+    #[tokio::test]
+    async fn errors_of_redirects_and_token_servers_name_their_cause() {
+        let redirect = |to: String| serve(move |_| Redirect::temporary(&to).into_response());
+        let tokens = serve(|_| StatusCode::SERVICE_UNAVAILABLE.into_response()).await;
+        let guarded =
+            serve(move |_| challenge(&format!("Bearer realm=\"http://{tokens}/\""))).await;
+        for (server, cause) in [
+            (
+                redirect("/".to_owned()).await,
+                "redirects more than 10 times",
+            ),
+            (redirect(format!("ftp://{guarded}/")).await, "without TLS"),
+            (
+                redirect(format!("http://{guarded}/")).await,
+                "asks for a login of its own",
+            ),
+            (guarded, "answers 503 Service Unavailable"),
+        ] {
+            let error = digest_at(&server).await.unwrap_err();
+            assert!(error.ends_with(cause), "{error}");
+        }
+    }
 
     #[test]
     fn challenges_may_have_commas_in_their_values() {

@@ -12,6 +12,9 @@ pub use policy::{Policy, policies};
 /// How long after its instant in the schedule an update may still begin. The schedule is also a maintenance window.
 const WINDOW_MS: Millis = 3_600_000;
 
+/// Least pause before a scheduled check is repeated.
+const MIN_RETRY_MS: Millis = 1_000;
+
 /// An image that a registry has for a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -34,6 +37,8 @@ pub struct UpdateState {
     pub checked: Millis,
     /// The registry wants no request before this time.
     pub not_before: Millis,
+    /// The instant in the schedule whose check the registry has put off. It is repeated while its window is open.
+    pub postponed: Option<Millis>,
     /// The registry's image, if the service does not run it.
     pub offer: Option<Offer>,
     /// A digest that differs from the running one, and has proved to stand for the same content.
@@ -61,20 +66,37 @@ impl UpdateState {
     /// When the next check is due, for a service with this image name.
     #[must_use]
     pub fn next_check(&self, policy: &Policy, image: &str) -> Millis {
-        let due = match self.image == image {
-            true => policy.schedule.after(self.checked).unwrap_or(Millis::MAX),
-            false => 0,
-        };
-        due.max(self.not_before)
+        if self.image != image {
+            return self.not_before;
+        }
+        let retry = self.postponed.and_then(|instant| {
+            // The pauses double, however short the registry makes them.
+            let pause = (self.checked - instant).max(MIN_RETRY_MS);
+            let at = (self.checked + pause).max(self.not_before);
+            (at < instant + WINDOW_MS).then_some(at)
+        });
+        let due = retry
+            .into_iter()
+            .chain(policy.schedule.after(self.checked))
+            .min();
+        due.unwrap_or(Millis::MAX).max(self.not_before)
+    }
+
+    /// The instant in the schedule whose window is open, unless the registry has answered since.
+    #[must_use]
+    pub fn open_window(&self, policy: &Policy, image: &str, now: Millis) -> Option<Millis> {
+        if self.image != image {
+            return None;
+        }
+        let next = policy.schedule.after(self.checked.max(now - WINDOW_MS));
+        let mut instants = next.into_iter().chain(self.postponed);
+        instants.find(|instant| (0..WINDOW_MS).contains(&(now - instant)))
     }
 
     /// The check that is due now, if there is one.
     #[must_use]
     pub fn due(&self, policy: &Policy, image: &str, now: Millis) -> Option<Occasion> {
-        let since = self.checked.max(now - WINDOW_MS);
-        let is_in_window =
-            self.image == image && policy.schedule.after(since).is_some_and(|at| at <= now);
-        let occasion = if is_in_window {
+        let occasion = if self.open_window(policy, image, now).is_some() {
             Occasion::Scheduled
         } else {
             Occasion::Unscheduled

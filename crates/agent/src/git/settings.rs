@@ -94,6 +94,11 @@ impl GitManager {
         settings.url = url.to_string();
         let before = self.repository(name).ok();
         check_rights(who, &settings, before.as_ref())?;
+        if let Some(old) = &before
+            && settings.branch.is_empty()
+        {
+            settings.branch.clone_from(&old.settings.branch);
+        }
         self.context.nodes.wait_for_first_reports().await;
         self.context
             .check_level(DELIVERY_LEVEL, "following repositories", before.is_none())?;

@@ -282,6 +282,13 @@ fn a_stack_follows_a_repository() {
     h1.ok("git sync site");
     assert_eq!(followed(h1), [("site".to_owned(), "deployed".to_owned())]);
     h1.ok("ls --all").never_says("feature");
+
+    // New settings keep the branch, also if the repository's default is another one.
+    repository.git("switch -q -c unfinished");
+    repository.commit("unfinished", &[("version", "unfinished")]);
+    h1.ok(["git", "add", "site", Repository::URL, "--every", "2h"])
+        .says(["follows branch main", "first"]);
+    wait_for_page(h1, "version", "one");
 }
 
 const UPDATED: &str = "

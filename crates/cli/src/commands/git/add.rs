@@ -19,8 +19,8 @@ const MAX_TOKEN_FILE_BYTES: usize = 64 << 10;
 
 /// Follows a repository: deploys the head of a branch, and each commit after it.
 ///
-/// Run it again to replace the settings. The token, the variables, the deploy key and the secret of webhooks then stay,
-/// unless you give others.
+/// Run it again to replace the settings. The branch, the token, the variables, the deploy key and the secret of webhooks
+/// then stay, unless you give others.
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  wharfie git add shop git@github.com:me/shop.git --webhook\n  wharfie git add blog https://git.example.org/me/sites.git --path blog --token-file token.txt\n  wharfie git add shop git@github.com:me/shop.git --previews 'feature/*' --preview-secret db_password"

@@ -20,6 +20,7 @@ use crate::intent::{Change, Intent};
 use crate::observed::Observed;
 use crate::plan::Plan;
 use crate::presence::Partition;
+use crate::probation::{Evidence, Probation};
 use crate::reconcile::DownOptions;
 use crate::refusal::Refusal;
 use crate::repair::Healing;
@@ -54,6 +55,8 @@ pub struct StackController {
     pub observed: bool,
     /// What this node has observed of rollouts as the coordinator, by service.
     pub memories: BTreeMap<String, Memory>,
+    /// The local tasks that a rollout is watching.
+    pub probation: Probation,
 }
 
 /// Something that a controller reacts to.
@@ -308,6 +311,20 @@ impl StackController {
         Ok(requested)
     }
 
+    /// Tells the rollouts if a request restarts tasks, or starts some that were stopped `before` it.
+    pub fn excuse_stops(&mut self, intent: &Intent, before: Option<&Stack>) {
+        let stacks = before.zip(self.stack.as_deref());
+        let starts_tasks = stacks.is_some_and(|(old, new)| !old.halted.is_subset(&new.halted));
+        if starts_tasks || matches!(intent, Intent::Restart { .. }) {
+            for (service, _) in self.assignments.iter().filter(|(_, a)| is_going(a)) {
+                self.memories
+                    .entry(service.clone())
+                    .or_default()
+                    .excuse_stops();
+            }
+        }
+    }
+
     /// The inputs that a repair takes from the cluster: the local tasks by the version that they run, and the containers
     /// that they may wait for. While these and the stack stay the same, only the Engine gives reason for a repair.
     #[must_use]
@@ -362,10 +379,19 @@ impl StackController {
             .observe(whole, seen, &events, &observation.backoff, now);
         sleep::mark_tasks(&mut self.history, stack, &self.asleep, &events);
         (self.interrupted, self.observed) = (false, true);
+        let (probation, assignments) = (&mut self.probation, &self.assignments);
+        probation.forget_rolled_back(&mut self.history, assignments);
+        let evidence = Evidence {
+            stack,
+            local,
+            seen,
+            now,
+        };
+        let history = probation.delay_repairs(&self.history, assignments, &evidence);
         let mut repairs = Vec::new();
-        for part in assignment::parts(stack, &self.assignments, local) {
+        for part in assignment::parts(stack, assignments, local) {
             let of = (&part.stack, Some(&part.share));
-            match heal::heal(of, seen, &self.history, &events, now) {
+            match heal::heal(of, seen, &history, &events, now) {
                 Ok(healing) if healing.plan.is_empty() => {}
                 Ok(healing) => {
                     // The next parts would take the carried containers for ones on a replaced network.
@@ -440,7 +466,8 @@ impl StackController {
     #[must_use]
     pub fn next_attempt(&self, now: Millis) -> Option<Millis> {
         let tried = self.history.tasks.values().filter(|r| r.attempts > 0);
-        tried.map(|r| r.next).filter(|next| *next > now).min()
+        let times = tried.map(|r| r.next).chain(self.probation.deadlines());
+        times.filter(|next| *next > now).min()
     }
 }
 

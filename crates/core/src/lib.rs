@@ -49,6 +49,7 @@ pub mod plan;
 pub mod pod;
 pub mod pre_start;
 pub mod presence;
+pub mod probation;
 pub mod protection;
 mod published_port;
 pub mod reason;

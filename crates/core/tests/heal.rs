@@ -2,13 +2,20 @@
 //! were stopped or have ended for good are left alone.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use proptest::prelude::*;
 use wharfie_compose::model::{Condition, Dependency, Project};
+use wharfie_core::assignment::{self, Assignment, Assignments};
+use wharfie_core::controller::{Action, Event, Observation};
 use wharfie_core::desired::task;
 use wharfie_core::heal::{self, End, EngineEvents, Policy, RepairTiming, TaskHistory, heal};
+use wharfie_core::presence::Partition;
 use wharfie_core::reconcile::{UpOptions, lifecycle, up};
-use wharfie_core::{Health, Observed, Operation, Stack, State};
+use wharfie_core::rollout::{self, Rollout};
+use wharfie_core::{
+    ClusterSnapshot, Health, Observed, Operation, Stack, StackController, State, labels,
+};
 
 use crate::model::{Model, any_project, images, project, running, service};
 
@@ -260,6 +267,78 @@ fn the_next_agent_starts_a_suspended_task_once_and_reports_no_crash() {
             assert_eq!(node.heal(&stack), [], "{restart}");
         }
     }
+}
+
+#[test]
+fn a_failed_task_of_a_rollout_is_repaired_after_its_verdict_or_a_timeout() {
+    let version = |user: &str| {
+        let mut web = service("web");
+        web.user = user.to_owned();
+        web.deploy.get_or_insert_default().update_config = Some(Default::default());
+        stack(&project(vec![web]))
+    };
+    let (old, new) = (version("old"), version("new"));
+    let web = Assignment {
+        tasks: [(1, "me".to_owned())].into(),
+        ..Assignment::default()
+    };
+    let mut assignments = Assignments::from([("web".to_owned(), web)]);
+    rollout::begin(Some(&old), &new, &mut assignments, 0);
+    let mut change = |change: fn(&mut Rollout)| {
+        change(
+            assignments
+                .get_mut("web")
+                .unwrap()
+                .rollout
+                .as_mut()
+                .unwrap(),
+        );
+        Arc::new(assignments.clone())
+    };
+    let watched = change(|rollout| (rollout.group, rollout.updated) = ([1].into(), [1].into()));
+    let judged = change(|rollout| rollout.failed = [1].into());
+    let mut seen = running(&new.project);
+    seen.containers[0].health = Health::Unhealthy;
+    let revision = rollout::target_revisions(&watched)["web"].clone();
+    seen.containers[0]
+        .labels
+        .insert(labels::REVISION.to_owned(), revision);
+    let observation = Observation {
+        stack: &new,
+        local: &assignment::share(&new, &watched, "me", &[], &[]),
+        seen: &seen,
+        events: &EngineEvents::default(),
+        backoff: RepairTiming::default(),
+    };
+    // Repairs do not look at the cluster.
+    let snapshot = ClusterSnapshot {
+        nodes: Vec::new(),
+        places: Vec::new(),
+        stored: Default::default(),
+        partition: Partition::Majority,
+        coordinators: Vec::new(),
+        expelled: false,
+        wake: None,
+        unsettled: false,
+    };
+    let step = |controller: &mut StackController, now| {
+        controller.step(Event::Observed(&observation), &snapshot, now)
+    };
+    let mut controller = StackController {
+        assignments: watched,
+        ..StackController::default()
+    };
+    for now in [1_000, 15_999] {
+        assert_eq!(step(&mut controller, now), Action::WaitUntil(16_000));
+    }
+    assert!(matches!(
+        step(&mut controller.clone(), 16_000),
+        Action::Execute(_)
+    ));
+    assert!(!controller.probation.has_verdict(&controller.assignments));
+    assert!(controller.probation.has_verdict(&judged));
+    controller.assignments = judged;
+    assert!(matches!(step(&mut controller, 15_999), Action::Execute(_)));
 }
 
 #[test]

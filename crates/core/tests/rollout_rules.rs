@@ -85,6 +85,39 @@ fn the_next_task_waits_for_health_then_monitor_or_delay() {
 }
 
 #[test]
+fn a_requested_restart_is_excused_until_the_reports_have_caught_up() {
+    let (mut world, ..) = world(&config(1, "rollback"), None);
+    for _ in 0..4 {
+        look(&mut world);
+    }
+    let mut stopped = world.seen();
+    let task = stopped.get_mut(&1).unwrap();
+    (task.running, task.exit_code) = (false, Some(143));
+    world.memory.excuse_stops();
+    // The request has taken long.
+    world.now += 60 * SECOND;
+    let step = world.decide_on(&stopped);
+    assert_eq!(
+        (step.change, step.wake),
+        (None, Some(world.now + 5 * SECOND))
+    );
+    world.now += 5 * SECOND;
+    assert!(world.decide_on(&stopped).restore.is_some());
+}
+
+#[test]
+fn an_error_that_was_cleared_and_returns_is_one_of_the_new_revision() {
+    let (mut world, ..) = world(&config(1, "rollback"), None);
+    let mut failing = world.seen();
+    failing.get_mut(&1).unwrap().trouble = Some("it is unhealthy".to_owned());
+    let first = world.decide_on(&failing);
+    world.write(first);
+    assert_eq!(world.decide().change, None);
+    world.now += 5 * SECOND;
+    assert!(world.decide_on(&failing).restore.is_some());
+}
+
+#[test]
 fn a_slow_start_is_no_failure() {
     let (mut world, _, new) = world(&config(2, ""), None);
     world.set_behaviour(&new, Behaviour::Serves(600 * SECOND));

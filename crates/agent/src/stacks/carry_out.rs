@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 use wharfie_api::{Durable, Fault, LocalTasksRequest, Message, Node, Request, What};
 use wharfie_cluster::Record;
 use wharfie_compose::model::Project;
+use wharfie_core::assignment::ROLLOUT;
 use wharfie_core::condition::Code;
 use wharfie_core::controller::Requested;
 use wharfie_core::{Intent, Plan, Stack, rollout};
@@ -125,6 +126,9 @@ impl StackManager {
 
         let decided = self.decide(&state, request).await?;
         let accepted = self.write_decision(&mut state, decided, note).await?;
+        state
+            .controller
+            .excuse_stops(&accepted.intent, accepted.before.as_deref());
 
         let (nodes, parts) = (accepted.involved.clone(), accepted.for_others(parallel));
         let (intent, assignments) = (&accepted.intent, Arc::clone(&state.controller.assignments));
@@ -253,7 +257,7 @@ impl StackManager {
             .write_stack(state, change, word, unfinished)
             .await
             .map_err(one)?;
-        let secret_keys = self.share_secrets(state, &stack).await;
+        let secret_keys = self.share_secrets(state, &stack, &placement).await;
         let halted = halted_tasks(state.controller.stack.as_deref());
         Ok(Accepted {
             stopped: &halted - &halted_tasks(before.as_deref()),
@@ -289,7 +293,12 @@ impl StackManager {
     }
 
     /// Makes the secrets and configs of a stack readable for its nodes, before they need them. Returns the new records.
-    async fn share_secrets(&self, state: &StackState, written: &Option<Record>) -> Vec<Record> {
+    async fn share_secrets(
+        &self,
+        state: &StackState,
+        written: &Option<Record>,
+        placement: &[Record],
+    ) -> Vec<Record> {
         let (Some(stack), Some(record)) = (&state.controller.stack, written) else {
             return Vec::new();
         };
@@ -300,8 +309,12 @@ impl StackManager {
         {
             return Vec::new();
         }
-        // Nodes share a content only if a stack entitles the other node to it.
-        self.context.nodes.send_records(vec![record.clone()]);
+        // Nodes share a content only if a stack entitles the other node to it. A node that got the stack without its
+        // rollouts would update all of its tasks at once.
+        let rollouts = placement.iter().filter(|record| record.kind == ROLLOUT);
+        self.context
+            .nodes
+            .send_records(rollouts.chain([record]).cloned().collect());
         let assignments = &state.controller.assignments;
         let shared = self.secrets.share_with_nodes(stack, assignments).await;
         let of_backups = self.secrets.share_backup_credentials(stack).await;

@@ -99,6 +99,7 @@ impl StackManager {
         let stack = controller.stack.as_deref();
         let local = stack.map(|s| self.snapshot_for(s).local_tasks(s, &controller.assignments));
         controller.repaired != controller.duties(local.unwrap_or_default())
+            || controller.probation.has_verdict(&controller.assignments)
             || controller.asleep != self.networks.sleepers.asleep(&controller.name)
     }
 

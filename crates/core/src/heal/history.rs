@@ -9,7 +9,7 @@ use super::Policy;
 use crate::desired::{Stack, service_of, task};
 use crate::exit_code::{KILLED, UNSEEN};
 use crate::observed::{Container, Health, Observed, State};
-use crate::reason::Reason;
+use crate::reason::{Cause, Reason};
 use crate::share::LocalTasks;
 
 /// A suspended container that still runs after this time was not stopped after all.
@@ -264,13 +264,18 @@ impl Record {
         !self.asked && matches!(self.end, Some(End::Own(code)) if code != 0)
     }
 
+    /// Whether the last attempt was an update, and has failed.
+    pub(crate) fn has_failed_update(&self) -> bool {
+        self.failed && self.reason.cause == Cause::Update
+    }
+
     /// When it was first observed running, if it runs.
     pub(super) fn since(&self) -> Option<Millis> {
         self.since.filter(|_| self.running)
     }
 
     /// Forgets the attempts, since the task runs well.
-    fn recover(&mut self) {
+    pub(crate) fn recover(&mut self) {
         self.attempts = 0;
         self.next = 0;
         self.reason = Reason::default();

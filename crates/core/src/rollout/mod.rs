@@ -23,6 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use begin::begin;
 pub use observe::{Memory, ObservedTask};
+pub(crate) use policy::REPORT_GRACE_MS;
 pub use status::{
     Refused, Status, USER_PAUSE, USER_REQUEST, automatic_rollbacks, pause, resume, status, undo,
 };

@@ -120,6 +120,10 @@ pub struct Memory {
     leftovers: BTreeMap<u32, Leftover>,
     /// Desired revision, target of the rollout, and since when the two differ.
     mismatch: Option<(String, String, Millis)>,
+    /// Whether a request has started or restarted the tasks since the last observation.
+    was_restarted: bool,
+    /// Until when reports may still show them as stopped by a request.
+    excused_until: Millis,
 }
 
 /// A container that the interrupted rollout was replacing when its revision became the target
@@ -145,6 +149,11 @@ pub(super) enum TaskProgress {
 }
 
 impl Memory {
+    /// Notes a request that starts or restarts the tasks. Their stop was no failure.
+    pub fn excuse_stops(&mut self) {
+        self.was_restarted = true;
+    }
+
     /// Since when the desired revision differs from the target of the rollout.
     pub(super) fn mismatch_since(&mut self, desired: &str, target: &str, now: Millis) -> Millis {
         let same = |(d, t, _): &&(String, String, Millis)| d == desired && t == target;
@@ -166,6 +175,7 @@ impl Memory {
         now: Millis,
     ) {
         self.mismatch = None;
+        let was_restarted = std::mem::take(&mut self.was_restarted);
         let key = (rollout.began, rollout.revision.clone());
         let is_first_look = self.rollout != key;
         if is_first_look {
@@ -175,6 +185,9 @@ impl Memory {
                 away,
                 ..Self::default()
             };
+        }
+        if was_restarted {
+            self.excused_until = now + REPORT_GRACE_MS;
         }
         let assigned = |n: &u32| assignment.tasks.contains_key(n);
         self.healthy.retain(|n, _| assigned(n));
@@ -200,6 +213,9 @@ impl Memory {
                 self.trouble.remove(number);
                 let trouble = task.trouble.iter().cloned();
                 self.trouble.extend(trouble.map(|t| (*number, t)));
+            } else if task.trouble.is_none() && rollout.back.is_none() {
+                // If the same error returns, it is one of the new revision.
+                self.trouble.remove(number);
             }
             // A successor cannot know whether the containers of the current step are leftovers.
             let may_be_old = is_outdated || (is_first_look && rollout.back.is_some());
@@ -271,7 +287,7 @@ impl Memory {
             if self.leftovers.contains_key(&number) {
                 return by(rollout.stepped + AWAY_TIMEOUT_MS, TaskProgress::Failed(why));
             }
-            return TaskProgress::Failed(why);
+            return by(self.excused_until, TaskProgress::Failed(why));
         }
         let Some(why) = task.describe_fault(&rollout.revision) else {
             return TaskProgress::Waits(None);

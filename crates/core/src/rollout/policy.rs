@@ -12,7 +12,7 @@ use crate::rollout_state::Rollout;
 pub(super) const AWAY_TIMEOUT_MS: Millis = 60_000;
 
 /// How long after an update a node may still report a task's error from before.
-pub(super) const REPORT_GRACE_MS: Millis = 5_000;
+pub(crate) const REPORT_GRACE_MS: Millis = 5_000;
 
 /// A stack and its assignments arrive one after the other, but within this time.
 pub(super) const SYNC_TIMEOUT_MS: Millis = 10_000;

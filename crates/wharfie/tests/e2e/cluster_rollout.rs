@@ -9,7 +9,7 @@ use wharfie_lab::eventually;
 
 use crate::cluster::{Cluster, Node};
 use crate::cluster_spread::running_tasks;
-use crate::stack::{text, wait_until};
+use crate::stack::{Stack, text, wait_until};
 
 const APP: &str = r#"
 services:
@@ -198,6 +198,86 @@ fn a_rollout_pauses_resumes_and_survives_its_coordinator() {
         running_versions(&cluster, "driven"),
         ["VERSION=2".to_owned()].into()
     );
+}
+
+#[test]
+fn no_node_updates_a_task_before_its_turn() {
+    // A stack with configs is sent to the other nodes ahead of the request.
+    let compose = APP.replace("parallelism: 2", "delay: 1h")
+        + "    configs: [page]\nconfigs: {page: {content: old}}\n";
+    let Some(cluster) = Cluster::new(2, "orderly", &compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d --wait");
+    h1.write(
+        "compose.yaml",
+        &compose.replace("\"1\"", "\"2\"").replace("old", "new"),
+    );
+    h1.start("up -d").says("1 of 6 updated, 1 ready");
+    let logs: String = cluster.nodes().iter().map(Node::log).collect();
+    let updates: Vec<&str> = logs
+        .lines()
+        .filter(|line| line.contains("repairing") && line.contains("changed"))
+        .collect();
+    assert!(
+        !updates.is_empty() && updates.iter().all(|line| line.contains("app/1")),
+        "{logs}"
+    );
+}
+
+/// Records each start in a volume. Only versions that begin with `good` are healthy.
+const COUNTED: &str = r#"
+services:
+  app:
+    image: busybox
+    init: true
+    command: [sh, -c, "echo $$VERSION >>/data/starts; exec sleep 1000"]
+    network_mode: none
+    environment: {VERSION: "${VERSION}"}
+    volumes: ["data:/data"]
+    healthcheck: {test: "echo $$VERSION | grep -q ^good", interval: 2s, retries: 3}
+    deploy:
+      update_config: {failure_action: rollback, order: "${ORDER:-stop-first}", monitor: "${MONITOR:-1ms}"}
+      rollback_config: {monitor: 1ms}
+volumes: {data: {}}
+"#;
+
+#[test]
+fn a_version_that_is_never_healthy_starts_once_for_each_up() {
+    let Some(mut stack) = Stack::new("judged", COUNTED) else {
+        return;
+    };
+    stack.env("VERSION", "good");
+    stack.ok("up -d --wait");
+    stack.env("VERSION", "bad");
+    for (count, order) in (1..).zip(["stop-first", "start-first", "start-first"]) {
+        stack.env("ORDER", order);
+        stack
+            .fails(1, "up -d")
+            .says(["was rolled back", "unhealthy"]);
+        let starts = stack.sh("app", "cat /data/starts");
+        assert_eq!(starts.matches("bad").count(), count, "{order}: {starts}");
+    }
+}
+
+#[test]
+fn a_restart_during_a_rollout_rolls_nothing_back() {
+    let Some(mut stack) = Stack::new("restarted-in-rollout", COUNTED) else {
+        return;
+    };
+    stack.env("VERSION", "good-1");
+    stack.ok("up -d --wait");
+    stack.env("VERSION", "good-2");
+    stack.env("MONITOR", "1h");
+    let mut up = stack.start("up -d");
+    up.says("1 of 1 updated, 1 ready");
+    for command in ["restart", "stop", "start --wait"] {
+        stack.ok(command);
+    }
+    let rollout = stack.ok("rollout status --format json").json();
+    assert_eq!(rollout["phase"]["is"], "updating", "{rollout}");
+    assert_eq!(stack.sh("app", "echo $VERSION").trim(), "good-2");
 }
 
 /// After SIGTERM, a container goes on until it is killed.

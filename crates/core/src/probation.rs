@@ -61,10 +61,13 @@ fn rollout_of<'a>(assignments: &'a Assignments, service: &str) -> Option<&'a Rol
     assignments.get(service)?.rollout.as_ref()
 }
 
+/// Whether a rollout has yet to judge an updated task, or to roll it back.
 fn is_watched(rollout: &Rollout, number: u32) -> bool {
-    rollout.phase == Phase::Updating
-        && rollout.group.contains(&number)
-        && !rollout.failed.contains(&number)
+    match rollout.phase {
+        Phase::Updating => rollout.group.contains(&number) && !rollout.failed.contains(&number),
+        Phase::RollingBack(_) => rollout.outdated_version(number).is_some(),
+        _ => false,
+    }
 }
 
 impl Probation {
@@ -108,7 +111,12 @@ impl Probation {
                 );
                 let mut records = pod.iter().filter_map(|member| history.tasks.get(member));
                 let key = (service.clone(), number);
-                if !records.any(|record| evidence.has_failed(record, rollout)) {
+                if rollout.back.is_some() {
+                    // Until their turn in the rollback, a repair would give the judged tasks the bad version again.
+                    if !known.contains_key(&key) {
+                        continue;
+                    }
+                } else if !records.any(|record| evidence.has_failed(record, rollout)) {
                     self.0.insert(key, None);
                     continue;
                 }

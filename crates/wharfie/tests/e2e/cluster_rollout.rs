@@ -272,7 +272,7 @@ fn a_restart_during_a_rollout_rolls_nothing_back() {
     stack.env("MONITOR", "1h");
     let mut up = stack.start("up -d");
     up.says("1 of 1 updated, 1 ready");
-    for command in ["restart", "stop", "start --wait"] {
+    for command in ["restart", "restart app", "start --wait"] {
         stack.ok(command);
     }
     let rollout = stack.ok("rollout status --format json").json();

@@ -227,6 +227,11 @@ impl Agent {
             "errors of routes",
             ingress::watch_errors(Arc::clone(&ingress), found_errors),
         );
+        let (found_traffic, traffic) = tokio::sync::watch::channel(Default::default());
+        loops.spawn(
+            "requests of rollouts",
+            ingress::watch_traffic(Arc::clone(&ingress), found_traffic),
+        );
         loops.spawn("the proxy", ingress::reconcile(ingress));
         loops.spawn("certificates", ingress::maintain_certificates(certificates));
         let observer = Observer {
@@ -239,6 +244,7 @@ impl Agent {
             data: data.reports.subscribe(),
             data_conditions: data.conditions.subscribe(),
             route_errors,
+            traffic,
             ended_runs: agent.jobs.ended_runs.subscribe(),
         };
         loops.spawn("the node's report", observer.run(report));

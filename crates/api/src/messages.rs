@@ -479,6 +479,7 @@ mod tests {
                 phase: wharfie_core::rollout::Phase::Paused("web/1 failed".to_owned()),
                 began: 1,
                 stepped: 2,
+                canary: None,
             },
         };
         let read: Rollout = serde_json::from_str(&serde_json::to_string(&sent).unwrap()).unwrap();

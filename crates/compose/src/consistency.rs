@@ -127,6 +127,7 @@ pub(crate) fn check(project: &mut Project) -> Vec<(String, String)> {
     crate::address::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::job::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::identity::check_stack(project, &mut |path, message| faults.push((path, message)));
+    crate::rollout::check_stack(project, &mut |path, message| faults.push((path, message)));
     crate::pod::check_stack(project, &mut |path, message| faults.push((path, message)));
     for (name, service) in &project.services {
         let mut fault = |path, message| faults.push((path, message));

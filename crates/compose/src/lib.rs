@@ -42,6 +42,7 @@ pub mod output;
 mod paths;
 mod pod;
 pub mod protection;
+pub mod rollout;
 mod schema;
 mod short;
 mod source;

@@ -798,7 +798,7 @@ static CONFIG: Object = object(
 pub(crate) static X_WHARFIE_STACK: Object = closed("x-wharfie", &X_WHARFIE);
 /// Wharfie's own settings of a service.
 pub(crate) static X_WHARFIE_SERVICE: Object = closed("x-wharfie of a service", &X_WHARFIE);
-static X_WHARFIE: [Field; 35] = [
+static X_WHARFIE: [Field; 36] = [
     f("address", OneOrMany(&Flag)),
     f("address-per", Choice(&["service", "task"])),
     f("affinity", Choice(&["client", "none"])),
@@ -830,6 +830,7 @@ static X_WHARFIE: [Field; 35] = [
     f("owner", Text),
     f("pod", Text),
     f("rate", Shape::NaturalSize),
+    f("rollout", Shape::Object(&ROLLOUT)),
     f("schedule", OneOrMany(&Short(short::schedule, &SCHEDULE))).merge(Merge::Replace),
     f("singleton", Bool),
     f("snapshots", Shape::Object(&SNAPSHOTS)),
@@ -841,6 +842,21 @@ static X_WHARFIE: [Field; 35] = [
     f("wait-for", Shape::Object(&WAIT_FOR)),
     f("when-isolated", Choice(&["keep", "stop"])),
 ];
+
+static ROLLOUT: Object = closed(
+    "rollout",
+    &[
+        f(
+            "canary",
+            Matching(
+                |text| crate::rollout::parse_share(text).is_some(),
+                "a share of the requests from 1% to 99%, such as 10%",
+            ),
+        ),
+        f("canary-for", INTERVAL),
+        f("check", Choice(&["health", "traffic"])),
+    ],
+);
 
 static UPDATES: Object = closed(
     "updates",

@@ -36,6 +36,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         volumes,
         empty_paths,
         troubles,
+        traffic,
         routes,
         taken,
         vacant,
@@ -89,6 +90,10 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
     let troubled = troubles.keys().chain(old.troubles.keys());
     let troubled = troubled.filter(|stack| troubles.get(*stack) != old.troubles.get(*stack));
     stacks.extend(troubled.map(String::as_str));
+    let judged = traffic
+        .iter()
+        .filter(|(service, new)| old.traffic.get(*service) != Some(new));
+    stacks.extend(judged.filter_map(|(service, _)| Some(service.split_once('/')?.0)));
     Concerned::Stacks(stacks)
 }
 

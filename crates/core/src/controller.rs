@@ -226,7 +226,8 @@ impl StackController {
             let desired = write.restored.as_ref().unwrap_or(stack);
             let tasks = snapshot.observe_tasks(desired, service, &assignment.tasks);
             let memory = self.memories.entry(service.clone()).or_default();
-            let step = rollout::step(desired, service, assignment, &tasks, memory, now);
+            let traffic = snapshot.observe_traffic(&self.name, service, assignment);
+            let step = rollout::step(desired, service, assignment, &tasks, &traffic, memory, now);
             wake = wake.into_iter().chain(step.wake).min();
             write
                 .notes

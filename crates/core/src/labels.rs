@@ -45,6 +45,8 @@ pub const VERIFY: &str = "io.wharfie.verify";
 pub const REVISION: &str = "io.wharfie.revision";
 /// On containers of tasks: the [fingerprint](crate::builds::fingerprint) of the build that they run.
 pub const FINGERPRINT: &str = "io.wharfie.image";
+/// Name of a container's image. The Engine lists an id instead, once that name means another build.
+pub const IMAGE_NAME: &str = "io.wharfie.image-name";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated
 /// by spaces.
 pub const PORTS: &str = "io.wharfie.ports";
@@ -91,6 +93,7 @@ pub fn container(
             (REVISION, crate::shared::revision(project, service)),
             (CONFIG_HASH, hash.to_owned()),
             (IMAGE, image.id.clone()),
+            (IMAGE_NAME, crate::names::image(project, service)),
             (DEPENDS_ON, depends_on.join(",")),
             (CONFIG_FILES, config_files(project)),
             (WORKING_DIR, project.working_dir.display().to_string()),

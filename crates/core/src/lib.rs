@@ -70,6 +70,7 @@ pub mod shared;
 pub mod shared_list;
 pub mod site;
 pub mod snapshot;
+pub mod traffic;
 pub mod transit;
 pub mod unused_resources;
 mod up_options;

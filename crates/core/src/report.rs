@@ -22,6 +22,7 @@ use crate::repair::Trouble;
 use crate::scrape::Scrape;
 use crate::shared_list::SharedList;
 use crate::site::SiteReport;
+use crate::traffic::TrafficReport;
 
 /// Observed state of one node. Only the node itself reports it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -148,6 +149,9 @@ pub struct Report {
     /// The problems that only this node can see, and that have no field of their own.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+    /// The requests at this node's proxy that judge rollouts, by `stack/service`.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub traffic: BTreeMap<String, TrafficReport>,
 }
 
 /// What a node has of a data set with standby copies.
@@ -212,6 +216,8 @@ pub const JOBS_LEVEL: u32 = 4;
 pub const ROUTE_CHECK_LEVEL: u32 = 8;
 /// The agent knows bundles of files, follows git repositories, and updates images.
 pub const DELIVERY_LEVEL: u32 = 11;
+/// The agent judges rollouts by their requests, follows tags and folders, and applies updates on request.
+pub const TRAFFIC_LEVEL: u32 = 16;
 
 #[allow(clippy::trivially_copy_pass_by_ref)] // serde requires this signature
 fn is_zero(level: &u32) -> bool {

@@ -46,6 +46,28 @@ pub struct Rollout {
     pub began: Millis,
     /// When tasks were last updated, in milliseconds since 1970.
     pub stepped: Millis,
+    /// How far the check of its requests has come, if the service has one.
+    #[serde(default, skip_serializing_if = "Trial::is_first")]
+    pub trial: Trial,
+}
+
+/// The stages of a rollout whose requests are checked.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Trial {
+    /// The first tasks are watched. They are the canary, if there is one.
+    #[default]
+    First,
+    /// They have passed.
+    Later,
+    /// The new version is clearly worse. If the rollout goes on, it is not judged again.
+    Failed,
+}
+
+impl Trial {
+    fn is_first(&self) -> bool {
+        *self == Self::First
+    }
 }
 
 /// A definition of a service that some of its tasks still run.

@@ -6,13 +6,14 @@ use std::sync::Arc;
 
 use wharfie_time::Millis;
 
-use crate::assignment::{Assignments, Reported, Tasks};
+use crate::assignment::{Assignment, Assignments, Reported, Tasks};
 use crate::desired::{Stack, task};
 use crate::observed::{Container, Health, State};
 use crate::presence::{Availability, Describe, Liveness, Member, Partition, Presence, Times};
 use crate::report::{Report, ReportedContainer};
-use crate::rollout::ObservedTask;
+use crate::rollout::{ObservedTask, judged_rollout};
 use crate::schedule::{self, Cluster, Port, Readiness};
+use crate::traffic::Traffic;
 use crate::{extension, pod, shared};
 
 /// A stack as the store has it.
@@ -292,6 +293,17 @@ impl ClusterSnapshot {
             }
         }
         all
+    }
+
+    /// The requests of a service during its rollout, at the proxies of all nodes that answer.
+    #[must_use]
+    pub fn observe_traffic(&self, stack: &str, service: &str, assignment: &Assignment) -> Traffic {
+        let (key, rollout) = (format!("{stack}/{service}"), judged_rollout(assignment));
+        let nodes = self.nodes.iter().filter(|node| node.reachable);
+        let reports = nodes.filter_map(|node| node.report.as_ref()?.traffic.get(&key));
+        reports
+            .filter(|report| Some(&report.rollout) == rollout.as_ref())
+            .fold(Traffic::default(), |sum, report| sum.with(report.traffic))
     }
 
     fn observe_service(

@@ -28,3 +28,4 @@ mod routes;
 mod rules;
 mod schedule;
 mod share;
+mod traffic;

@@ -276,7 +276,15 @@ fn unhealthy_tasks_come_first_and_old_errors_do_not_count() {
     let (seen, mut memory) = (world.seen(), Memory::default());
     let first = |memory: &mut Memory, seen: &BTreeMap<_, _>| {
         let (assignment, now) = (world.assignment(), world.now);
-        wharfie_core::rollout::step(&world.stack, "web", assignment, seen, memory, now)
+        wharfie_core::rollout::step(
+            &world.stack,
+            "web",
+            assignment,
+            seen,
+            &Default::default(),
+            memory,
+            now,
+        )
     };
     let mut seen = seen;
     seen.get_mut(&3).unwrap().trouble = Some("image web:1 is not found".to_owned());
@@ -285,7 +293,15 @@ fn unhealthy_tasks_come_first_and_old_errors_do_not_count() {
     // Half a minute later the node still reports the old error, while it pulls the image.
     let now = world.now + 30 * SECOND;
     let step = |seen: &BTreeMap<_, _>, memory: &mut Memory| {
-        wharfie_core::rollout::step(&world.stack, "web", &change, seen, memory, now)
+        wharfie_core::rollout::step(
+            &world.stack,
+            "web",
+            &change,
+            seen,
+            &Default::default(),
+            memory,
+            now,
+        )
     };
     assert_eq!(step(&seen, &mut memory).change, None);
     seen.get_mut(&3).unwrap().trouble = Some("image web:2 is not found".to_owned());

@@ -17,6 +17,7 @@ use wharfie_spawn::{join_all, try_join_all};
 
 use crate::compiled_here;
 use crate::{Engine, Error, podman};
+use wharfie_core::builds::is_keep_name;
 
 /// Timeout for inspecting a container. If a container hangs, the Engine waits for it before it
 /// answers.
@@ -399,6 +400,11 @@ fn container(summary: ContainerSummary) -> Container {
         .unwrap_or_default();
     let mode = summary.host_config.and_then(|h| h.network_mode);
     let joined = mode.and_then(|m| Some(m.strip_prefix("container:")?.to_owned()));
+    let listed = summary.image.unwrap_or_default();
+    let image = match labels.get(labels::IMAGE_NAME) {
+        Some(name) if listed.starts_with("sha256:") || is_keep_name(&listed) => name.clone(),
+        _ => listed,
+    };
     Container {
         id: summary.id.unwrap_or_default(),
         name,
@@ -411,7 +417,7 @@ fn container(summary: ContainerSummary) -> Container {
         config_hash: label(labels::CONFIG_HASH),
         image_id: summary.image_id.unwrap_or_default(),
         fingerprint: label(labels::FINGERPRINT),
-        image: summary.image.unwrap_or_default(),
+        image,
         addresses: endpoints
             .iter()
             .filter_map(|(name, e)| Some((name.clone(), e.ip_address.clone()?)))

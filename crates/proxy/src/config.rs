@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 use wharfie_core::ingress::{Route, Settings};
+use wharfie_core::rollout::Split;
 use wharfie_edge::forward::{ClientHeader, Destination};
 use wharfie_edge::relay::Relay;
 
@@ -23,7 +24,9 @@ pub struct Config {
     pub services: BTreeMap<String, Vec<SocketAddr>>,
     /// Further tasks behind each target, which the agents connect to.
     pub relayed: BTreeMap<String, Vec<RelayedTask>>,
-    /// The agent's socket for that.
+    /// The targets whose requests judge rollouts, by their keys.
+    pub judged: BTreeMap<String, JudgedTarget>,
+    /// The agent's socket for relayed tasks.
     pub relay_socket: PathBuf,
     /// Services that are not awake, as `stack/service`, with the request to the agent that wakes them.
     pub held: BTreeMap<String, Relay>,
@@ -37,6 +40,29 @@ pub struct Config {
     pub log: PathBuf,
     /// Certificates. The first one is for clients that name no host.
     pub certificates: Vec<Certificate>,
+}
+
+/// A target whose requests are counted by task.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct JudgedTarget {
+    /// The service that is rolled out with its tasks, as `stack/service`.
+    pub service: String,
+    /// Its tasks.
+    pub tasks: Vec<JudgedTask>,
+    /// Set while one revision has a fixed share of the requests.
+    pub split: Option<Split>,
+}
+
+/// A task of a [`JudgedTarget`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JudgedTask {
+    /// Its address in [`Config::services`], or else its [`RelayedTask::address`].
+    pub address: SocketAddr,
+    /// Its [`RelayedTask::node`], if it has one.
+    pub node: Option<String>,
+    /// Its revision.
+    pub revision: String,
 }
 
 /// A task that the agent of its node connects to, since it is on a network of that node alone.

@@ -18,6 +18,7 @@ use rustix::net::{
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, Interest};
 use tokio::net::{UnixListener, UnixStream};
+use wharfie_core::traffic::TaskRequests;
 use wharfie_edge::forward::Port;
 use wharfie_spawn::spawn_blocking;
 
@@ -43,6 +44,8 @@ pub enum Request {
     Configure(Box<Config>),
     /// Tell how you are.
     Status,
+    /// Tell the requests of the tasks in [`Config::judged`].
+    Traffic,
     /// Pass your listeners on, and end with your last connection.
     TakeOver,
     /// End now.
@@ -71,6 +74,8 @@ pub struct Reply {
     pub config: Option<Box<Config>>,
     /// The requests of each route, after [`Request::Status`].
     pub routes: Vec<RouteCounts>,
+    /// The requests of each judged task, after [`Request::Traffic`].
+    pub tasks: Vec<TaskRequests>,
 }
 
 /// Sends a request to a proxy.
@@ -246,6 +251,10 @@ async fn answer(stream: UnixStream, server: &mut Server, version: &str) -> io::R
         Request::Status => {
             reply.routes = server.counts();
             reply.services.clone_from(&server.config().services);
+            Next::Continue
+        }
+        Request::Traffic => {
+            reply.tasks = server.task_requests();
             Next::Continue
         }
         Request::TakeOver => {

@@ -424,7 +424,16 @@ impl Request<'_> {
                     .services()
                     .find_map(|t| Some((t.service.pick(&tried)?, t)))
             };
-            let Some((backend, ActiveTarget { target, tls, .. })) = session.or_else(by_turn) else {
+            let Some((
+                backend,
+                ActiveTarget {
+                    target,
+                    tls,
+                    service,
+                    ..
+                },
+            )) = session.or_else(by_turn)
+            else {
                 break;
             };
             let new_cookie = match &self.route.route.sticky {
@@ -466,6 +475,7 @@ impl Request<'_> {
                 Attempt::Invalid => return Err(Answer::new(400, "The request is invalid.\n")),
                 Attempt::Ended(ended, status, bytes) => {
                     backend.answered();
+                    service.count(backend, Some(status));
                     return Ok((ended, status, bytes));
                 }
                 Attempt::Failed(error, again) => {
@@ -476,6 +486,7 @@ impl Request<'_> {
                         tracing::warn!(address = %backend.address, "TLS to a task of {target} fails: {error}");
                     }
                     tracing::debug!(address = %backend.address, %error, "a task did not answer");
+                    service.count(backend, None);
                     tried.push(backend.id);
                     late = error.kind() == io::ErrorKind::TimedOut;
                     if !again {

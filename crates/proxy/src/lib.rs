@@ -26,6 +26,7 @@ mod head;
 mod health;
 mod http2;
 mod http3;
+mod judged;
 mod proxy_protocol;
 mod reader;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -40,6 +41,6 @@ mod streams;
 mod tls;
 mod upstream;
 
-pub use config::{Certificate, Config, Forward, Listen, RelayedTask};
+pub use config::{Certificate, Config, Forward, JudgedTarget, JudgedTask, Listen, RelayedTask};
 pub use counters::RouteCounts;
 pub use server::Server;

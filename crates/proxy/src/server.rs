@@ -324,6 +324,12 @@ impl Server {
         routes.chain([state.unrouted.read("")]).collect()
     }
 
+    /// The requests of the tasks whose rollouts they judge.
+    #[must_use]
+    pub fn task_requests(&self) -> Vec<wharfie_core::traffic::TaskRequests> {
+        crate::judged::read(&self.context.shared.state().judged)
+    }
+
     /// Accepts nothing more, and returns when the open connections have ended.
     pub async fn close(&mut self) {
         self.listeners.clear();

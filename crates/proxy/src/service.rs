@@ -11,6 +11,7 @@ use std::time::Instant;
 use wharfie_time::{Backoff, millis};
 
 use crate::config::RelayedTask;
+use crate::judged::Judged;
 
 /// How long a task gets no requests after it refused a connection, in milliseconds. It doubles with each failure.
 const PAUSES: Backoff = Backoff::from_millis(500, 30_000);
@@ -47,6 +48,8 @@ pub(crate) type Backends = HashMap<(SocketAddr, Option<RelayedTask>), Arc<Backen
 pub(crate) struct Service {
     pub(crate) backends: Vec<Arc<Backend>>,
     turn: AtomicUsize,
+    /// Set if its requests judge its rollouts.
+    pub(crate) judged: Option<Judged>,
 }
 
 /// Counts a request as long as it exists.
@@ -154,6 +157,14 @@ impl Service {
         Self {
             backends: each.collect(),
             turn: AtomicUsize::new(0),
+            judged: None,
+        }
+    }
+
+    /// Notes the status of a task's response, or that it gave none.
+    pub(crate) fn count(&self, backend: &Backend, status: Option<u16>) {
+        if let Some(judged) = &self.judged {
+            judged.count(backend.id, status);
         }
     }
 
@@ -171,7 +182,7 @@ impl Service {
         }
         let count = self.backends.len();
         let first = self.turn.fetch_add(1, Relaxed);
-        let mut best: Option<(bool, usize, &Arc<Backend>)> = None;
+        let mut best: Option<(_, &Arc<Backend>)> = None;
         let mut now = None;
         for i in 0..count {
             let backend = &self.backends[(first + i) % count];
@@ -180,12 +191,14 @@ impl Service {
             }
             let until = backend.paused_until.load(Relaxed);
             let paused = until != 0 && until > *now.get_or_insert_with(uptime_ms);
-            let load = (paused, backend.open.load(Relaxed));
-            if best.is_none_or(|(p, open, _)| load < (p, open)) {
-                best = Some((load.0, load.1, backend));
+            let judged = self.judged.as_ref();
+            let is_out_of_turn = judged.is_some_and(|j| j.is_out_of_turn(backend.id, first));
+            let rank = (paused, is_out_of_turn, backend.open.load(Relaxed));
+            if best.is_none_or(|(known, _)| rank < known) {
+                best = Some((rank, backend));
             }
         }
-        best.map(|(.., backend)| backend)
+        best.map(|(_, backend)| backend)
     }
 }
 
@@ -220,6 +233,37 @@ mod tests {
                 .pick(&Vec::from_iter(service.backends.iter().map(|b| b.id)))
                 .is_none()
         );
+    }
+
+    #[test]
+    fn a_canary_gets_its_share_and_the_requests_that_others_fail() {
+        use crate::config::{JudgedTarget, JudgedTask};
+        let addresses = [at(1), at(2), at(3)];
+        for percent in [0, 1, 10, 33, 99] {
+            let task = |address: SocketAddr| JudgedTask {
+                address,
+                node: None,
+                revision: if address == at(2) { "new" } else { "old" }.to_owned(),
+            };
+            let target = JudgedTarget {
+                service: "shop/web".to_owned(),
+                tasks: addresses.map(task).into(),
+                split: Some(wharfie_core::rollout::Split {
+                    revision: "new".to_owned(),
+                    percent,
+                }),
+            };
+            let mut service = Service::new(&addresses, &[], Path::new(""), &mut Backends::new());
+            let judged = Judged::new(&target, &service.backends, None, &mut Default::default());
+            service.judged = Some(judged);
+            let picks = (0..300).map(|_| service.pick(&[]).unwrap().address);
+            assert_eq!(
+                picks.filter(|address| *address == at(2)).count(),
+                3 * usize::from(percent)
+            );
+            let old = [service.backends[0].id, service.backends[2].id];
+            assert_eq!(service.pick(&old).unwrap().address, at(2));
+        }
     }
 
     #[test]

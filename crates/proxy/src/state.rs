@@ -13,6 +13,7 @@ use wharfie_edge::relay::Relay;
 use crate::access_log::{AccessLogger, Line};
 use crate::config::Config;
 use crate::counters::RouteCounters;
+use crate::judged::{AllCounters, Judged};
 use crate::route::ActiveRoute;
 use crate::router::Router;
 use crate::service::{Backend, Backends, Service};
@@ -29,6 +30,7 @@ pub(crate) struct State {
     /// Counters by the names of routes, and those of requests without a route.
     pub(crate) counters: BTreeMap<String, Arc<RouteCounters>>,
     pub(crate) unrouted: Arc<RouteCounters>,
+    pub(crate) judged: AllCounters,
     log: Option<Arc<AccessLogger>>,
     /// UDP ports that are forwarded.
     forwarded: HashSet<u16>,
@@ -52,9 +54,18 @@ impl State {
     /// Prepares a configuration. What is known of tasks and clients continues from the former one.
     pub(crate) fn new(config: &Config, former: Option<&Self>) -> Self {
         let mut backends = former.map(|f| f.backends.clone()).unwrap_or_default();
+        let mut judged = AllCounters::new();
         let each = config.services.iter().map(|(name, tasks)| {
             let relayed = config.relayed.get(name).map_or(&[][..], Vec::as_slice);
-            let service = Service::new(tasks, relayed, &config.relay_socket, &mut backends);
+            let mut service = Service::new(tasks, relayed, &config.relay_socket, &mut backends);
+            service.judged = config.judged.get(name).map(|target| {
+                Judged::new(
+                    target,
+                    &service.backends,
+                    former.map(|f| &f.judged),
+                    &mut judged,
+                )
+            });
             (name.clone(), Arc::new(service))
         });
         let services: HashMap<String, Arc<Service>> = each.collect();
@@ -127,6 +138,7 @@ impl State {
             certificates: Certificates::new(&config.certificates),
             by_name,
             counters,
+            judged,
             unrouted: former.map(|f| Arc::clone(&f.unrouted)).unwrap_or_default(),
             router: Router::new(routes),
             backends,

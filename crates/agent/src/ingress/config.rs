@@ -87,7 +87,11 @@ impl IngressManager {
         let forwarded: Vec<Target> = forwarded.flat_map(|port| port.targets).collect();
         let of_routes = || routes.iter().flat_map(Route::all_targets);
         self.reach(of_routes());
-        let Tasks { direct, relayed } = self.tasks(of_routes());
+        let Tasks {
+            direct,
+            relayed,
+            judged,
+        } = self.tasks(of_routes());
         let mut services = self.services(forwarded.iter());
         services.extend(direct);
         for (target, former) in inherited {
@@ -131,6 +135,7 @@ impl IngressManager {
             routes,
             services,
             relayed,
+            judged,
             relay_socket: self.relay_socket(),
             log: self.context.state_dir().join("access.log"),
             certificates,

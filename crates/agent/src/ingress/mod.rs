@@ -16,8 +16,9 @@ mod routes;
 mod settings;
 mod sleep;
 mod tasks;
+mod traffic;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -39,6 +40,7 @@ pub(crate) use certificates::{Authority, CertificateManager, maintain as maintai
 pub(crate) use errors::watch_errors;
 pub(crate) use relayed_tasks::offer_tasks;
 pub(crate) use routes::routes as api;
+pub(crate) use traffic::watch_traffic;
 
 /// Debounce: applies a burst of changes once.
 const DEBOUNCE: Duration = Duration::from_millis(10);
@@ -60,6 +62,8 @@ pub(crate) struct IngressManager {
     current: Mutex<Option<Arc<Config>>>,
     /// The services for which the proxy holds requests. Unset if there is no proxy.
     held: watch::Sender<Option<HeldServices>>,
+    /// The services whose requests judge their rollouts, as `stack/service`.
+    judged: watch::Sender<BTreeSet<String>>,
     /// Set once the socket for the proxy's requests is open.
     listening: OnceCell<()>,
     /// The services behind routes, which this node needs a way to.
@@ -105,6 +109,7 @@ impl IngressManager {
             index_page,
             current: Mutex::default(),
             held: watch::Sender::new(Some(HeldServices::new())),
+            judged: watch::Sender::default(),
             listening: OnceCell::new(),
             reached: Mutex::default(),
             table: Mutex::default(),
@@ -169,6 +174,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
                 manager.certificates.set_wanted(Wanted::default());
                 manager.reach(std::iter::empty());
                 manager.held.send_replace(None);
+                manager.judged.send_replace(BTreeSet::new());
                 is_off = true;
             }
             manager.context.notify.ingress.notified().await;
@@ -189,6 +195,8 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
         };
         inherited.retain(|target, _| manager.has_unreported_tasks(target));
         let config = manager.config(settings, &held, &inherited).await;
+        let judged = config.judged.values().map(|target| target.service.clone());
+        manager.judged.send_replace(judged.collect());
         let due = checked.elapsed() >= CHECK_INTERVAL;
         let mut pause = CHECK_INTERVAL;
         if due || manager.current().as_deref() != Some(&config) {

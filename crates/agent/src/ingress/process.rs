@@ -48,6 +48,12 @@ impl IngressManager {
         control::ask(&self.socket(), &Request::Status).await
     }
 
+    pub(super) async fn task_requests(
+        &self,
+    ) -> io::Result<Vec<wharfie_core::traffic::TaskRequests>> {
+        Ok(control::ask(&self.socket(), &Request::Traffic).await?.tasks)
+    }
+
     /// Configures the proxy, and starts it if necessary. Returns messages about ports that it cannot open.
     pub(super) async fn configure(&self, config: &Config) -> io::Result<Vec<String>> {
         let is_relay = |target: &Destination| matches!(target, Destination::Relay(_));

@@ -4,10 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use wharfie_compose::model::Service;
-use wharfie_core::Stack;
 use wharfie_core::ingress::{FRONT_DOOR_LEVEL, Target};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks, task_paths};
-use wharfie_proxy::RelayedTask;
+use wharfie_core::traffic::TrafficCheck;
+use wharfie_core::{Stack, pod, rollout};
+use wharfie_proxy::{JudgedTarget, JudgedTask, RelayedTask};
 
 use super::{IngressManager, Services};
 
@@ -19,6 +20,7 @@ type Definition<'d> = (&'d Stack, &'d Service, u16);
 pub(super) struct Tasks {
     pub(super) direct: Services,
     pub(super) relayed: BTreeMap<String, Vec<RelayedTask>>,
+    pub(super) judged: BTreeMap<String, JudgedTarget>,
 }
 
 impl Tasks {
@@ -114,28 +116,49 @@ impl IngressManager {
             let Some((stack, service, port)) = found else {
                 return;
             };
+            let mut judged = self.judged_target(stack, service);
             for path in task_paths(snapshot, stack, service) {
                 let address = path.direct.map(|ip| SocketAddr::new(ip, port));
                 direct.extend(address);
-                if let Some((node, ip)) = path.through
-                    && let Some(node) = nodes.by_id(&node)
-                    && nodes
-                        .report_of(&node)
-                        .is_some_and(|report| report.level >= FRONT_DOOR_LEVEL)
+                let relayed = path.through.and_then(|(node, ip)| {
+                    let node = nodes.by_id(&node)?;
+                    let report = nodes.report_of(&node)?;
+                    (report.level >= FRONT_DOOR_LEVEL).then(|| RelayedTask {
+                        node: node.name,
+                        address: SocketAddr::new(ip, port),
+                        direct: address,
+                    })
+                });
+                if let Some(judged) = &mut judged
+                    && let Some(address) = address.or(relayed.as_ref().map(|task| task.address))
                 {
-                    tasks
-                        .relayed
-                        .entry(key.clone())
-                        .or_default()
-                        .push(RelayedTask {
-                            node: node.name,
-                            address: SocketAddr::new(ip, port),
-                            direct: address,
-                        });
+                    judged.tasks.push(JudgedTask {
+                        address,
+                        node: relayed.as_ref().map(|task| task.node.clone()),
+                        revision: path.revision,
+                    });
+                }
+                if let Some(task) = relayed {
+                    tasks.relayed.entry(key.clone()).or_default().push(task);
                 }
             }
+            tasks.judged.extend(judged.map(|judged| (key, judged)));
         });
         tasks
+    }
+
+    /// What the proxy needs, apart from the tasks, if requests judge the rollouts of a service.
+    fn judged_target(&self, stack: &Stack, service: &Service) -> Option<JudgedTarget> {
+        let project = &stack.project;
+        let owner = pod::owner(project, &service.name);
+        let check = TrafficCheck::of(project.any_service(owner)?)?;
+        let entry = self.context.cache.stack(&project.name)?;
+        let assignment = entry.assignments.get(owner);
+        Some(JudgedTarget {
+            service: format!("{}/{owner}", project.name),
+            tasks: Vec::new(),
+            split: assignment.and_then(|assignment| rollout::split(check, assignment)),
+        })
     }
 
     /// Whether the service behind a target's key has a task on a node that has not reported since this agent started. That

@@ -380,6 +380,7 @@ pub(super) fn node_container(c: &ReportedContainer) -> NodeContainer {
         stack: c.project.clone(),
         service: c.service.clone(),
         number: c.number,
+        revision: c.revision.clone(),
         oneoff: c.oneoff,
         state: c.state,
         health: c.health,

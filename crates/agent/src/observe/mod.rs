@@ -38,6 +38,8 @@ pub(crate) struct Observer {
     pub(crate) data_conditions: watch::Receiver<Vec<Condition>>,
     /// The routes whose tasks answer this node's proxy mostly with errors.
     pub(crate) route_errors: watch::Receiver<Vec<Condition>>,
+    /// The requests at this node's proxy that judge rollouts.
+    pub(crate) traffic: watch::Receiver<BTreeMap<String, wharfie_core::traffic::TrafficReport>>,
     /// Ends of runs on this node that the ledgers do not have yet, by job.
     pub(crate) ended_runs: watch::Receiver<BTreeMap<String, Vec<Reported>>>,
 }

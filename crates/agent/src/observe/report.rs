@@ -8,8 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::data::VERIFY_LEVEL;
-use wharfie_core::report::{DiskUsage, Report, ReportedImage};
+use wharfie_core::report::{DiskUsage, Report, ReportedImage, TRAFFIC_LEVEL};
 use wharfie_host::Engine;
 use wharfie_time::Backoff;
 
@@ -248,6 +247,7 @@ async fn observe_loop(
         new.macs = observer.lan.lan_macs();
         new.devices = observer.lan.lan_devices();
         new.data = observer.data.borrow().values().cloned().collect();
+        new.traffic = observer.traffic.borrow().clone();
         new.runs = observer.ended_runs.borrow().clone();
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.
@@ -341,7 +341,7 @@ async fn read_engine(
     Ok(Report {
         time: now(),
         version: env!("CARGO_PKG_VERSION").to_owned(),
-        level: VERIFY_LEVEL,
+        level: TRAFFIC_LEVEL,
         containers: cache.anonymous.report(engine, containers).await.into(),
         volumes: cache.volumes.clone(),
         images,

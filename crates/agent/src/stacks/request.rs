@@ -13,6 +13,8 @@ use wharfie_api::{Fault, Message, Request, What};
 use wharfie_compose::model::Project;
 use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::desired::{Definition, setting_changes};
+use wharfie_core::report::TRAFFIC_LEVEL;
+use wharfie_core::traffic::TrafficCheck;
 use wharfie_core::{Intent, updates};
 
 use super::StackManager;
@@ -136,8 +138,16 @@ impl StackManager {
         };
         let mut project = Project::from(std::mem::take(&mut **sent));
         bundles::admit(&self.context, &mut project)?;
+        let desired = self.context.cache.desired(name);
+        let has_check = |p: &Project| p.services.values().any(|s| TrafficCheck::of(s).is_some());
+        if has_check(&project) {
+            let is_new = !has_check(&desired.project);
+            self.context
+                .check_level(TRAFFIC_LEVEL, "`x-wharfie.rollout`", is_new)?;
+        }
         if !options.is_update {
-            updates::keep_updated_names(&mut project, &self.context.cache.desired(name).project);
+            let kept = self.context.kept_images(name);
+            updates::keep_updated_names(&mut project, &kept.added_to(&desired.project));
         }
         **sent = Definition::from(&project);
         Ok(Some(project))

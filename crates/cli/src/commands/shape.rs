@@ -4,9 +4,12 @@ use std::collections::BTreeSet;
 
 use clap::{Args, ValueEnum};
 use wharfie_client::failure::Failure;
+use wharfie_compose::model::{Project, Service};
 use wharfie_compose::{Loaded, limits};
-use wharfie_core::Plan;
+use wharfie_core::ingress::label_kinds;
 use wharfie_core::reconcile::UpOptions;
+use wharfie_core::traffic::TrafficCheck;
+use wharfie_core::{Plan, extension, pod};
 
 use super::{images_of_others, secret_commands};
 use crate::context::Context;
@@ -228,6 +231,7 @@ pub(crate) async fn prepare(
     }
     control.check(loaded, &plan)?;
     control.check_labels(loaded, false).await;
+    warn_of_idle_checks(project);
     if control.dry_run() || !plan.prepares_images() {
         return Ok(Ready { seen, plan });
     }
@@ -245,6 +249,28 @@ pub(crate) async fn prepare(
     let mut plan = control.plan_up(loaded, &seen, &options)?;
     wharfie_core::unused_resources::create(&loaded.project, &seen, &mut plan);
     Ok(Ready { seen, plan })
+}
+
+/// Warns of the settings in `x-wharfie.rollout` that cannot have their effect.
+pub(super) fn warn_of_idle_checks(project: &Project) {
+    for (name, service) in &project.services {
+        let Some(check) = TrafficCheck::of(service) else {
+            continue;
+        };
+        let has_route = |service: &Service| {
+            let settings = service.extensions.get(extension::KEY);
+            settings.is_some_and(|s| s.get("ingress").is_some()) || !label_kinds(service).is_empty()
+        };
+        if !has_route(service) && !pod::sidecars(project, name).any(|(_, s)| has_route(s)) {
+            warn(&format!(
+                "{name} has no route in this file, and only requests through the proxy can judge its rollouts"
+            ));
+        } else if check.canary.is_some() && service.replicas() < 2 && !service.is_global() {
+            warn(&format!(
+                "{name} has one replica, so its canary gets all requests: set `deploy.replicas` to 2 or more"
+            ));
+        }
+    }
 }
 
 fn truthy(text: &str) -> bool {

@@ -8,7 +8,7 @@ use super::publish::ingress_network;
 use super::snapshot::{Member, NetworkSnapshot, NodeContainer, TaskReadiness};
 use crate::attachment::Attachment;
 use crate::desired::Stack;
-use crate::transit;
+use crate::{extension, transit};
 
 /// A task behind a service address or an ingress port.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +31,8 @@ pub struct TaskPath {
     /// The id of another node, and the address at which that node reaches it. Unset for a task on a network that spans
     /// nodes.
     pub through: Option<(String, IpAddr)>,
+    /// Its revision, or that of the task that owns its pod.
+    pub revision: String,
 }
 
 /// Returns the addresses at which this node reaches the ready tasks of a service. Tasks on draining
@@ -98,7 +100,9 @@ fn best_paths(
                 continue;
             };
             let is_near = node.id == snapshot.me || (spanning.is_some() && is_joined);
+            let is_sidecar = extension::pod(service).is_some();
             let path = TaskPath {
+                revision: if is_sidecar { owner } else { container }.revision.clone(),
                 direct: if is_near {
                     Some(address)
                 } else {

@@ -27,6 +27,8 @@ pub struct NodeContainer {
     pub service: String,
     /// Task number, from 1.
     pub number: u32,
+    /// Revision of the service that it was created from.
+    pub revision: String,
     /// Whether `run` created it. Then it receives no traffic for its service.
     pub oneoff: bool,
     /// State.

@@ -9,10 +9,11 @@ use crate::assignment::{Assignment, Assignments};
 use crate::desired::Stack;
 use crate::pod;
 use crate::rollout_state::{Rollout, Version};
+use crate::traffic::TrafficCheck;
 use crate::versions::{extract_service, revision};
 
 /// Starts a rollout for every service whose revision differs between two versions of a stack and
-/// that has an `update_config`, or that changes without a user. Other services change at
+/// that has an `update_config` or a check of its requests, or that changes without a user. Other services change at
 /// once. Call this on every change of a stack, before its tasks are placed again. A second call
 /// with the same versions changes nothing.
 ///
@@ -61,7 +62,8 @@ fn start_rollout(
         .deploy
         .as_ref()
         .and_then(|deploy| deploy.update_config.as_ref());
-    if config.is_none() && !before.is_some_and(|before| is_unattended(before, after, service)) {
+    let is_asked_for = config.is_some() || TrafficCheck::of(definition).is_some();
+    if !is_asked_for && !before.is_some_and(|before| is_unattended(before, after, service)) {
         return None;
     }
 

@@ -18,6 +18,7 @@ mod policy;
 mod rollback;
 mod status;
 mod step;
+mod trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,11 +29,12 @@ pub use status::{
     Refused, Status, USER_PAUSE, USER_REQUEST, automatic_rollbacks, pause, resume, status, undo,
 };
 pub use step::{Step, step};
+pub use trial::{Split, judged_rollout, split};
 
 use wharfie_time::Millis;
 
 use crate::assignment::Assignments;
-pub use crate::rollout_state::{Phase, Rollout, Version};
+pub use crate::rollout_state::{Phase, Rollout, Trial, Version};
 
 /// The reason of a rollback that a user has caused with `up` or `undo`.
 pub const REDEPLOYED: &str = "the previous version was deployed again";
@@ -62,6 +64,7 @@ impl Rollout {
             restore: None,
             began: now,
             stepped: now,
+            trial: Trial::First,
         }
     }
 

@@ -6,7 +6,8 @@ use wharfie_time::Millis;
 
 use crate::desired::Stack;
 use crate::pod;
-use crate::rollout_state::Rollout;
+use crate::rollout_state::{Rollout, Trial};
+use crate::traffic::TrafficCheck;
 
 /// How long a task's node may be away before the rollout stops waiting for the task.
 pub(super) const AWAY_TIMEOUT_MS: Millis = 60_000;
@@ -41,6 +42,8 @@ pub(super) struct UpdatePolicy {
     pub(super) ratio: f32,
     /// What happens if more of them fail.
     pub(super) action: FailureAction,
+    /// Set if requests judge the new version.
+    pub(super) check: Option<TrafficCheck>,
 }
 
 /// Whether an automatic update has changed the image of a service, or of one of its sidecars, between two versions.
@@ -84,17 +87,22 @@ impl UpdatePolicy {
                 .before
                 .first()
                 .is_some_and(|former| is_automatic_update(&former.stack, stack, service));
-            let rolls_back = is_update
-                || runs_commit && config.is_none_or(|config| config.failure_action.is_empty());
-            let policy = Self::from(config);
-            return Self {
-                action: if rolls_back {
-                    FailureAction::Rollback
-                } else {
-                    policy.action
-                },
-                ..policy
+            let check = stack
+                .project
+                .any_service(service)
+                .and_then(TrafficCheck::of);
+            let has_action = config.is_some_and(|config| !config.failure_action.is_empty());
+            let mut policy = Self {
+                check,
+                ..Self::from(config)
             };
+            if is_update || (runs_commit || check.is_some()) && !has_action {
+                policy.action = FailureAction::Rollback;
+            }
+            if let (Some(canary), Trial::First) = (check.and_then(|c| c.canary), rollout.trial) {
+                policy.monitor = policy.monitor.max(canary.duration);
+            }
+            return policy;
         }
         let left = rollout.before.last();
         let left = left.and_then(|v| deploy(&v.stack, service));
@@ -134,6 +142,7 @@ impl From<Option<&UpdateConfig>> for UpdatePolicy {
                 "rollback" => FailureAction::Rollback,
                 _ => FailureAction::Pause,
             },
+            check: None,
         }
     }
 }

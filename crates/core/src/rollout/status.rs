@@ -12,6 +12,7 @@ use crate::assignment::{Assignment, Assignments};
 use crate::condition::{Code, Condition, Subject, how_to_acknowledge};
 use crate::desired::{Stack, task};
 use crate::rollout_state::{Phase, Rollout};
+use crate::traffic::TrafficCheck;
 use crate::versions::revision;
 
 /// Reason of a rollback that a user requested.
@@ -84,6 +85,9 @@ pub struct Status {
     pub began: Millis,
     /// When tasks were last updated, in milliseconds since 1970.
     pub stepped: Millis,
+    /// The share of the requests that the canary gets, in percent, while there is one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub canary: Option<u8>,
 }
 
 /// The API flattens [`Status`] into another type, and serde then no longer reads the keys of a map as numbers.
@@ -103,7 +107,12 @@ impl std::fmt::Display for Status {
             ..
         } = self;
         match &self.phase {
-            Phase::Updating => write!(f, "{updated} of {tasks} updated, {well} ready"),
+            Phase::Updating => {
+                write!(f, "{updated} of {tasks} updated, {well} ready")?;
+                self.canary.map_or(Ok(()), |percent| {
+                    write!(f, "; the canary gets {percent}% of the requests")
+                })
+            }
             Phase::Paused(why) => write!(f, "paused with {updated} of {tasks} updated: {why}"),
             Phase::RollingBack(why) if why == USER_REQUEST => {
                 write!(f, "rolling back on request: {updated} of {tasks} done")
@@ -243,6 +252,11 @@ pub fn status(
             false => "it does not run".to_owned(),
         })
     };
+    let check = stack
+        .project
+        .any_service(service)
+        .and_then(TrafficCheck::of);
+    let split = check.and_then(|check| super::split(check, assignment));
     Some(Status {
         service: service.to_owned(),
         from: rollout.from.clone(),
@@ -262,6 +276,9 @@ pub fn status(
         phase: rollout.phase.clone(),
         began: rollout.began,
         stepped: rollout.stepped,
+        canary: split
+            .map(|split| split.percent)
+            .filter(|percent| *percent > 0),
     })
 }
 

@@ -10,7 +10,8 @@ use super::rollback::roll_back;
 use super::{Memory, ObservedTask, begin};
 use crate::assignment::{Assignment, Assignments};
 use crate::desired::{Stack, task};
-use crate::rollout_state::{Phase, Rollout};
+use crate::rollout_state::{Phase, Rollout, Trial};
+use crate::traffic::Traffic;
 use crate::versions::{replace_service, revision};
 
 /// What the caller of [`step`] has to do now.
@@ -29,12 +30,13 @@ pub struct Step {
 
 /// Takes the next step of a service's rollout. Call it whenever a node reports something, and at
 /// [`Step::wake`]. `tasks` has the observed state of each task; a task that is missing there has no
-/// container.
+/// container. `traffic` has the requests at all proxies.
 pub fn step(
     stack: &Stack,
     service: &str,
     assignment: &Assignment,
     tasks: &BTreeMap<u32, ObservedTask>,
+    traffic: &Traffic,
     memory: &mut Memory,
     now: Millis,
 ) -> Step {
@@ -72,7 +74,7 @@ pub fn step(
         notes: Vec::new(),
     };
     if !matches!(rollout.phase, Phase::Paused(_)) {
-        builder.run();
+        builder.run(traffic);
     }
     let StepBuilder {
         next,
@@ -132,14 +134,29 @@ struct StepBuilder<'a> {
 }
 
 impl StepBuilder<'_> {
-    fn run(&mut self) {
+    fn run(&mut self, traffic: &Traffic) {
         let (waits, failures) = self.judge_updated();
         if !failures.is_empty() && self.handle_failures(&failures) {
             return;
         }
+        if let Some(why) = self.judge_traffic(traffic, !waits) {
+            // The version has failed as a whole, so no ratio of tasks excuses it.
+            self.next.trial = Trial::Failed;
+            if self.apply_failure_action(why) {
+                return;
+            }
+        }
         if !waits {
             self.update_next();
         }
+    }
+
+    /// Why the requests speak against the new version, if they do.
+    fn judge_traffic(&self, traffic: &Traffic, is_due: bool) -> Option<String> {
+        if self.policy.check.is_none() || self.next.trial == Trial::Failed {
+            return None;
+        }
+        traffic.verdict(is_due)
     }
 
     /// Judges the updated tasks. Returns whether the rollout has to wait for any, and the new
@@ -185,18 +202,23 @@ impl StepBuilder<'_> {
         let failed = failed.count();
         let ratio = self.policy.ratio;
         let tolerated = failed as f32 / total.max(1) as f32 <= ratio;
-        let goes_on =
-            |of: String| format!("rollout of {service} continues after a failure ({why}): {of}");
         if tolerated {
-            self.notes.push(goes_on(format!(
-                "{failed} of {total} failed, and max_failure_ratio is {ratio}"
-            )));
+            self.notes.push(format!(
+                "rollout of {service} continues after a failure ({why}): {failed} of {total} failed, and max_failure_ratio is {ratio}"
+            ));
             return false;
         }
+        self.apply_failure_action(why)
+    }
+
+    /// Returns whether the step ends here.
+    fn apply_failure_action(&mut self, why: String) -> bool {
+        let service = self.service;
         match self.policy.action {
             FailureAction::Continue => {
-                let of = "failure_action is `continue`".to_owned();
-                self.notes.push(goes_on(of));
+                self.notes.push(format!(
+                    "rollout of {service} continues after a failure ({why}): failure_action is `continue`"
+                ));
                 return false;
             }
             FailureAction::Rollback => {
@@ -261,7 +283,15 @@ impl StepBuilder<'_> {
         }
         // Tasks that are not healthy come first: updating them interrupts nothing.
         here.sort_by_key(|n| (self.is_healthy_before_update(*n), *n));
-        here.truncate(self.policy.parallelism);
+        let mut count = self.policy.parallelism;
+        if let (Some(check), Trial::First) = (self.policy.check, self.next.trial) {
+            if !self.next.group.is_empty() {
+                self.next.trial = Trial::Later;
+            } else if check.canary.is_some() {
+                count = 1;
+            }
+        }
+        here.truncate(count);
         self.next.group = here.into_iter().collect();
         self.next.updated.extend(stopped);
         self.next.updated.extend(&self.next.group);

@@ -7,6 +7,7 @@ use wharfie_compose::model::{Deploy, Duration, Number, Project, Service, UpdateC
 use wharfie_core::assignment::{Assignment, Assignments, parts};
 use wharfie_core::desired::task;
 use wharfie_core::rollout::{Memory, ObservedTask, Phase, Rollout, Step, begin, step};
+use wharfie_core::traffic::Traffic;
 use wharfie_core::{Health, LocalTasks, Stack, shared};
 
 pub const SECOND: i64 = 1_000;
@@ -93,6 +94,8 @@ pub struct TestCluster {
     /// The revision that each task should run, according to what was written last.
     kept: Option<BTreeMap<u32, String>>,
     pub memory: Memory,
+    /// What the proxies report.
+    pub traffic: Traffic,
     pub now: i64,
     pub notes: Vec<String>,
     /// All phases, in order.
@@ -119,6 +122,7 @@ impl TestCluster {
             away: BTreeSet::new(),
             kept: None,
             memory: Memory::default(),
+            traffic: Traffic::default(),
             now: 1_000_000,
             notes: Vec::new(),
             phases: Vec::new(),
@@ -294,6 +298,7 @@ impl TestCluster {
             "web",
             assignment,
             seen,
+            &self.traffic,
             &mut self.memory,
             self.now,
         )

@@ -12,8 +12,8 @@ use wharfie_api::routes::OnNode;
 
 use crate::context::Context;
 use crate::error::AgentError;
-use crate::handler::{ActiveRequest, error_response, read_json};
-use crate::nodes::proxy::{FORWARDED_BY, forward_request};
+use crate::handler::{ActiveRequest, error_response, read_json, reply};
+use crate::nodes::proxy::{FORWARDED_BY, exchange, forward_request};
 
 /// Reads the body of a request. If the request is for another node, forwards it and returns that node's
 /// answer as the error.
@@ -54,4 +54,11 @@ pub(crate) async fn forward_counted(
         chunk
     });
     Ok(Response::from_parts(parts, Body::from_stream(chunks)))
+}
+
+/// Forwards a request that the other node may take any time to answer.
+pub(crate) async fn forward_long(context: &Context, node: &Node, request: Request) -> Response {
+    let _active_request = ActiveRequest::new(&context.active_requests);
+    let answer = exchange(&context.nodes, node, request).await;
+    answer.unwrap_or_else(|failure| reply::<()>(Err(failure)))
 }

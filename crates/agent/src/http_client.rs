@@ -81,10 +81,26 @@ async fn connect(host: &str, port: u16, reach: Reach) -> io::Result<TcpStream> {
     Err(last)
 }
 
-/// The proxy that `HTTPS_PROXY` and `NO_PROXY` of the agent name for a URL.
-fn proxy_for(uri: &Uri, host: &str) -> Option<Intercept> {
-    let is_local = host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback());
-    Matcher::from_env().intercept(uri).filter(|_| !is_local)
+/// As an extension of a request, takes the place of the agent's `HTTPS_PROXY` and `NO_PROXY`.
+#[derive(Clone)]
+pub(crate) struct Proxy {
+    pub(crate) url: String,
+    pub(crate) exceptions: String,
+}
+
+/// The proxy for a URL, if there is one.
+fn proxy_for(uri: &Uri, host: &str, own: Option<&Proxy>) -> Option<Intercept> {
+    if host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback()) {
+        return None;
+    }
+    let of_request = |proxy: &Proxy| {
+        Matcher::builder()
+            .https(&proxy.url)
+            .no(&proxy.exceptions)
+            .build()
+    };
+    own.map_or_else(Matcher::from_env, of_request)
+        .intercept(uri)
 }
 
 /// Has a proxy connect to `host:port` (RFC 9110 section 9.3.6).
@@ -160,20 +176,21 @@ where
         .port_u16()
         .unwrap_or(if tls.is_some() { 443 } else { 80 });
     let reach = request.extensions().get().copied().unwrap_or_default();
-    let stream: BoxedStream = match proxy_for(&uri, &host).filter(|_| tls.is_some()) {
-        Some(proxy) => {
-            // The proxy may know names that this host does not.
-            if reach == Reach::Remote
-                && let Err(refusal) = resolve(&host, port, reach).await
-                && refusal.kind() == io::ErrorKind::PermissionDenied
-            {
-                return Err(refusal.into());
+    let stream: BoxedStream =
+        match proxy_for(&uri, &host, request.extensions().get()).filter(|_| tls.is_some()) {
+            Some(proxy) => {
+                // The proxy may know names that this host does not.
+                if reach == Reach::Remote
+                    && let Err(refusal) = resolve(&host, port, reach).await
+                    && refusal.kind() == io::ErrorKind::PermissionDenied
+                {
+                    return Err(refusal.into());
+                }
+                let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
+                opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
             }
-            let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
-            opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
-        }
-        None => Box::new(connect(&host, port, reach).await?),
-    };
+            None => Box::new(connect(&host, port, reach).await?),
+        };
     let stream: BoxedStream = match tls {
         Some(tls) => {
             let connected = tls.connect(ServerName::try_from(host)?, stream).await;

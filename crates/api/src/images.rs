@@ -112,6 +112,30 @@ pub struct UpdateInfo {
     pub is_acknowledged: bool,
     /// Why the last check has failed, or why its update could not begin.
     pub error: Option<String>,
+    /// Whether an update is being deployed.
+    pub is_deploying: bool,
+}
+
+/// `POST /v1/stacks/{name}/updates/apply`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct ApplyUpdates {
+    /// The services to update; all if there are none. Those that share an image with one of them are updated too.
+    pub services: Vec<String>,
+}
+
+/// How the update of one service has ended. One that was up to date has no outcome.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+#[serde(default)]
+pub struct UpdateOutcome {
+    /// Name of the service.
+    pub service: String,
+    /// Whether it runs the new image.
+    pub is_updated: bool,
+    /// The image, or why it does not.
+    pub text: String,
 }
 
 impl UpdateInfo {
@@ -133,19 +157,17 @@ impl UpdateInfo {
     #[must_use]
     pub fn describe(&self) -> String {
         match (&self.error, &self.failure, self.due) {
+            _ if self.is_deploying => "is being deployed".to_owned(),
             (Some(error), ..) => error.clone(),
             (_, Some(failure), _) => format!("failed: {failure}"),
             (_, _, Some(due)) => format!("will be deployed at {}", crate::time::show(due)),
             _ if self.checked.is_none() => "not checked yet".to_owned(),
             _ if self.available.is_none() => "up to date".to_owned(),
             _ if self.is_automatic => "was undone, and is not deployed again".to_owned(),
-            _ => match self.available.as_deref().and_then(|a| a.split_once('@')) {
-                // A pull does not change the tag.
-                Some((image, _)) if image != self.image => {
-                    format!("waits for `image: {image}` in the file, and `wharfie up`")
-                }
-                _ => "waits for `wharfie up --pull always`".to_owned(),
-            },
+            _ => format!(
+                "waits for `wharfie image update {}/{}`",
+                self.stack, self.service
+            ),
         }
     }
 }

@@ -270,8 +270,11 @@ fn a_postponed_check_is_repeated_ever_more_slowly_until_its_window_closes() {
                 state.due(policy, image, now),
                 Some(updates::Occasion::Scheduled)
             );
-            state.postponed = state.open_window(policy, image, now);
-            (state.checked, state.not_before) = (now, now + retry_after);
+            let refusal = updates::RegistryError {
+                text: "too many requests".to_owned(),
+                not_before: Some(now + retry_after),
+            };
+            state.note_refusal(policy, image, &refusal, now);
             seconds.push((now - 4 * HOUR) / 1000);
         }
         seconds

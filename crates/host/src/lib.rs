@@ -88,7 +88,7 @@ pub use observe::{ProjectSummary, Scope, summaries};
 pub use port_owner::owner as port_owner;
 pub use process::ProcessState;
 pub use push::CommitOptions;
-pub use registry::RegistryAccess;
+pub use registry::{RegistryAccess, RegistryLogin};
 pub use remote::{Address, Tls, ssh_arguments};
 pub use sandbox::{Sandbox, SandboxedService};
 pub use session::{ExecOptions, ExecStart, OneOff, Resizer, Session};

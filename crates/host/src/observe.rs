@@ -7,6 +7,7 @@ use bollard::query_parameters::{
     ListContainersOptionsBuilder, ListNetworksOptions, ListVolumesOptionsBuilder,
 };
 use wharfie_compose::model::Project;
+use wharfie_core::builds::is_keep_name;
 use wharfie_core::network::Attachment;
 use wharfie_core::network::publish::PublishedPort;
 use wharfie_core::observed::{
@@ -17,7 +18,6 @@ use wharfie_spawn::{join_all, try_join_all};
 
 use crate::compiled_here;
 use crate::{Engine, Error, podman};
-use wharfie_core::builds::is_keep_name;
 
 /// Timeout for inspecting a container. If a container hangs, the Engine waits for it before it
 /// answers.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use std::ffi::OsString;
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
 use base64::Engine as _;
 use bollard::BollardRequest;
@@ -12,6 +13,7 @@ use bollard::auth::DockerCredentials;
 use http::HeaderValue;
 use serde_json::Value;
 use tokio::io::AsyncWriteExt;
+use wharfie_compose::model::is_sha256;
 
 use crate::client_config::config_file;
 use crate::{Engine, Error, compiled_here};
@@ -70,11 +72,29 @@ pub struct RegistryAccess {
     pub server: String,
     /// The image's repository there.
     pub repository: String,
-    /// User and password from `docker login`. An identity token is left out.
-    pub login: Option<(String, String)>,
-    /// Whether the Engine may reach it without TLS (`insecure-registries`).
+    /// The login from `docker login`.
+    pub login: Option<RegistryLogin>,
+    /// Whether the Engine may reach it without TLS, or with any certificate (`insecure-registries`).
     pub is_insecure: bool,
+    /// Whether [`Engine::registry_digest`] would count as a pull: the Engine downloads the manifest.
+    pub is_metered: bool,
+    /// The same repository at the Engine's `registry-mirrors`.
+    pub mirrors: Vec<RegistryAccess>,
+    /// The Engine's proxy for HTTPS, and the hosts that it reaches without.
+    pub proxy: Option<(String, String)>,
 }
+
+/// A login to a registry.
+#[derive(Clone, PartialEq, Eq)]
+pub enum RegistryLogin {
+    /// A user and a password.
+    Password(String, String),
+    /// A refresh token of OAuth 2.
+    IdentityToken(String),
+}
+
+/// Time for the Engine's answer about an image in a registry.
+const DIGEST_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl Engine {
     /// How to reach the registry of an image.
@@ -87,29 +107,50 @@ impl Engine {
             return Err(Error::Local(format!("{image:?} is not an image name")));
         }
         let (key, name) = (of_image(image), wharfie_core::names::repository(image));
-        let login = credentials(key)
-            .await?
-            .filter(|login| !login.token)
-            .map(Login::basic);
+        let login = credentials(key).await?.map(|login| {
+            if login.token {
+                RegistryLogin::IdentityToken(login.secret)
+            } else {
+                RegistryLogin::Password(login.user, login.secret)
+            }
+        });
+        let info = self.docker.info().await;
+        let info =
+            info.map_err(|e| Error::from_engine("cannot read the Engine's configuration", e))?;
+        // The Engine hides the login to its proxy.
+        let proxy = info
+            .https_proxy
+            .filter(|url| !url.is_empty() && !url.contains('@'));
+        let proxy = proxy.map(|url| (url, info.no_proxy.unwrap_or_default()));
+        let config = info.registry_config.unwrap_or_default();
         if key == DOCKER_HUB {
             let name = name.strip_prefix("registry-1.docker.io/").unwrap_or(name);
-            let repository = if name.contains('/') {
-                name.to_owned()
-            } else {
-                format!("library/{name}")
-            };
-            return Ok(RegistryAccess {
+            let hub = RegistryAccess {
                 server: "registry-1.docker.io".to_owned(),
-                repository,
+                repository: if name.contains('/') {
+                    name.to_owned()
+                } else {
+                    format!("library/{name}")
+                },
+                proxy,
+                ..RegistryAccess::default()
+            };
+            let mirror = |url: &String| {
+                let (scheme, rest) = url.split_once("://")?;
+                Some(RegistryAccess {
+                    server: rest.split('/').next()?.to_owned(),
+                    is_insecure: scheme == "http",
+                    ..hub.clone()
+                })
+            };
+            let mirrors = Vec::from_iter(config.mirrors.iter().flatten().filter_map(mirror));
+            return Ok(RegistryAccess {
                 login,
-                is_insecure: false,
+                is_metered: mirrors.is_empty(),
+                mirrors,
+                ..hub
             });
         }
-        let info = self.docker.info().await;
-        let config = info
-            .map_err(|e| Error::from_engine("cannot read the Engine's configuration", e))?
-            .registry_config
-            .unwrap_or_default();
         let named = config
             .index_configs
             .unwrap_or_default()
@@ -140,7 +181,37 @@ impl Engine {
                 || addresses.any(|at| ranges.iter().any(|range| range.contains(&at.ip()))),
                 |secure| !secure,
             ),
+            proxy,
+            ..RegistryAccess::default()
         })
+    }
+
+    /// The digest that an image's name has in its registry (`GET /distribution/{name}/json`).
+    ///
+    /// # Errors
+    /// The registry does not have the image, cannot be reached, or refuses.
+    #[compiled_here]
+    pub async fn registry_digest(&self, image: &str) -> Result<String, Error> {
+        if !crate::image::can_be_image(image) {
+            return Err(Error::Local(format!("{image:?} is not an image name")));
+        }
+        let (context, login) = (
+            format!("cannot look up {image}"),
+            credentials(of_image(image)).await?,
+        );
+        let asked = self
+            .docker
+            .inspect_registry_image(image, login.map(Login::header));
+        let answer = tokio::time::timeout(DIGEST_TIMEOUT, asked).await;
+        let answer = answer.map_err(|_| Error::Local(format!("{context}: no answer in time")))?;
+        let digest = answer
+            .map_err(|e| Error::from_engine(&context, e))?
+            .descriptor
+            .digest;
+        let is_valid = |digest: &String| digest.strip_prefix("sha256:").is_some_and(is_sha256);
+        digest
+            .filter(is_valid)
+            .ok_or_else(|| Error::Local(format!("{context}: it has no valid digest")))
     }
 }
 

@@ -1,11 +1,12 @@
 //! The image names that stacks depend on.
 
 use wharfie_compose::model::{MountKind, Project};
-use wharfie_core::names;
+use wharfie_core::updates::KeptImages;
+use wharfie_core::{Stack, names};
 use wharfie_docker::StackImage;
 
 use super::{Context, Puts};
-use crate::kinds::ACCESS;
+use crate::kinds::{ACCESS, KEPT_IMAGES};
 
 /// Begins the names of the objects with the images that a stack had built when it was taken down. Its name follows.
 const BUILT_IMAGES: &str = "built-images/";
@@ -56,6 +57,23 @@ impl Context {
         let names: Vec<String> = built.map(|s| names::image(project, s)).collect();
         let key = ACCESS.key(format!("{BUILT_IMAGES}{}", project.name));
         Vec::from_iter((!names.is_empty()).then(|| (key, Some(names.into()))))
+    }
+
+    /// The updated images of a stack's services that are down.
+    pub(crate) fn kept_images(&self, stack: &str) -> KeptImages {
+        let all = self.cache.objects.of(&KEPT_IMAGES);
+        all.get(stack).cloned().unwrap_or_default()
+    }
+
+    /// The object to write when services leave a stack, if they have had updates.
+    pub(crate) fn keep_updated_images(&self, before: &Stack, after: Option<&Stack>) -> Puts {
+        let name = &before.project.name;
+        let known = self.kept_images(name);
+        let kept = known.after(before, after);
+        if kept == known {
+            return Puts::new();
+        }
+        vec![KEPT_IMAGES.put_or_delete(name, (!kept.0.is_empty()).then_some(&kept))]
     }
 
     /// Whether a stack of an operator shares an image name with other owners. It must then leave the name as it is.

@@ -20,7 +20,7 @@ use wharfie_core::network::{self, Network, Slice, Vip, slice_of_name, vip_of_nam
 use wharfie_core::notifications::{Alert, Receiver};
 use wharfie_core::rollout::Rollout;
 use wharfie_core::secrets::Kind;
-use wharfie_core::updates::UpdateState;
+use wharfie_core::updates::{KeptImages, UpdateState};
 use wharfie_core::{Stack, ingress};
 
 use Backup::{All, Nothing, Only, Unlisted};
@@ -130,6 +130,9 @@ kinds! {
         history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot,
         wakes: |_| Wakes::Nobody
     };
+    /// The updated images of services that are down, by stack.
+    KEPT_IMAGES: KeptImages = "kept-images",
+        { history: Versions(1), backup: Nothing, owner: Node, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// The desired state of each node, by its id.
     NODE: DesiredNode = "node",
         { history: Configured, backup: Nothing, owner: ClusterUntilJoin, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };
@@ -272,7 +275,7 @@ mod tests {
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "condition alert pending-event git-deployment git-poll image-update node volume term volume-backup volume-verification assignment rollout slice vip address stack-file sleep request-key"
+            "condition alert pending-event git-deployment git-poll image-update kept-images node volume term volume-backup volume-verification assignment rollout slice vip address stack-file sleep request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

@@ -191,7 +191,8 @@ pub(crate) async fn forward_request(
     }
 }
 
-async fn exchange(
+/// The same without a deadline. It fails when the link ends.
+pub(crate) async fn exchange(
     nodes: &Arc<Nodes>,
     node: &Node,
     request: Request,

@@ -65,24 +65,26 @@ impl StackManager {
             Some(project),
         ) = (&mut intent, &mut project)
         {
-            let before = before.map(|stack| &stack.project);
+            let none = Stack::default();
+            let last = self
+                .context
+                .kept_images(name)
+                .added_to(before.unwrap_or(&none));
             let found = self
                 .images
-                .identify_request(before, project, &request.images);
+                .identify_request(Some(&last), project, &request.images);
             let found = found.await;
             project.builds =
-                builds::resolve(before, project, &found, self.context.all_know_builds());
-            if let Some(before) = before {
-                updates::mark_builds(project, before, options);
-                if !options.is_update && options.pull.as_deref() != Some("always") {
-                    let states = self.context.cache.objects.of(&UPDATE);
-                    updates::keep_earlier_builds(project, before, |service| {
-                        let state = states
-                            .get(&format!("{name}/{service}"))
-                            .filter(|state| state.was_tried)?;
-                        Some(state.offer.as_ref()?.digest.as_str())
-                    });
-                }
+                builds::resolve(Some(&last), project, &found, self.context.all_know_builds());
+            updates::mark_builds(project, &last, options);
+            if !options.is_update && options.pull.as_deref() != Some("always") {
+                let states = self.context.cache.objects.of(&UPDATE);
+                updates::keep_earlier_builds(project, &last, |service| {
+                    let state = states
+                        .get(&format!("{name}/{service}"))
+                        .filter(|state| state.was_tried)?;
+                    Some(state.offer.as_ref()?.digest.as_str())
+                });
             }
             sent.set_builds(project.builds.clone());
             for service in &renewed {
@@ -153,6 +155,9 @@ impl StackManager {
         }
         if let Some(before) = before.filter(|_| after.is_none()) {
             networks.extend(self.context.reserve_built_images(&before.project));
+        }
+        if let Some(before) = before {
+            networks.extend(self.context.keep_updated_images(before, after.as_ref()));
         }
         networks.extend(self.remember_old_proxy(before, after.as_ref()));
         if let Some(stack) = after.as_ref().filter(|_| is_up) {

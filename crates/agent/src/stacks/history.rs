@@ -12,6 +12,7 @@ use wharfie_compose::model::Project;
 use wharfie_core::bundles;
 use wharfie_core::desired::Definition;
 use wharfie_core::desired::changes;
+use wharfie_core::updates::is_partly_updated;
 use wharfie_core::{Intent, Stack};
 
 use super::StackManager;
@@ -222,19 +223,28 @@ fn only_adds_source(older: &Stack, newer: &Stack) -> bool {
 
 /// The version that `undo` restores by default: the last one before the current one that ran well. Versions that a
 /// concurrent edit overwrote were never the state of the stack. Versions that were rolled back did not run well. If the
-/// current version is itself a rollback, versions equal to it are skipped too.
+/// current version is itself a rollback, or a commit, versions equal to it are skipped too. So are the steps within an
+/// update of several services.
 fn last_good(
     history: Vec<(wharfie_cluster::Version, Option<Stack>)>,
 ) -> Option<(wharfie_cluster::Version, Option<Stack>)> {
     let mut versions = history.into_iter();
     let (first, current) = versions.next()?;
     let came_back = first.record.note == ROLLBACK;
+    let must_differ = came_back
+        || current
+            .as_ref()
+            .is_some_and(|stack| stack.running_commit().is_some());
     let mut rolled_back = came_back;
     versions
         .filter(|(v, _)| !v.lost && v.record.note != BEFORE_ROLLOUT)
         .find(|(version, stack)| {
             let failed = std::mem::replace(&mut rolled_back, version.record.note == ROLLBACK);
             let differs = || !changes(stack.as_ref(), current.as_ref()).is_empty();
-            !failed && stack.is_some() && (!came_back || differs())
+            let is_step = ["update", ROLLBACK].contains(&version.record.note.as_str())
+                && stack
+                    .as_ref()
+                    .is_some_and(|stack| is_partly_updated(&stack.project));
+            !failed && !is_step && stack.is_some() && (!must_differ || differs())
         })
 }

@@ -147,7 +147,7 @@ impl StackManager {
         }
         if !options.is_update {
             let kept = self.context.kept_images(name);
-            updates::keep_updated_names(&mut project, &kept.added_to(&desired.project));
+            updates::keep_updated_names(&mut project, &kept.added_to(&desired));
         }
         **sent = Definition::from(&project);
         Ok(Some(project))

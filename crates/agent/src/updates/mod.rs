@@ -1,109 +1,69 @@
-//! Keeps images current. One node for each stack asks the [`registry`], and [`deploy`]s what is due. Decisions are in
-//! [`wharfie_core::updates`].
+//! Keeps images current. One node for each stack runs its [`UpdateController`], and performs the actions: it [`ask`]s the
+//! registries, and [`deploy`]s what is due. Stacks do not wait for each other.
 
+mod ask;
 mod deploy;
 mod registry;
 mod routes;
+mod tls;
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
-use tokio::sync::Mutex;
+use tokio::sync::Notify;
 use tracing::{info, warn};
 use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::alarm::Notice;
-use wharfie_core::names::split_image;
 use wharfie_core::presence::Confidence;
-use wharfie_core::snapshot::NodeSnapshot;
-use wharfie_core::updates::{self, Occasion, Offer, Policy, UpdateState};
-use wharfie_core::{ClusterSnapshot, Stack, duty};
+use wharfie_core::snapshot::{NodeSnapshot, StackEntry};
+use wharfie_core::updates::{
+    self, Action, Event, News, NewsKind, Purpose, Step, UpdateController, UpdateFacts,
+};
+use wharfie_core::{ClusterSnapshot, duty};
+use wharfie_spawn::spawn;
 
 use crate::context::{Context, now};
 use crate::error::AgentError;
 use crate::images::ImageManager;
 use crate::kinds::{UPDATE, stack_of};
-use registry::{Registry, RegistryError};
 pub(crate) use routes::{all_updates, routes};
 
 /// Longest sleep while services have updates. Nodes come and go, and timers do not notice that the clock was set.
 const MAX_SLEEP_MS: Millis = 10_000;
+/// Pause after [`Action::Wait`].
+const WATCH_INTERVAL: Duration = Duration::from_millis(250);
+
+type Lock = Arc<tokio::sync::Mutex<()>>;
 
 pub(crate) struct UpdateManager {
     context: Arc<Context>,
     images: Arc<ImageManager>,
-    /// Held from the read of a state to its write. It has the registries that have asked for a pause, by server.
-    checking: Mutex<BTreeMap<String, RegistryError>>,
+    /// The agent's API, through which updates act.
+    api: OnceLock<Router>,
+    /// Held during a run, by stack.
+    runs: Mutex<BTreeMap<String, Lock>>,
+    run_ended: Notify,
+    servers: ask::Servers,
 }
 
-/// The answers of registries in one round, by image name and range. Many services may have the same image.
-type Answers = BTreeMap<String, Result<Offer, RegistryError>>;
-
-/// One service whose image is kept current.
-struct Watched<'a> {
-    stack: &'a Stack,
-    service: &'a str,
-    policy: Policy,
-}
-
-impl Watched<'_> {
-    fn key(&self) -> String {
-        format!("{}/{}", self.stack.project.name, self.service)
-    }
-
-    fn image(&self) -> &str {
-        self.stack
-            .project
-            .any_service(self.service)
-            .map_or("", |service| &service.image)
-    }
-
-    /// The digest of the build that it runs; empty if that is not known.
-    fn digest(&self) -> &str {
-        self.stack
-            .project
-            .builds
-            .get(self.service)
-            .map_or("", |build| updates::digest_of(&build.repo_digest))
-    }
-
-    fn state(&self, context: &Context) -> UpdateState {
-        context
-            .cache
-            .objects
-            .of(&UPDATE)
-            .get(&self.key())
-            .cloned()
-            .unwrap_or_default()
-    }
-}
-
-fn watched(stack: &Stack) -> impl Iterator<Item = Watched<'_>> {
-    let policies = updates::policies(&stack.project).into_iter();
-    let desired = policies
-        .filter(|(service, _)| stack.active.contains(*service) || stack.jobs.contains(*service));
-    desired.map(move |(service, policy)| Watched {
-        stack,
-        service,
-        policy,
-    })
+fn has_engine(node: &NodeSnapshot) -> bool {
+    node.reachable
+        && node
+            .report
+            .as_ref()
+            .is_some_and(|report| report.engine_away.is_none())
 }
 
 /// The node that asks for a stack. Its home comes first, since the login to a registry may be there alone.
-fn checker<'s>(snapshot: &'s ClusterSnapshot, stack: &Stack) -> Option<&'s NodeSnapshot> {
-    let ranked = duty::ranked(snapshot, &stack.project.name);
-    let has_engine = |node: &NodeSnapshot| {
-        node.report
-            .as_ref()
-            .is_some_and(|report| report.engine_away.is_none())
-    };
-    ranked
-        .iter()
-        .find(|node| node.id == stack.home && has_engine(node))
-        .or(ranked.first())
-        .copied()
+fn checker<'s>(snapshot: &'s ClusterSnapshot, stack: &str, home: &str) -> Option<&'s NodeSnapshot> {
+    let ranked = duty::ranked(snapshot, stack);
+    let mut able = ranked.into_iter().filter(|node| has_engine(node));
+    able.clone()
+        .find(|node| node.id == home)
+        .or_else(|| able.next())
 }
 
 impl UpdateManager {
@@ -111,224 +71,195 @@ impl UpdateManager {
         Arc::new(Self {
             context,
             images,
-            checking: Mutex::default(),
+            api: OnceLock::new(),
+            runs: Mutex::default(),
+            run_ended: Notify::new(),
+            servers: ask::Servers::default(),
         })
     }
 
-    /// Checks and updates images as long as the agent runs, one service at a time.
+    fn lock_of(&self, stack: &str) -> Lock {
+        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
+        runs.retain(|_, lock| Arc::strong_count(lock) > 1);
+        Arc::clone(runs.entry(stack.to_owned()).or_default())
+    }
+
+    /// Begins the runs that are due, as long as the agent runs.
     pub(crate) async fn run(self: Arc<Self>, api: Router) {
+        let _ = self.api.set(api);
         let mut revisions = self.context.notify.revisions.subscribe();
         loop {
-            let pause = self
-                .round(&api)
-                .await
-                .map(|next| (next - now()).clamp(100, MAX_SLEEP_MS));
-            let pause = pause.map_or(Duration::MAX, |pause| {
-                Duration::from_millis(pause.unsigned_abs())
+            let pause = self.begin_due_runs().map_or(Duration::MAX, |next| {
+                Duration::from_millis(
+                    next.saturating_sub(now())
+                        .clamp(100, MAX_SLEEP_MS)
+                        .unsigned_abs(),
+                )
             });
-            let _ = tokio::time::timeout(pause, revisions.changed()).await;
+            tokio::select! {
+                _ = tokio::time::timeout(pause, revisions.changed()) => {}
+                () = self.run_ended.notified() => {}
+            }
         }
     }
 
-    fn has_duty(&self, stack: &Stack) -> bool {
-        let snapshot = self.context.snapshot();
-        let may_act = duty::may_act(&snapshot)
+    /// Returns when to look again, if any service has updates.
+    fn begin_due_runs(self: &Arc<Self>) -> Option<Millis> {
+        let (stacks, states) = (
+            self.context.cache.extended_stacks(),
+            self.context.cache.objects.of(&UPDATE),
+        );
+        let watched = stacks
+            .iter()
+            .filter(|(_, entry)| !updates::watched(&entry.stack).is_empty());
+        let names = watched
+            .map(|(name, _)| name.as_str())
+            .chain(states.keys().map(|key| stack_of(key)));
+        let (began, mut times) = (now(), Vec::new());
+        for name in BTreeSet::from_iter(names) {
+            times.push(Millis::MAX);
+            let Ok(held) = self.lock_of(name).try_lock_owned() else {
+                continue;
+            };
+            let controller = UpdateController::new(Purpose::Schedule, began);
+            let (_, first) = self.step(name, &mut controller.clone(), Event::Tick);
+            if let (Action::Done(next), true) = (&first.action, first.writes.is_empty()) {
+                times.extend(*next);
+                continue;
+            }
+            let (manager, name) = (Arc::clone(self), name.to_owned());
+            spawn(async move {
+                if let Err(failure) = manager.drive(&name, controller, began).await {
+                    warn!(stack = name, "its updates have to wait: {}", failure.text());
+                    tokio::time::sleep(Duration::from_millis(MAX_SLEEP_MS.unsigned_abs())).await;
+                }
+                drop(held);
+                manager.run_ended.notify_one();
+            });
+        }
+        times.into_iter().min()
+    }
+
+    fn may_act(&self, snapshot: &ClusterSnapshot) -> bool {
+        duty::may_act(snapshot)
             && self.context.confidence() != Confidence::Rejoined
-            && self.context.engine().is_ok();
-        may_act
+            && self.context.engine().is_ok()
             && !self.context.is_closing()
-            && checker(&snapshot, stack).is_some_and(|node| node.me)
     }
 
-    /// Does what is due. Returns when the next check is, if any service has updates.
-    async fn round(&self, api: &Router) -> Option<Millis> {
-        let (mut answers, mut next, mut keys) = (Answers::new(), None, Vec::new());
-        let began = now();
-        for entry in self.context.cache.extended_stacks().values() {
-            for service in watched(&entry.stack) {
-                keys.push(service.key());
-                let mut due = now() + MAX_SLEEP_MS;
-                if self.has_duty(&entry.stack) {
-                    match self.step(api, &service, began, &mut answers).await {
-                        Ok(()) => {
-                            due = service
-                                .state(&self.context)
-                                .next_check(&service.policy, service.image())
-                        }
-                        Err(failure) => warn!(
-                            service = service.key(),
-                            "its updates have to wait: {}",
-                            failure.text()
-                        ),
-                    }
-                }
-                next = next.into_iter().chain([due]).min();
-            }
-        }
-        for key in self
-            .context
-            .cache
-            .objects
-            .of(&UPDATE)
-            .keys()
-            .filter(|key| !keys.contains(key))
-        {
-            let mut stack = Stack::clone(&self.context.cache.desired(stack_of(key)));
-            stack_of(key).clone_into(&mut stack.project.name);
-            if self.has_duty(&stack) && watched(&stack).all(|service| service.key() != *key) {
-                // It is tried again in the next round.
-                let _ = self
-                    .context
-                    .put_everywhere(UPDATE.delete(key), "update")
-                    .await;
-            }
-        }
-        next
-    }
-
-    /// `began` is the start of the round: a long update must not make the next one miss its window.
-    async fn step(
+    /// The next step of a controller, with the stack that it has seen.
+    fn step(
         &self,
-        api: &Router,
-        service: &Watched<'_>,
+        name: &str,
+        controller: &mut UpdateController,
+        event: Event,
+    ) -> (StackEntry, Step) {
+        let (entry, snapshot) = (
+            self.context.cache.stack(name).unwrap_or_default(),
+            self.context.snapshot(),
+        );
+        let (all, prefix) = (self.context.cache.objects.of(&UPDATE), format!("{name}/"));
+        let own = all
+            .range(prefix.clone()..)
+            .map_while(|(key, state)| Some((key.strip_prefix(&prefix)?.to_owned(), state.clone())));
+        let facts = UpdateFacts {
+            entry: &entry,
+            states: &own.collect(),
+            me: &self.context.nodes.id(),
+            may_act: self.may_act(&snapshot),
+            is_checker: checker(&snapshot, name, &entry.stack.home).is_some_and(|node| node.me),
+            is_working: &|id| {
+                snapshot
+                    .nodes
+                    .iter()
+                    .any(|node| node.id == id && has_engine(node))
+            },
+        };
+        let step = controller.step(event, &facts, now());
+        (entry, step)
+    }
+
+    /// Performs the actions of a controller to its end. The caller holds the lock of the stack.
+    async fn drive(
+        &self,
+        name: &str,
+        mut controller: UpdateController,
         began: Millis,
-        answers: &mut Answers,
-    ) -> Result<(), AgentError> {
-        let Some(occasion) =
-            service
-                .state(&self.context)
-                .due(&service.policy, service.image(), began)
-        else {
-            return Ok(());
-        };
-        let state = self.check(service, false, answers).await?;
-        match state.deployable(&service.policy, now()) {
-            Some(offer) if occasion == Occasion::Scheduled && state.error.is_none() => {
-                self.deploy(api, service, offer).await
+    ) -> Result<Vec<News>, AgentError> {
+        let (mut event, mut told) = (Event::Tick, Vec::new());
+        loop {
+            let (
+                entry,
+                Step {
+                    writes,
+                    news,
+                    action,
+                },
+            ) = self.step(name, &mut controller, event);
+            if !writes.is_empty() {
+                let puts = writes.iter().map(|(service, state)| {
+                    UPDATE.put_or_delete(format!("{name}/{service}"), state.as_ref())
+                });
+                let records = self.context.put_cached(puts.collect(), "update").await?;
+                self.context.nodes.replicate_to_all(records).await;
             }
-            _ => Ok(()),
-        }
-    }
-
-    /// Asks the registry of a service, and stores the answer. `is_requested` says that a user asks.
-    async fn check(
-        &self,
-        service: &Watched<'_>,
-        is_requested: bool,
-        answers: &mut Answers,
-    ) -> Result<UpdateState, AgentError> {
-        let mut pauses = self.checking.lock().await;
-        let mut state = service.state(&self.context);
-        state.is_acknowledged |= is_requested && state.failure.is_some();
-        if now() >= state.not_before {
-            let question = format!("{} {:?}", service.image(), service.policy.versions);
-            if !answers.contains_key(&question) {
-                answers.insert(question.clone(), self.ask(service, &mut pauses).await);
+            for news in news {
+                self.tell(name, &news).await;
+                told.push(news);
             }
-            if answers[&question]
-                .as_ref()
-                .is_err_and(|error| error.not_before.is_some())
-            {
-                state.postponed = state.open_window(&service.policy, service.image(), now());
-            } else if !is_requested {
-                state.postponed = None;
-            }
-            (state.image, state.checked) = (service.image().to_owned(), now());
-            match answers[&question].clone() {
-                Ok(found) if state.observe(found.clone(), service.digest()) => {
-                    self.announce(service, &found).await
+            let (stack, text) = (&entry.stack, |failure: AgentError| failure.text());
+            event = match action {
+                Action::Ask { image, versions } => {
+                    Event::Answered(self.ask(&image, versions.as_ref(), began).await)
                 }
-                Ok(_) => {}
-                Err(RegistryError { text, not_before }) => {
-                    (state.error, state.not_before) = (Some(text), not_before.unwrap_or(0))
+                Action::Pull(offer, service) => {
+                    Event::Pulled(self.pull(stack, &service, &offer).await.map_err(text))
                 }
-            }
-        }
-        self.context
-            .put_everywhere(UPDATE.put(service.key(), &state), "update")
-            .await?;
-        Ok(state)
-    }
-
-    /// The image that the registry has for a service.
-    async fn ask(
-        &self,
-        service: &Watched<'_>,
-        pauses: &mut BTreeMap<String, RegistryError>,
-    ) -> Result<Offer, RegistryError> {
-        let image = service.image();
-        let engine = self.context.engine().map_err(|fault| fault.text())?;
-        let access = engine
-            .registry_access(image)
-            .await
-            .map_err(|e| e.to_string())?;
-        pauses.retain(|_, pause| pause.not_before > Some(now()));
-        if let Some(pause) = pauses.get(&access.server) {
-            return Err(pause.clone());
-        }
-        let (server, mut registry, tag) = (
-            access.server.clone(),
-            Registry::new(access).await,
-            split_image(image).1,
-        );
-        let asked = async {
-            let newest = match &service.policy.versions {
-                None => tag.to_owned(),
-                Some(range) => {
-                    let tags = registry.tags().await?;
-                    let newest = range.newest(tag, tags.iter().map(String::as_str));
-                    newest.ok_or_else(|| format!("`versions` needs a tag such as 1.2.3, and the image has the tag {tag}"))?.to_owned()
+                Action::Snapshot(services) => {
+                    Event::Snapshotted(self.take_snapshots(stack, &services).await.map_err(text))
                 }
+                Action::Change { intent, image } => {
+                    Event::Changed(self.change(stack, intent, image).await)
+                }
+                Action::Wait => {
+                    tokio::time::sleep(WATCH_INTERVAL).await;
+                    Event::Tick
+                }
+                Action::Done(_) => return Ok(told),
             };
-            let image = if newest == tag {
-                image.to_owned()
-            } else {
-                format!("{}:{newest}", updates::without_tag(image))
-            };
-            Ok(Offer {
-                image,
-                digest: registry.digest(&newest).await?,
-                seen: now(),
-            })
-        };
-        asked.await.inspect_err(|error: &RegistryError| {
-            pauses.extend(error.not_before.map(|_| (server, error.clone())))
-        })
+        }
     }
 
-    async fn announce(&self, service: &Watched<'_>, offer: &Offer) {
-        info!(
-            service = service.key(),
-            image = offer.image,
-            digest = offer.digest,
-            "its registry has a new image"
-        );
-        if !service.policy.is_automatic {
-            let what = format!("{}@{} is available", offer.image, offer.digest);
-            self.notify(service, Code::UpdateAvailable.name(), &what);
-            let subject = Subject::Service(
-                service.stack.project.name.clone(),
-                service.service.to_owned(),
-            );
-            let text = format!("service {}: {what}", service.key());
-            let fix = "`wharfie image outdated` says how to deploy it";
+    async fn tell(
+        &self,
+        stack: &str,
+        News {
+            service,
+            kind,
+            text,
+        }: &News,
+    ) {
+        let key = format!("{stack}/{service}");
+        let event = match kind {
+            NewsKind::Refused => return warn!(service = key, "it is not updated: {text}"),
+            NewsKind::Available => Code::UpdateAvailable.name(),
+            NewsKind::Updated => "updated",
+            NewsKind::Failed => "update-failed",
+        };
+        info!(service = key, "{text}");
+        let text = format!("service {key}: {text}");
+        if *kind == NewsKind::Available {
+            let subject = Subject::Service(stack.to_owned(), service.clone());
+            let fix = format!("`wharfie image update {key}` deploys it");
             self.context
-                .announce(Condition::new(subject, Code::UpdateAvailable, text, fix))
+                .announce(Condition::new(subject, Code::UpdateAvailable, &text, fix))
                 .await;
         }
-    }
-
-    fn notify(&self, service: &Watched<'_>, event: &'static str, text: &str) {
         let notice = Notice {
             event,
-            text: format!("service {}: {text}", service.key()),
-            subject: service.key(),
+            text,
+            subject: key,
         };
-        crate::jobs::notify(
-            &self.context,
-            &service.stack.project.name,
-            service.service,
-            &notice,
-        );
+        crate::jobs::notify(&self.context, stack, service, &notice);
     }
 }

@@ -2,27 +2,30 @@
 //! are asked for with `HEAD`, which does not count as a pull at Docker Hub.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{ACCEPT, AUTHORIZATION, LINK, LOCATION, USER_AGENT, WWW_AUTHENTICATE};
+use axum::http::header::{
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, LINK, LOCATION, USER_AGENT, WWW_AUTHENTICATE,
+};
 use axum::http::{HeaderMap, Method, Request, Response, StatusCode};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http_body_util::Empty;
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use http_body_util::Full;
 use serde::Deserialize;
 use tokio_rustls::TlsConnector;
 use url::Url;
 use wharfie_compose::model::is_sha256;
 use wharfie_core::heal::Millis;
-use wharfie_host::RegistryAccess;
+use wharfie_core::updates::RegistryError;
+use wharfie_host::{RegistryAccess, RegistryLogin};
 use wharfie_spawn::spawn_blocking;
 
+use super::tls;
 use crate::context::now;
-use crate::http_client::{self, AnyError, Reach};
+use crate::http_client::{self, AnyError, Proxy, Reach};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const MAX_BODY_BYTES: usize = 8 << 20;
@@ -38,48 +41,12 @@ const MAX_PAUSE_MS: Millis = 24 * 3_600_000;
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
     application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
 
-/// Why a registry gave no answer.
-#[derive(Debug, Clone)]
-pub(super) struct RegistryError {
-    pub(super) text: String,
-    /// It wants no request before this time.
-    pub(super) not_before: Option<Millis>,
-}
-
-impl From<String> for RegistryError {
-    fn from(text: String) -> Self {
-        Self {
-            text,
-            not_before: None,
-        }
-    }
-}
-
 /// A client for one repository.
 pub(super) struct Registry {
     access: RegistryAccess,
     tls: Result<TlsConnector, String>,
     scheme: &'static str,
     authorization: Option<String>,
-}
-
-/// The roots of the system, and those that the Engine has for a registry.
-fn connector(server: &str) -> Result<TlsConnector, String> {
-    let files = std::fs::read_dir(format!("/etc/docker/certs.d/{server}"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    let files = files
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|ending| ending == "crt"));
-    let own = files
-        .filter_map(|path| CertificateDer::pem_file_iter(path).ok())
-        .flatten()
-        .flatten();
-    http_client::connector(
-        own.chain(rustls_native_certs::load_native_certs().certs)
-            .collect(),
-    )
 }
 
 /// The parameters of a challenge such as `Bearer realm="https://auth.example.org/token",service="example"`.
@@ -112,8 +79,12 @@ fn next_page(headers: &HeaderMap) -> Option<String> {
 
 impl Registry {
     pub(super) async fn new(access: RegistryAccess) -> Self {
-        let server = access.server.clone();
-        let tls = spawn_blocking(move || connector(&server)).await;
+        let dir = Path::new(tls::CERTIFICATES_DIR).join(&access.server);
+        let url = Url::parse(&format!("https://{}", access.server)).ok();
+        let host = url.and_then(|url| Some(url.host_str()?.trim_matches(['[', ']']).to_owned()));
+        let insecure_host = if access.is_insecure { host } else { None };
+        let connect = move || tls::connector(&dir, insecure_host).map_err(|e| e.to_string());
+        let tls = spawn_blocking(connect).await;
         Self {
             tls: tls.unwrap_or_else(|e| Err(e.to_string())),
             scheme: "https",
@@ -196,6 +167,17 @@ impl Registry {
         authorization: Option<&str>,
         reach: Reach,
     ) -> Result<Response<Bytes>, RegistryError> {
+        self.exchange(method, url, authorization, reach, None).await
+    }
+
+    async fn exchange(
+        &self,
+        method: &Method,
+        url: &str,
+        authorization: Option<&str>,
+        reach: Reach,
+        form: Option<String>,
+    ) -> Result<Response<Bytes>, RegistryError> {
         let exchange = async {
             let tls = url
                 .starts_with("https:")
@@ -206,20 +188,23 @@ impl Registry {
                 .uri(url)
                 .extension(reach)
                 .header(USER_AGENT, concat!("wharfie/", env!("CARGO_PKG_VERSION")));
-            request = request.header(
-                ACCEPT,
-                if method == Method::HEAD {
-                    MANIFEST_TYPES
-                } else {
-                    "application/json"
-                },
-            );
+            // A redirect of a manifest may have any path.
+            request = request.header(ACCEPT, format!("{MANIFEST_TYPES}, application/json"));
+            if let Some((url, exceptions)) = self.access.proxy.clone() {
+                request = request.extension(Proxy { url, exceptions });
+            }
+            if form.is_some() {
+                request = request.header(CONTENT_TYPE, "application/x-www-form-urlencoded");
+            }
             if let Some(authorization) = authorization {
                 request = request.header(AUTHORIZATION, authorization);
             }
-            let (head, body) = http_client::send(tls, request.body(Empty::<Bytes>::new())?)
-                .await?
-                .into_parts();
+            let (head, body) = http_client::send(
+                tls,
+                request.body(Full::new(Bytes::from(form.unwrap_or_default())))?,
+            )
+            .await?
+            .into_parts();
             Ok::<_, AnyError>(Response::from_parts(
                 head,
                 axum::body::to_bytes(Body::new(body), MAX_BODY_BYTES).await?,
@@ -259,9 +244,13 @@ impl Registry {
             token: String,
             access_token: String,
         }
-        let basic = self.access.login.as_ref().map(|(user, password)| {
-            format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
-        });
+        let basic = match &self.access.login {
+            Some(RegistryLogin::Password(user, password)) => Some(format!(
+                "Basic {}",
+                STANDARD.encode(format!("{user}:{password}"))
+            )),
+            _ => None,
+        };
         if !challenge
             .get(..7)
             .is_some_and(|scheme| scheme.eq_ignore_ascii_case("bearer "))
@@ -283,12 +272,26 @@ impl Registry {
             .map(|service| ("service", *service))
             .into_iter()
             .chain([("scope", scope.as_str())]);
-        let query = serde_urlencoded::to_string(Vec::from_iter(query)).unwrap_or_default();
-        let url = format!(
-            "{realm}{}{query}",
-            if realm.contains('?') { '&' } else { '?' }
-        );
-        let response = self.send(&Method::GET, &url, basic.as_deref()).await?;
+        let mut query = Vec::from_iter(query);
+        let response = if let Some(RegistryLogin::IdentityToken(token)) = &self.access.login {
+            query.extend([
+                ("grant_type", "refresh_token"),
+                ("refresh_token", token),
+                ("client_id", "wharfie"),
+            ]);
+            let form = serde_urlencoded::to_string(query).ok();
+            self.exchange(&Method::POST, realm, None, Reach::Any, form)
+                .await?
+        } else {
+            let query = serde_urlencoded::to_string(query).unwrap_or_default();
+            let mark = if realm.contains('?') { '&' } else { '?' };
+            self.send(
+                &Method::GET,
+                &format!("{realm}{mark}{query}"),
+                basic.as_deref(),
+            )
+            .await?
+        };
         if response.status().is_server_error() {
             return Err(format!(
                 "the token server of registry {} answers {}",
@@ -363,20 +366,25 @@ impl Registry {
 
     /// The digest that a tag has now. The Engine verifies it when it pulls.
     pub(super) async fn digest(&mut self, tag: &str) -> Result<String, RegistryError> {
-        let response = self.ask(Method::HEAD, &format!("manifests/{tag}")).await?;
-        let digest = response
-            .headers()
-            .get("docker-content-digest")
-            .and_then(|value| value.to_str().ok());
-        let digest = digest.filter(|digest| digest.strip_prefix("sha256:").is_some_and(is_sha256));
-        Ok(digest
-            .ok_or_else(|| {
-                format!(
-                    "registry {} names no valid digest for tag {tag}",
-                    self.access.server
-                )
-            })?
-            .to_owned())
+        let path = format!("manifests/{tag}");
+        let response = self.ask(Method::HEAD, &path).await?;
+        let Some(named) = response.headers().get("docker-content-digest") else {
+            // The header is optional. The digest is that of the manifest's bytes.
+            let manifest = self.ask(Method::GET, &path).await?;
+            return Ok(format!(
+                "sha256:{}",
+                wharfie_host::bundle::digest(manifest.body())
+            ));
+        };
+        let digest = named.to_str().unwrap_or_default();
+        if !digest.strip_prefix("sha256:").is_some_and(is_sha256) {
+            return Err(format!(
+                "registry {} names no valid digest for tag {tag}",
+                self.access.server
+            )
+            .into());
+        }
+        Ok(digest.to_owned())
     }
 
     /// All tags of the repository.
@@ -426,18 +434,51 @@ mod tests {
         address
     }
 
-    async fn digest_at(server: &str) -> Result<String, String> {
+    async fn digest_with(server: &str, login: RegistryLogin) -> Result<String, String> {
         let access = RegistryAccess {
             server: server.to_owned(),
             repository: "app".to_owned(),
-            login: Some(("ada".to_owned(), "sesame".to_owned())),
+            login: Some(login),
             is_insecure: true,
+            ..RegistryAccess::default()
         };
-        Registry::new(access)
-            .await
-            .digest("1")
-            .await
-            .map_err(|error| error.text)
+        let digest = Registry::new(access).await.digest("1").await;
+        digest.map_err(|error| error.text)
+    }
+
+    async fn digest_at(server: &str) -> Result<String, String> {
+        digest_with(
+            server,
+            RegistryLogin::Password("ada".to_owned(), "sesame".to_owned()),
+        )
+        .await
+    }
+
+    #[tokio::test]
+    async fn an_identity_token_is_exchanged_and_a_missing_digest_is_computed() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let realm = format!(
+            "Bearer realm=\"http://{}/token\",service=lab",
+            listener.local_addr().unwrap()
+        );
+        let exchange = async |form: String| {
+            let expected = "service=lab&scope=repository%3Aapp%3Apull&grant_type=refresh_token&refresh_token=id%26&client_id=wharfie";
+            assert_eq!(form, expected);
+            r#"{"access_token": "access"}"#
+        };
+        let tokens = axum::Router::new().route("/token", axum::routing::post(exchange));
+        wharfie_spawn::spawn(async { axum::serve(listener, tokens).await.unwrap() });
+        let registry = serve(move |request| match request.headers().get(AUTHORIZATION) {
+            Some(login) if login == "Bearer access" => "abc".into_response(),
+            _ => challenge(&realm),
+        })
+        .await;
+        assert_eq!(
+            digest_with(&registry, RegistryLogin::IdentityToken("id&".to_owned()))
+                .await
+                .unwrap(),
+            "sha256:ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
+        );
     }
 
     fn challenge(text: &str) -> Response {

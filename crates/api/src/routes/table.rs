@@ -21,6 +21,7 @@ use wharfie_core::ingress::Route as HttpRoute;
 use wharfie_core::ingress::ambassador::Ambassador;
 use wharfie_core::ingress::traefik::Setup;
 use wharfie_core::network::CleanupReport;
+use wharfie_core::updates::KeptImages;
 
 #[cfg(test)]
 use super::openapi::Schemas;
@@ -299,6 +300,10 @@ routes! {
         UPDATE_LS: Get "/v1/updates" -> list(UpdateInfo) = "image outdated" .filtered(Filter::ByStack);
         /// Asks the registries of a stack now, and deploys nothing
         UPDATE_CHECK: Post "/v1/stacks/{name}/updates" (()) -> json(()) = "image check" .needs(Change);
+        /// Deploys the available updates of a stack now, with their snapshots
+        UPDATE_APPLY: Post "/v1/stacks/{name}/updates/apply" (ApplyUpdates) -> json(Vec<UpdateOutcome>) = "image update" .needs(Change);
+        /// The updated images that services had when they were taken down
+        UPDATE_KEPT: Get "/v1/stacks/{name}/updates/kept" -> json(KeptImages as Map<String, Value>) = "image outdated" .needs(See);
     }
     "Secrets, images and volumes" {
         /// Names of all objects of the kind `secret` or `config`

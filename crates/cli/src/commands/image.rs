@@ -55,6 +55,11 @@ enum What {
         after_help = "Examples:\n  wharfie image outdated\n  wharfie image outdated --check      ask the registries now"
     )]
     Outdated(super::image_outdated::Outdated),
+    /// Deploys the images that `image outdated` lists, now and after a snapshot
+    #[command(
+        after_help = "Examples:\n  wharfie image update shop/db      and the services that share its image\n  wharfie image update shop         all services of the stack\n  wharfie image update --all"
+    )]
+    Update(super::image_outdated::Update),
 }
 
 #[derive(Debug, Args)]
@@ -119,6 +124,7 @@ impl Image {
             match &self.what {
                 What::Ls(ls) => ls.run(&nodes),
                 What::Outdated(outdated) => outdated.run(&agent).await,
+                What::Update(update) => update.run(context, &agent).await,
                 What::Push(push) => push.run(context, &agent, &nodes).await,
                 What::Pull(pull) => pull.run(context, &agent).await,
                 What::Rm(rm) => rm.run(context, &agent, &nodes).await,

@@ -1,13 +1,14 @@
-//! `wharfie image outdated`.
+//! `wharfie image outdated` and `wharfie image update`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use clap::Args;
 use serde_json::json;
-use wharfie_api::{UpdateInfo, routes};
+use wharfie_api::{ApplyUpdates, UpdateInfo, routes};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
 
+use crate::context::Context;
 use crate::output::table::Table;
 use crate::output::{self, Listing, say, warn};
 
@@ -66,6 +67,88 @@ impl Outdated {
                 wharfie_api::counted(failed, "check")
             ))),
         }
+    }
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Update {
+    /// Services as `image outdated` names them, or whole stacks
+    #[arg(value_name = "STACK[/SERVICE]", required_unless_present = "all", value_parser = parse_service)]
+    services: Vec<(String, Option<String>)>,
+
+    /// Deploy all available images, except those that have failed
+    #[arg(short, long, conflicts_with = "services")]
+    all: bool,
+}
+
+fn parse_service(text: &str) -> Result<(String, Option<String>), String> {
+    let parts = Vec::from_iter(text.split('/').map(str::to_owned));
+    match &parts[..] {
+        [stack] if !stack.is_empty() => Ok((stack.clone(), None)),
+        [stack, service] if !stack.is_empty() && !service.is_empty() => {
+            Ok((stack.clone(), Some(service.clone())))
+        }
+        _ => Err("write STACK or STACK/SERVICE, as in shop/db".to_owned()),
+    }
+}
+
+impl Update {
+    /// The services to update, by stack. None stands for all.
+    async fn wanted(&self, agent: &Client) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+        let mut named = self.services.clone();
+        if self.all {
+            let updates: Vec<UpdateInfo> = agent.call(routes::UPDATE_LS).await?;
+            let open = updates
+                .into_iter()
+                .filter(|u| u.available.is_some() && u.failure.is_none());
+            named.extend(open.map(|update| (update.stack, Some(update.service))));
+        }
+        let mut wanted: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for (stack, service) in &named {
+            let services = wanted.entry(stack.clone()).or_default();
+            if !named.contains(&(stack.clone(), None)) {
+                services.extend(service.clone());
+            }
+        }
+        Ok(wanted)
+    }
+
+    pub(super) async fn run(&self, context: &Context, agent: &Client) -> Result<(), Failure> {
+        if context.dry_run() {
+            return Err(
+                Failure::usage("`wharfie image update` does not support --dry-run")
+                    .help("`wharfie image outdated` lists what it would deploy"),
+            );
+        }
+        let (mut failures, mut updated) = (Vec::new(), 0);
+        for (stack, services) in self.wanted(agent).await? {
+            say(&format!("Updating {stack}"));
+            let outcomes = agent
+                .send(
+                    routes::UPDATE_APPLY.at([&stack]),
+                    &ApplyUpdates { services },
+                )
+                .await;
+            for outcome in outcomes
+                .map_err(|failure| failures.push(failure))
+                .unwrap_or_default()
+            {
+                let line = format!("{stack}/{}: {}", outcome.service, outcome.text);
+                if outcome.is_updated {
+                    updated += 1;
+                    output::line(&line)?;
+                } else {
+                    failures.push(Failure::failed(line));
+                }
+            }
+        }
+        if !failures.is_empty() {
+            return Err(Failure::all(failures));
+        }
+        if updated == 0 {
+            say("The images are up to date");
+        }
+        Ok(())
     }
 }
 

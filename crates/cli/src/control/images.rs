@@ -133,16 +133,18 @@ impl Control {
             .call_if_found(routes::STACK_DEFINITION.at([&project.name]))
             .await
         {
-            Ok(Some(stack)) => stack,
-            // A stack that does not exist has had no updates.
-            Ok(None) | Err(Failure::NoAgent) => return Ok(()),
-            Err(failure) => return Err(failure),
+            Err(Failure::NoAgent) => return Ok(()),
+            stack => stack?.unwrap_or_default(),
         };
-        wharfie_core::updates::keep_updated_names(project, &stack.project);
-        if let (Some(service), Some(build)) = (
-            project.services.get_mut(name),
-            stack.project.builds.get(name),
-        ) && build.updated_from == service.image
+        let kept = self
+            .agent
+            .call_if_found(routes::UPDATE_KEPT.at([&project.name]))
+            .await?;
+        let last = kept.unwrap_or_default().added_to(&stack);
+        wharfie_core::updates::keep_updated_names(project, &last);
+        if let (Some(service), Some(build)) =
+            (project.services.get_mut(name), last.builds.get(name))
+            && build.updated_from == service.image
             && !build.updated_from.is_empty()
             && !build.repo_digest.is_empty()
         {

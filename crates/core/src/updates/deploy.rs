@@ -1,10 +1,12 @@
 //! The request for an update, and what keeps a later `up` from going back to the image in the file.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use wharfie_compose::model::{MountKind, Project};
 
-use super::policy::Policy;
+use super::KeptImage;
+use super::policy::{Policy, policies};
 use crate::data::{self, DataSet};
 use crate::desired::Definition;
 use crate::jobs::before_rollout;
@@ -38,6 +40,8 @@ pub fn request(stack: &Stack, service: &str, image: &str) -> Intent {
         no_deps: true,
         scale: stack.scale.clone(),
         is_update: true,
+        // The services that depend on it are updated next.
+        wait: project.is_one_shot(service),
         ..UpOptions::default()
     };
     Intent::Up {
@@ -46,18 +50,54 @@ pub fn request(stack: &Stack, service: &str, image: &str) -> Intent {
     }
 }
 
+/// The change that gives one service the image that it had before an update.
+pub(super) fn reversal(stack: &Stack, service: &str, former: &KeptImage) -> Intent {
+    let mut stack = Box::new(stack.clone());
+    for name in rename_image(&mut stack.project, service, &former.image) {
+        stack.project.builds.insert(name, former.build.clone());
+    }
+    Intent::Restore { stack }
+}
+
+/// Whether only some of the services that are updated together have an update. `undo` does not return to that.
+#[must_use]
+pub fn is_partly_updated(project: &Project) -> bool {
+    let mut builds = BTreeMap::new();
+    policies(project).into_keys().any(|name| {
+        let (Some(service), Some(build)) = (project.services.get(name), project.builds.get(name))
+        else {
+            return false;
+        };
+        let in_file = if build.updated_from.is_empty() {
+            &service.image
+        } else {
+            &build.updated_from
+        };
+        *builds.entry(in_file).or_insert(&build.id) != &build.id
+    })
+}
+
 /// Keeps the higher versions that updates have deployed, as long as the file names the same image as then and no range
-/// excludes them. A database may not survive going back.
+/// excludes them. A range also keeps them in place of any lower tag. A database may not survive going back.
 pub fn keep_updated_names(project: &mut Project, before: &Project) {
     for (name, build) in &before.builds {
         let (Some(old), Some(new)) = (before.any_service(name), project.services.get(name)) else {
             continue;
         };
-        if build.updated_from.is_empty() || build.updated_from != new.image {
+        if build.updated_from.is_empty() {
             continue;
         }
         let range = Policy::of(project, new).and_then(|policy| policy.versions);
-        if range.is_none_or(|range| range.contains(names::split_image(&old.image).1)) {
+        let (repository, running) = names::split_image(&old.image);
+        let is_kept = if build.updated_from == new.image {
+            range.is_none_or(|range| range.contains(running))
+        } else {
+            let (named, tag) = names::split_image(&new.image);
+            named == repository
+                && !new.image.contains('@')
+                && range.is_some_and(|range| range.newest(tag, [running]) == Some(running))
+        };
+        if is_kept {
             rename_image(project, name, &old.image);
         }
     }

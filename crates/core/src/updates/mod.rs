@@ -1,13 +1,22 @@
 //! Updates of images (`x-wharfie.updates`): when a registry is asked, which image is offered, and when it is deployed.
 
+mod controller;
 mod deploy;
+mod kept;
 mod policy;
+mod progress;
 
 use serde::{Deserialize, Serialize};
 use wharfie_time::Millis;
 
-pub use deploy::{keep_earlier_builds, keep_updated_names, mark_builds, request, uncovered_data};
-pub use policy::{Policy, policies};
+pub use controller::{Action, Event, News, NewsKind, Purpose, Step, UpdateController, UpdateFacts};
+pub use deploy::{
+    is_partly_updated, keep_earlier_builds, keep_updated_names, mark_builds, request,
+    uncovered_data,
+};
+pub use kept::{KeptImage, KeptImages};
+pub use policy::{Policy, policies, watched};
+pub use progress::{Abort, Progress};
 
 /// How long after its instant in the schedule an update may still begin. The schedule is also a maintenance window.
 const WINDOW_MS: Millis = 3_600_000;
@@ -25,6 +34,12 @@ pub struct Offer {
     pub digest: String,
     /// When Wharfie first saw that digest. An image's own date can say anything.
     pub seen: Millis,
+}
+
+impl std::fmt::Display for Offer {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}@{}", self.image, self.digest)
+    }
 }
 
 /// The state of one service's updates.
@@ -51,6 +66,27 @@ pub struct UpdateState {
     pub is_acknowledged: bool,
     /// Why the last check has failed, or why its update could not begin.
     pub error: Option<String>,
+    /// Set while the offer is being deployed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Progress>,
+}
+
+/// Why a registry gave no answer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RegistryError {
+    /// The reason.
+    pub text: String,
+    /// It wants no request before this time.
+    pub not_before: Option<Millis>,
+}
+
+impl From<String> for RegistryError {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            not_before: None,
+        }
+    }
 }
 
 /// Why a registry is asked.
@@ -102,6 +138,23 @@ impl UpdateState {
             Occasion::Unscheduled
         };
         (self.next_check(policy, image) <= now).then_some(occasion)
+    }
+
+    /// Notes a check that has failed. One that the registry has put off is repeated while its window is open.
+    pub fn note_refusal(
+        &mut self,
+        policy: &Policy,
+        image: &str,
+        error: &RegistryError,
+        now: Millis,
+    ) {
+        if error.not_before.is_some() {
+            self.postponed = self.open_window(policy, image, now);
+        }
+        image.clone_into(&mut self.image);
+        self.checked = now;
+        self.not_before = error.not_before.unwrap_or(0);
+        self.error = Some(error.text.clone());
     }
 
     /// Notes the answer of a registry. `running` is the digest of the service's build. Returns whether the offer is new.

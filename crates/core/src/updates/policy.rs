@@ -9,7 +9,8 @@ use wharfie_compose::model::{Project, Service};
 use wharfie_compose::units::parse_duration;
 use wharfie_time::Millis;
 
-use crate::{builds, extension, names, pre_start};
+use crate::select::dependents_first;
+use crate::{Stack, builds, extension, names, pre_start};
 
 const DEFAULT_SCHEDULE: &str = "0 4 * * *";
 
@@ -88,7 +89,7 @@ impl Policy {
 }
 
 /// The services whose images are kept current. Those that are built, pinned to a digest, or derived from another service
-/// are left out.
+/// are left out. Those that are updated together have the schedule of the first, and the longest `min-age`.
 #[must_use]
 pub fn policies(project: &Project) -> BTreeMap<&str, Policy> {
     let services = project.services.values();
@@ -105,6 +106,53 @@ pub fn policies(project: &Project) -> BTreeMap<&str, Policy> {
             && pre_start::step_of(service).is_none()
     };
     let each = services.filter(comes_from_registry);
-    each.filter_map(|service| Some((service.name.as_str(), Policy::of(project, service)?)))
-        .collect()
+    let mut policies: BTreeMap<&str, Policy> = each
+        .filter_map(|service| Some((service.name.as_str(), Policy::of(project, service)?)))
+        .collect();
+    for group in groups(project, &policies, |policy| policy.is_automatic) {
+        let schedule = policies[group[0]].schedule.clone();
+        let min_age = group.iter().map(|name| policies[name].min_age).max();
+        for (_, policy) in policies.iter_mut().filter(|(name, _)| group.contains(name)) {
+            policy.schedule = schedule.clone();
+            policy.min_age = min_age.unwrap_or(0);
+        }
+    }
+    policies
+}
+
+/// The services that are updated together, each after its dependencies. They have the same image and range, and are all
+/// `deployed`. Any other service is a group of its own.
+pub(super) fn groups<'p>(
+    project: &'p Project,
+    policies: &BTreeMap<&str, Policy>,
+    is_deployed: impl Fn(&Policy) -> bool,
+) -> Vec<Vec<&'p str>> {
+    let mut groups: Vec<Vec<&str>> = Vec::new();
+    if policies.is_empty() {
+        return groups;
+    }
+    let key = |name: &str| {
+        let policy = policies.get(name).filter(|policy| is_deployed(policy))?;
+        Some((&project.services.get(name)?.image, &policy.versions))
+    };
+    let order = dependents_first(project).into_iter().rev();
+    for name in order.filter(|name| policies.contains_key(name)) {
+        let own = key(name);
+        match groups
+            .iter_mut()
+            .find(|group| own.is_some() && key(group[0]) == own)
+        {
+            Some(group) => group.push(name),
+            None => groups.push(vec![name]),
+        }
+    }
+    groups
+}
+
+/// The policies of the services that should run.
+#[must_use]
+pub fn watched(stack: &Stack) -> BTreeMap<&str, Policy> {
+    let mut policies = policies(&stack.project);
+    policies.retain(|name, _| stack.active.contains(*name) || stack.jobs.contains(*name));
+    policies
 }

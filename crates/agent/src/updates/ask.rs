@@ -1,0 +1,127 @@
+//! Finds the newest image of a name. The Engine is asked where that costs no pull, since it knows all about logins,
+//! certificates, mirrors and proxies. Wharfie's own client lists tags, and learns how long a registry wants to pause.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use wharfie_compose::VersionRange;
+use wharfie_core::heal::Millis;
+use wharfie_core::names::split_image;
+use wharfie_core::updates::{Offer, RegistryError, without_tag};
+use wharfie_host::{Engine, RegistryAccess};
+
+use super::UpdateManager;
+use super::registry::Registry;
+use crate::context::now;
+
+/// Answers serve the runs that began with the one that has asked. None takes this long to ask.
+const ANSWER_LIFETIME_MS: Millis = 3_600_000;
+
+type Answer = Result<Offer, RegistryError>;
+
+/// What a registry has said. It is asked one question at a time.
+#[derive(Default)]
+struct Server {
+    pause: Option<RegistryError>,
+    /// By image name and range, with the time of the question. Many services may have the same image.
+    answers: BTreeMap<String, (Millis, Answer)>,
+}
+
+#[derive(Default)]
+pub(super) struct Servers(Mutex<BTreeMap<String, Arc<tokio::sync::Mutex<Server>>>>);
+
+impl UpdateManager {
+    /// The image that the registry has for a name. An answer is reused if it was asked for after `since`.
+    pub(super) async fn ask(
+        &self,
+        image: &str,
+        versions: Option<&VersionRange>,
+        since: Millis,
+    ) -> Answer {
+        let engine = self.context.engine().map_err(|fault| fault.text())?;
+        let access = engine
+            .registry_access(image)
+            .await
+            .map_err(|e| e.to_string())?;
+        let server = {
+            let mut servers = self
+                .servers
+                .0
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner);
+            Arc::clone(servers.entry(access.server.clone()).or_default())
+        };
+        let mut server = server.lock().await;
+        let (question, asked) = (format!("{image} {versions:?}"), now());
+        server
+            .answers
+            .retain(|_, (at, _)| (0..ANSWER_LIFETIME_MS).contains(&(asked - *at)));
+        if let Some((_, answer)) = server.answers.get(&question).filter(|(at, _)| *at >= since) {
+            return answer.clone();
+        }
+        if let Some(pause) = server
+            .pause
+            .as_ref()
+            .filter(|pause| pause.not_before > Some(asked))
+        {
+            return Err(pause.clone());
+        }
+        let answer = newest(&engine, access, image, versions).await;
+        server.pause = answer.as_ref().err().cloned();
+        server.answers.insert(question, (asked, answer.clone()));
+        answer
+    }
+}
+
+async fn newest(
+    engine: &Engine,
+    access: RegistryAccess,
+    image: &str,
+    versions: Option<&VersionRange>,
+) -> Answer {
+    let (current, is_metered, mirrors) = (
+        split_image(image).1,
+        access.is_metered,
+        access.mirrors.clone(),
+    );
+    let mut registry = Registry::new(access).await;
+    let mut tag = current.to_owned();
+    if let Some(range) = versions {
+        let mut tags = registry.tags().await;
+        // A mirror may know only the tags that it has served.
+        for mirror in mirrors {
+            if tags.is_err() {
+                tags = Registry::new(mirror).await.tags().await.or(tags);
+            }
+        }
+        let tags = tags?;
+        let newest = range.newest(current, tags.iter().map(String::as_str));
+        let no_version =
+            || format!("`versions` needs a tag such as 1.2.3, and the image has the tag {current}");
+        tag = newest.ok_or_else(no_version)?.to_owned();
+    }
+    let name = format!("{}:{tag}", without_tag(image));
+    let digest = if is_metered {
+        match registry.digest(&tag).await {
+            Err(error) if error.not_before.is_none() => {
+                engine.registry_digest(&name).await.map_err(|_| error)?
+            }
+            digest => digest?,
+        }
+    } else {
+        match engine.registry_digest(&name).await {
+            Ok(digest) => digest,
+            // The Engine's error does not say how long to wait.
+            Err(_) => registry.digest(&tag).await?,
+        }
+    };
+    Ok(Offer {
+        image: if tag == current {
+            image.to_owned()
+        } else {
+            name
+        },
+        digest,
+        seen: now(),
+    })
+}

@@ -92,8 +92,8 @@ test-shop: $(BUILD) ## take examples/shop through deploys and failures on three 
 
 test-delivery: $(BUILD) ## let examples/shop follow Gitea through pushes and faults, and update images from a registry (DELIVERY="--help" for options)
 	@scripts/prerequisites delivery
-	@scripts/peers gitea
-	WHARFIE_GITEA=$(PEERS)/bin/gitea $(PYTHON) -m tests.delivery $(DELIVERY)
+	@scripts/peers gitea sops age-keygen
+	WHARFIE_GITEA=$(PEERS)/bin/gitea WHARFIE_SOPS=$(PEERS)/bin/sops $(PYTHON) -m tests.delivery $(DELIVERY)
 
 test-apps: $(BUILD) ## compare real applications and generated files with docker compose, on one host and in clusters (APPS="--help" for options)
 	@scripts/prerequisites apps
@@ -123,13 +123,12 @@ test-ingress: $(BUILD) ## compare the proxy's answers to bad input with nginx an
 	WHARFIE_PEERS=$(PEERS) $(PYTHON) -m tests.ingress
 
 SEEDS ?= 150
-SIMULATIONS ?= stacks jobs failover
+SIMULATIONS ?= stacks jobs failover git updates
 sim: ## simulate clusters with faults in virtual time (SEEDS=10000 NODES=50 for more, SIMULATIONS=jobs for one)
 	@scripts/prerequisites build
 	$(CARGO) build --locked --profile sim -p wharfie-sim
 	$(if $(filter stacks,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --seeds $(SEEDS) $(if $(NODES),--nodes $(NODES)))
-	$(if $(filter jobs,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --jobs --seeds $(SEEDS))
-	$(if $(filter failover,$(SIMULATIONS)),$(TARGET)/sim/wharfie-sim --failover --seeds $(SEEDS))
+	for model in $(filter-out stacks,$(SIMULATIONS)); do $(TARGET)/sim/wharfie-sim --$$model --seeds $(SEEDS) || exit; done
 
 fuzz: ## run every fuzz target for a minute (FUZZ="--seconds 300 load" for longer, or only some)
 	@scripts/fuzz $(FUZZ)

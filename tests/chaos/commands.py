@@ -114,6 +114,7 @@ def push(cluster: Cluster, revision: str) -> Action:
     def commit() -> None:
         with COMMITTING:
             cluster.repository.commit(revision, {"compose.yaml": stacks.pushed(revision)})
+            cluster.repository.commit("Changes nothing of the stack", {"README": revision})
             cluster.head = revision
 
     def effect(world: World) -> set[World]:

@@ -45,8 +45,10 @@ def front(revision: str, *, is_bad: bool = False) -> str:
 
 
 def pushed(revision: str) -> str:
-    """The stack that follows a repository."""
-    return json.dumps({"services": {"site": replicated("site.lan", revision, PUSHED_REPLICAS)}})
+    """The stack that follows a repository. Requests judge its rollouts, and must not blame a version for a fault."""
+    site = replicated("site.lan", revision, PUSHED_REPLICAS)
+    site["x-wharfie"]["rollout"] = {"check": "traffic"}
+    return json.dumps({"services": {"site": site}})
 
 
 def store(repository: Path, *, is_on_btrfs: bool) -> str:

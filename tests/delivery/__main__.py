@@ -5,9 +5,10 @@ Run it as `make test-delivery`.
 
 import sys
 
+from tests.delivery.home_lab import home_lab
 from tests.delivery.pushes import PUSH_STEPS
 from tests.delivery.updates import UPDATE_STEPS
 from tests.shop.runner import main
 
 if __name__ == "__main__":
-    sys.exit(main(PUSH_STEPS + UPDATE_STEPS, __doc__))
+    sys.exit(main([*PUSH_STEPS, *UPDATE_STEPS, home_lab], __doc__))

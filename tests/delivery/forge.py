@@ -5,7 +5,7 @@ import os
 from pathlib import Path
 from typing import Any
 
-from tests.lab import Lab, LabHost, run
+from tests.lab import Lab, LabHost, eventually, expect, run
 from tests.lab.inbox import Inbox
 from tests.lab.repository import Repository, client_address, serve
 
@@ -48,14 +48,26 @@ class Forge:
         user = ("--username", "ann", "--password", PASSWORD, "--email", "ann@example.org")
         run([*gitea, "admin", "user", "create", *user, "--must-change-password=false"])
         self.token_file = lab.directory / "token"
-        self.token_file.write_text(self.post("users/ann/tokens", name="wharfie", scopes=["read:repository"])["sha1"])
+        self.token_file.write_text(self.post("users/ann/tokens", name="wharfie", scopes=["write:repository"])["sha1"])
         inbox = Inbox(lab, 9000)
         self.notices, self.receiver = inbox.file, inbox.url
 
-    def post(self, path: str, **body: object) -> Any:
-        options = ("-sS", "--fail-with-body", "--noproxy", "*", "-u", f"ann:{PASSWORD}", "--json", json.dumps(body))
+    def get(self, path: str, *options: str) -> Any:
+        options = ("-sS", "--fail-with-body", "--noproxy", "*", "-u", f"ann:{PASSWORD}", *options)
         answer = run(self.lab.command("exec", "c1", "--", "curl", *options, f"http://127.0.0.1:3000/api/v1/{path}"))
         return json.loads(answer)
+
+    def post(self, path: str, **body: object) -> Any:
+        return self.get(path, "--json", json.dumps(body))
+
+    def wait_for_status(self, name: str, commit: str, stack: str, state: str) -> dict[str, Any]:
+        def check() -> dict[str, Any]:
+            statuses = self.get(f"repos/ann/{name}/commits/{commit}/status?limit=50")["statuses"] or []
+            found = [status for status in statuses if status["context"] == f"wharfie/{stack}"]
+            expect([status["status"] for status in found] == [state], f"Gitea has {found} for {commit}, not {state}")
+            return dict(found[0])
+
+        return eventually(check)
 
     def create(self, name: str, directory: Path) -> Repository:
         """A private repository, and a working copy that pushes there."""
@@ -68,8 +80,8 @@ class Forge:
     def url(self, name: str) -> str:
         return f"http://{self.address}:3000/ann/{name}.git"
 
-    def add_webhook(self, name: str, host: LabHost, secret: str) -> None:
-        config = {"url": f"http://{host.address}:7701/v1/git/{name}/webhook", "content_type": "json", "secret": secret}
+    def add_webhook(self, name: str, host: LabHost, secret: str, kind: str = "json") -> None:
+        config = {"url": f"http://{host.address}:7701/v1/git/{name}/webhook", "content_type": kind, "secret": secret}
         self.post(f"repos/ann/{name}/hooks", type="gitea", active=True, events=["push", "delete"], config=config)
 
     def notified(self, event: str, word: str) -> int:

@@ -4,6 +4,7 @@ import hashlib
 import hmac
 import json
 import os
+import time
 from typing import Any
 
 from tests.delivery.forge import forge_of, printed
@@ -14,7 +15,7 @@ from tests.shop.steps import NIGHTLY, NOT_DURING_THE_TEST, Step
 
 PUSH_STEPS: list[Step] = []
 SLOW_BUILD = "COPY web/ /app/\nRUN sleep 20\n"
-SITE = {
+SITE: dict[str, Any] = {
     "services": {
         "site": {
             "image": "shop/web",
@@ -71,12 +72,12 @@ def deployed_commits(host: LabHost) -> list[str]:
 
 
 def building_host(shop: Shop, commit: str) -> LabHost:
-    """Waits until a node is in the slow step of a commit's build."""
+    """Waits until a commit is in the slow step of its build, and returns the node that deploys it."""
     host = shop.lab.hosts[wait_for(shop.hosts()[0], commit, "deploying")["node"]]
 
     def check() -> None:
-        commands = run(["ps", "-o", "args=", "-p", ",".join(map(str, host.processes()))], code=None)
-        expect("sleep 20" in commands, f"{host.name} does not build")
+        log = shop.hosts(but=host)[0].wharfie("git", "logs", "shop", "--no-follow")
+        expect("RUN sleep 20" in log, f"the output so far is:\n{log}")
 
     eventually(check)
     return host
@@ -95,7 +96,7 @@ def follow(shop: Shop) -> None:
     h1.wharfie("secret", "create", "shop/db_password", "--random", "32")
     add = ("git", "add", "shop", forge.url("shop"), "--webhook", "--every", "24h")
     expect("--token-file" in h1.wharfie(*add, code=1), "without a token, the error names no way out")
-    added = h1.wharfie(*add, "--token-file", str(forge.token_file))
+    added = h1.wharfie(*add, "--token-file", str(forge.token_file), "--forge", "gitea")
     for host in shop.hosts():
         forge.add_webhook("shop", host, printed(added, "Webhook secret"))
     shop.traffic.root_certificate.write_text(h1.wharfie("ingress", "ca"))
@@ -109,7 +110,9 @@ def good_push(shop: Shop) -> None:
     (shop.lab.project / "web/migrations/002-channel.sql").write_text("ALTER TABLE orders ADD channel text;\n")
     shop.edit("web/app.py", "cents) VALUES (%s, %s, %s)", "cents, channel) VALUES (%s, %s, %s, 'web')")
     with shop.untouched("db", "cache"):
-        wait_for(shop.hosts()[0], push(shop, "2"), "deployed")
+        wait_for(shop.hosts()[0], commit := push(shop, "2"), "deployed")
+    status = forge_of(shop.lab).wait_for_status("shop", commit, "shop", "success")
+    expect(status["target_url"] == "https://shop.lan/", f"the status is {status}")
     shop.version = "2"
 
 
@@ -126,6 +129,7 @@ def bad_commits(shop: Shop) -> None:
             commit = push(shop, "bad")
             failed = wait_for(host, commit, "failed")
             shop.wait_until_reported(commit[:8], "has failed")
+            forge.wait_for_status("shop", commit, "shop", "failure")
             expect(cause in (log := host.wharfie("git", "logs", "shop")), f"the log lacks the cause:\n{log}")
             host.wharfie("git", "sync", "shop", code=1)
             expect(followed(host)["since"] == failed["since"], "the commit was tried again")
@@ -250,6 +254,37 @@ def wait_for_page(host: LabHost, name: str, expected: str) -> None:
 
 
 @step
+def revert(shop: Shop) -> None:
+    """A commit takes a site down, and its rollout would wait for an hour. Gitea sends its webhooks as forms."""
+    shop.has_fault = True
+    forge, (h1, h2, _) = forge_of(shop.lab), shop.hosts()
+    blog = forge.create("blog", shop.lab.directory / "blog")
+    (blog.directory / "www").mkdir()
+    check = {"test": "wget -qO- 127.0.0.1:8000", "interval": "1s", "start_period": "1h"}
+    compose = json.dumps(SITE | {"services": {"site": SITE["services"]["site"] | {"healthcheck": check}}})
+    blog.commit("Good", {"compose.yaml": compose, "www/index.html": "good"})
+    blog.git("push", "--quiet", "origin")
+    options = ("--webhook", "--every", "24h", "--token-file", str(forge.token_file), "--forge", "gitea")
+    added = h1.wharfie("git", "add", "blog", forge.url("blog"), *options)
+    forge.add_webhook("blog", h2, printed(added, "Webhook secret"), "form")
+    wait_for_page(h2, "site.lan", "good")
+    bad = blog.commit("Bad: 100% of it + more", {"compose.yaml": compose.replace("-p 8000", "-p 8001")})
+    blog.git("push", "--quiet", "origin")
+    eventually(lambda: expect("8001" in h1.wharfie("-p", "blog", "top", code=None), "the bad version does not run"))
+    forge.wait_for_status("blog", bad, "blog", "pending")
+    expect(bad[:8] in h2.wharfie("status", code=None), "`status` does not show the deployment")
+    blog.git("revert", "--no-edit", "HEAD")
+    began = time.monotonic()
+    blog.git("push", "--quiet", "origin")
+    wait_for_page(h2, "site.lan", "good")
+    print(f"  from the push of the revert to the good page: {time.monotonic() - began:.1f} s")
+    wait_for(h1, blog.git("rev-parse", "HEAD"), "deployed", "blog")
+    forge.wait_for_status("blog", bad, "blog", "error")
+    h1.wharfie("git", "rm", "blog")
+    h1.wharfie("-p", "blog", "down", "--volumes", "--timeout", "0")
+
+
+@step
 def previews_and_limits(shop: Shop) -> None:
     """A second repository, by SSH with a deploy key."""
     shop.has_fault = True
@@ -263,6 +298,10 @@ def previews_and_limits(shop: Shop) -> None:
         expect("is refused" in h1.wharfie("git", "add", "site", url, "--branch", branch, code=2), f"{branch} passes")
     added = h1.wharfie("git", "add", "site", url, "--previews", "feature/*", "--preview-limit", "1", "--max-size", "5m")
     forge.post("repos/ann/site/keys", title="wharfie", key=printed(added, "Deploy key"), read_only=True)
+    page = forge.url("site").removesuffix(".git")
+    h2.wharfie(
+        "git", "set", "site", "--forge", "gitea", "--forge-url", page, "--forge-token-file", str(forge.token_file)
+    )
     h2.wharfie("git", "sync", "site")
     wait_for_page(h2, "site.lan", "main")
     h1.wharfie("-p", "site", "exec", "-T", "site", "touch", "/data/of-main")
@@ -274,6 +313,8 @@ def previews_and_limits(shop: Shop) -> None:
     (name,) = (stack["name"] for stack in h2.listing("git", "ls") if stack["branch"] == "feature/a")
     (preview_host,) = wait_for(h2, commit, "deployed", name)["hosts"]
     wait_for_page(h2, preview_host, "preview")
+    status = forge.wait_for_status("site", commit, name, "success")
+    expect(status["target_url"] == f"http://{preview_host}/", f"the status is {status}")
     wait_for_page(h2, "site.lan", "main")
     expect(not h1.wharfie("-p", name, "exec", "-T", "site", "ls", "/data"), "the preview has the main stack's data")
     notes = " ".join(followed(h2, "site")["notes"])

@@ -105,13 +105,19 @@ def image_updates(shop: Shop) -> None:
     wait_for_version(h2, "minor")
     eventually(lambda: expect(forge.notified("updated", "1.1.0") == 1, "not notified once"))
     expect("update" in h2.wharfie("volume", "snapshots", "app_data"), "there is no snapshot from before the update")
-    deploy(h1, mode="auto")
+    h2.wharfie("-p", "app", "down", "--timeout", "0")
+    deploy(h1, mode="notify")
     wait_for_version(h2, "minor")
+    publish(h3, "1.1.1", "patch")
+    wait_for(h2, "available", ":1.1.1@")
+    h3.wharfie("image", "update", "app/app")
+    deploy(h1, mode="auto")
+    wait_for_version(h2, "patch")
 
     publish(h3, "1.2.0", "bad")
     wait_for(h2, "failure", "rolled back")
     shop.wait_until_reported("the update of app", "has failed")
-    wait_for_version(h2, "minor")
+    wait_for_version(h2, "patch")
 
     with shop.untouched():
         mode.write_text("lie")

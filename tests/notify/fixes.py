@@ -576,12 +576,12 @@ def git_poll_failed(case: Case) -> None:
 @row
 def deploy_failed(case: Case) -> None:
     repository, host = follow_repository(case), case.lab.hosts["h1"]
-    outside = {"networks": {"outside": {"external": True}}}
-    repository.commit("Second", {"compose.yaml": case.compose({"networks": ["outside"]}, outside)})
+    outside = {"secrets": {"outside": {"external": True}}}
+    repository.commit("Second", {"compose.yaml": case.compose({"secrets": ["outside"]}, outside)})
     host.wharfie("git", "sync", "shop", code=1)
     case.appears()
     expect("outside" in case.follow("git logs"), "the log lacks the cause")
-    host.run("docker", "network", "create", "outside")
+    host.wharfie("secret", "create", "shop/outside", "--random", "8")
     case.follow("git sync")
 
 

@@ -18,22 +18,26 @@ PAUSE_SECONDS = 0.3
 TIMEOUT_SECONDS = 120
 
 
+def exchange(connection: http.client.HTTPConnection, address: str, root: str, path: str, form: str | None) -> None:
+    """Sends one request, as a POST if it has a form, and prints its line."""
+    began = time.monotonic()
+    try:
+        if connection.sock is None:
+            plain = socket.create_connection((address, 443), TIMEOUT_SECONDS)
+            connection.sock = ssl.create_default_context(cafile=root).wrap_socket(plain, server_hostname=HOST)
+        connection.request("POST" if form else "GET", path, form, {"Content-Type": "application/x-www-form-urlencoded"})
+        response = connection.getresponse()
+        status, text = response.status, response.read().decode(errors="replace").strip()
+    except (OSError, http.client.HTTPException) as error:
+        connection.close()
+        status, text = 0, repr(error)
+    print(json.dumps({"began": began, "ended": time.monotonic(), "status": status, "text": text}), flush=True)
+
+
 def main(address: str, root_certificate: str) -> None:
-    tls = ssl.create_default_context(cafile=root_certificate)
-    connection = http.client.HTTPSConnection(HOST, context=tls)
+    connection = http.client.HTTPSConnection(HOST)
     while not select.select([sys.stdin], [], [], PAUSE_SECONDS)[0]:
-        began = time.monotonic()
-        try:
-            if connection.sock is None:
-                plain = socket.create_connection((address, 443), TIMEOUT_SECONDS)
-                connection.sock = tls.wrap_socket(plain, server_hostname=HOST)
-            connection.request("POST", "/orders", "product=rope", {"Content-Type": "application/x-www-form-urlencoded"})
-            response = connection.getresponse()
-            status, text = response.status, response.read().decode(errors="replace").strip()
-        except (OSError, http.client.HTTPException) as error:
-            connection.close()
-            status, text = 0, repr(error)
-        print(json.dumps({"began": began, "ended": time.monotonic(), "status": status, "text": text}), flush=True)
+        exchange(connection, address, root_certificate, "/orders", "product=rope")
 
 
 if __name__ == "__main__":

@@ -3,13 +3,14 @@
 import argparse
 import contextlib
 import logging
+import os
 import shlex
 import signal
 import time
 import traceback
 
 from tests.lab import Failure, Lab, name_of, run
-from tests.lab.namespaces import SIGNALS
+from tests.lab.namespaces import SIGNALS, UNIT_ENVIRONMENT
 from tests.shop.shop import Shop
 from tests.shop.steps import NEEDS, Step
 
@@ -63,6 +64,9 @@ def run_in_new_lab(steps: list[Step], options: argparse.Namespace) -> Step | Non
             lab.create(options.engine, 4)
             shop.spare = lab.hosts.pop("h4")
             shop.spare.power_off()
+            if sops := os.environ.get("WHARFIE_SOPS"):
+                for host in lab.hosts.values():
+                    host.agent_variables = (f"{UNIT_ENVIRONMENT[0]}:{os.path.dirname(sops)}",)
             lab.start_agents()
             for step in steps:
                 run_step(shop, step)

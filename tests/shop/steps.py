@@ -27,6 +27,7 @@ from tests.lab import LabHost, eventually, expect, run
 from tests.lab.repository import Repository
 from tests.shop.shop import NO_DATABASE, Shop
 from tests.shop.storage import PASSWORD, Storage
+from tests.shop.traffic import LOAD_PER_SECOND
 
 Step = Callable[[Shop], None]
 STEPS: list[Step] = []
@@ -64,6 +65,13 @@ http.server.ThreadingHTTPServer(("", 9091), Gate).serve_forever()
 TOOL = """
 services:
   admin: {image: shop/web, init: true, command: python3 -m http.server 80, ports: ['127.0.0.1:4000:80']}
+"""
+
+BROKEN = """@app.before_request
+def broken() -> ResponseReturnValue | None:
+    return None if request.path == "/health" else ("broken version", 500)
+
+
 """
 
 PAUSE_SECONDS = (1, 3, 5, 10)
@@ -249,6 +257,44 @@ def bad_deploy(shop: Shop) -> None:
     shop.edit("web/app.py", "import reddis\n", "import redis\n")
 
 
+def deploy_broken_version(shop: Shop, rollout: str) -> None:
+    """The version is healthy, and answers all other requests with 500. The clock of the limits is the visitors' rate."""
+    host, health, migration = shop.hosts()[0], '@app.get("/health")', "      before-rollout:"
+    shop.edit("compose.yaml", migration, f"      rollout: {rollout}\n{migration}")
+    shop.edit("web/app.py", health, BROKEN + health)
+    host.wharfie("build", "web")
+    outage = shop.outage("the new version answers 500", answer="broken version")
+    with shop.untouched("db", "cache"), outage, shop.traffic.load() as requests:
+        output = host.wharfie("up", "-d", "--wait", "web", code=1)
+        until_restored = len(requests)
+        expect("rolled back" in output and "the new version has failed" in output, f"`up` says:\n{output}")
+        failed = [number for number, request in enumerate(requests) if request.failed]
+        expect(failed, "no visitor has met the new version")
+        if "canary" in rollout:
+            eventually(lambda: expect(len(requests) >= failed[0] + 60 * LOAD_PER_SECOND, "the minute is not over"))
+        shop.acknowledge("rolled-back")
+    failed = [number for number, request in enumerate(requests) if request.failed]
+    seconds = [(number - failed[0]) / LOAD_PER_SECOND for number in (failed[-1], until_restored)]
+    summary = (
+        f"{len(failed)} requests have failed within {seconds[0]:.1f} s, and `up` has ended after {seconds[1]:.1f} s"
+    )
+    print(f"  {rollout}: {summary}")
+    expect(seconds[0] <= 15 and {requests[number].text for number in failed} == {"broken version"}, summary)
+    expect("canary" not in rollout or len(failed) <= 0.03 * 60 * LOAD_PER_SECOND, summary)
+    shop.edit("web/app.py", BROKEN, "")
+    shop.edit("compose.yaml", f"      rollout: {rollout}\n", "")
+
+
+@step
+def deploy_answers_500(shop: Shop) -> None:
+    deploy_broken_version(shop, "{check: traffic}")
+
+
+@step
+def canary_answers_500(shop: Shop) -> None:
+    deploy_broken_version(shop, "{canary: 10%}")
+
+
 @step
 def push_to_deploy(shop: Shop) -> None:
     """The running shop begins to follow a repository, and later leaves it again. tests/delivery has the faults."""
@@ -265,6 +311,9 @@ def push_to_deploy(shop: Shop) -> None:
         commit = repository.commit("Go back")
         h3.wharfie("git", "sync", "shop")
         expect(commit[:8] in h1.wharfie("history"), "`history` does not name the commit")
+        with shop.untouched():
+            h3.wharfie("git", "set", "shop", "--every", "24h")
+            expect("Nothing to do" in h1.wharfie("-p", "shop", "--project-directory", "/", "plan"), "the head differs")
         h1.wharfie("git", "rm", "shop")
     shop.version = version
 

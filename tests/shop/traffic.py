@@ -1,11 +1,15 @@
 """The customers, and what they see."""
 
+import contextlib
 import json
+from collections.abc import Iterator
 from functools import cached_property
 from pathlib import Path
 
 from tests.lab import Lab
 from tests.lab.traffic import Exchange, Traffic
+
+LOAD_PER_SECOND = 50
 
 
 class Request(Exchange):
@@ -23,3 +27,18 @@ class Customers(Traffic[Request]):
     def __init__(self, lab: Lab) -> None:
         self.root_certificate = lab.directory / "root.pem"
         super().__init__(lab, Request, Path(__file__).with_name("client.py"), str(self.root_certificate))
+
+    @contextlib.contextmanager
+    def load(self) -> Iterator[list[Exchange]]:
+        """Visitors read the prices through all nodes. The list grows with their requests."""
+        rate = str(LOAD_PER_SECOND / len(self.clients))
+        visitors = Traffic(self.lab, Exchange, Path(__file__).with_name("load.py"), str(self.root_certificate), rate)
+        hosts = [self.lab.hosts[name] for name in self.clients]
+        for host in hosts:
+            visitors.start(host)
+        try:
+            visitors.next_requests(LOAD_PER_SECOND)
+            yield visitors.requests
+        finally:
+            for host in hosts:
+                visitors.stop(host)

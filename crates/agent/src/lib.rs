@@ -32,6 +32,7 @@ mod jobs;
 mod json;
 mod kinds;
 mod lan;
+mod locks;
 mod log;
 mod members;
 mod metrics;

@@ -12,7 +12,7 @@ use crate::source::FileSystem;
 use crate::{dotenv, paths};
 
 /// Default file names, in order of preference.
-const FILE_NAMES: [&str; 4] = [
+pub const FILE_NAMES: [&str; 4] = [
     "compose.yaml",
     "compose.yml",
     "docker-compose.yml",

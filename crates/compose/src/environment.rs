@@ -71,10 +71,43 @@ fn resolve_environment(
 /// # Errors
 /// The file cannot be read, or one of its lines is not a variable.
 pub fn read_env_file(path: &Path) -> Result<Vec<(String, String)>, Fault> {
-    let text = crate::source::read_text(&FileSystem::Disk, path)
-        .map_err(|e| Fault::new(format!("cannot read {}: {e}", path.display())))?;
+    let text = read_text_file(path)?;
     let parsed = dotenv::parse(&text, &|_| None).map_err(|fault| dotenv_fault(path, &fault))?;
     Ok(parsed.pairs)
+}
+
+/// Reads a text in any encoding that environment files may have.
+///
+/// # Errors
+/// The file cannot be read, or is no text.
+pub fn read_text_file(path: &Path) -> Result<String, Fault> {
+    crate::source::read_text(&FileSystem::Disk, path)
+        .map_err(|e| Fault::new(format!("cannot read {}: {e}", path.display())))
+}
+
+/// The text of an environment file that has exactly these variables.
+#[must_use]
+pub fn write_env_file(variables: &BTreeMap<String, String>) -> String {
+    let line = |(name, value): (&String, &String)| {
+        if value
+            .chars()
+            .all(|c| c.is_ascii_graphic() && !"\"'$\\".contains(c))
+        {
+            return format!("{name}={value}\n");
+        }
+        let escapes = [
+            ("\\", "\\\\"),
+            ("\"", "\\\""),
+            ("$", "\\$"),
+            ("\r", "\\r"),
+            ("\n", "\\n"),
+        ];
+        let quoted = escapes
+            .iter()
+            .fold(value.clone(), |text, (from, to)| text.replace(from, to));
+        format!("{name}=\"{quoted}\"\n")
+    };
+    variables.iter().map(line).collect()
 }
 
 fn read(

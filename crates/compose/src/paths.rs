@@ -36,7 +36,8 @@ impl Base<'_> {
 }
 
 /// Removes `.`, `..` and repeated slashes, without accessing the file system.
-pub(crate) fn clean(path: &Path) -> PathBuf {
+#[must_use]
+pub fn clean(path: &Path) -> PathBuf {
     let mut out = PathBuf::new();
     for part in path.components() {
         match part {

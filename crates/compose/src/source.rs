@@ -22,8 +22,20 @@ pub enum FileSystem {
     Disk,
     /// Only these texts, by their absolute paths. A project from another machine learns nothing about this one.
     Memory(BTreeMap<PathBuf, String>),
-    /// Only the disk below this directory, whatever symbolic links say. The directory's own path has no links.
-    Confined(PathBuf),
+    /// Only what the caller provides.
+    Custom(Arc<dyn Files>),
+}
+
+/// The files of a [`FileSystem::Custom`], by their absolute paths.
+pub trait Files: std::fmt::Debug + Send + Sync {
+    /// Whether there is such a file.
+    fn is_file(&self, path: &Path) -> bool;
+
+    /// Opens a file.
+    ///
+    /// # Errors
+    /// It does not exist, or must not be read.
+    fn open(&self, path: &Path) -> std::io::Result<Box<dyn std::io::Read>>;
 }
 
 impl FileSystem {
@@ -31,14 +43,14 @@ impl FileSystem {
         match self {
             Self::Disk => path.is_file(),
             Self::Memory(texts) => texts.contains_key(path),
-            Self::Confined(root) => resolve_within(root, path).is_ok_and(|real| real.is_file()),
+            Self::Custom(files) => files.is_file(path),
         }
     }
 
     fn open(&self, path: &Path) -> std::io::Result<Box<dyn std::io::Read + '_>> {
         match self {
             Self::Disk => Ok(Box::new(std::fs::File::open(path)?)),
-            Self::Confined(root) => Ok(Box::new(std::fs::File::open(resolve_within(root, path)?)?)),
+            Self::Custom(files) => Ok(files.open(path)?),
             Self::Memory(texts) => match texts.get(path) {
                 Some(text) => Ok(Box::new(text.as_bytes())),
                 None => Err(std::io::ErrorKind::NotFound.into()),

@@ -132,6 +132,15 @@ proptest! {
     }
 
     #[test]
+    fn written_variables_are_read_unchanged(variables in prop::collection::btree_map("[A-Z_]{1,4}", "[an0é #=$'\"`{}\\\\\t\r\n]{0,8}", 0..4)) {
+        let file = std::env::temp_dir().join(format!("wharfie-prop-{}.env", std::process::id()));
+        std::fs::write(&file, wharfie_compose::write_env_file(&variables)).unwrap();
+        let read = wharfie_compose::read_env_file(&file);
+        std::fs::remove_file(file).unwrap();
+        prop_assert_eq!(BTreeMap::from_iter(read.unwrap()), variables);
+    }
+
+    #[test]
     fn the_loader_never_panics(text in "(services|a|b|image|ports|build|[-:\\[\\]{}&*!|>'\"#,.$ \n]|\\$\\{|  ){0,60}") {
         let _ = load_texts("panic", &[text]);
     }

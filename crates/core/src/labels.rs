@@ -45,6 +45,8 @@ pub const VERIFY: &str = "io.wharfie.verify";
 pub const REVISION: &str = "io.wharfie.revision";
 /// On containers of tasks: the [fingerprint](crate::builds::fingerprint) of the build that they run.
 pub const FINGERPRINT: &str = "io.wharfie.image";
+/// On a volume: the directory of a followed repository that it stands for, such as `./data`.
+pub const DIRECTORY: &str = "io.wharfie.directory";
 /// Name of a container's image. The Engine lists an id instead, once that name means another build.
 pub const IMAGE_NAME: &str = "io.wharfie.image-name";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated

@@ -48,7 +48,7 @@ pub fn short_id(id: &str) -> &str {
 #[must_use]
 pub fn how_to_redeploy(follows_repository: bool) -> &'static str {
     if follows_repository {
-        "push a commit"
+        "run `wharfie git sync --force` for the stack"
     } else {
         "run `wharfie up -d`"
     }

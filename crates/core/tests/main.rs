@@ -10,6 +10,7 @@ mod desired;
 mod director;
 mod failover;
 mod front_door;
+mod git;
 mod growth;
 mod heal;
 mod jobs;

@@ -12,6 +12,7 @@
 mod agent;
 mod checks;
 mod coordinate;
+pub mod delivery;
 mod engine;
 pub mod failover;
 mod faults;

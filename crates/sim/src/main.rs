@@ -19,6 +19,8 @@ wharfie-sim --seed S [--nodes N] [--trace]              runs one seed and prints
 wharfie-sim --figures [--nodes N] [--tasks N]           measures placement, state and traffic
 wharfie-sim --jobs [--seeds N]                          checks the promises of scheduled jobs
 wharfie-sim --failover [--seeds N]                      checks that a volume never has two writers
+wharfie-sim --git [--seeds N]                           checks which commits are deployed, and when
+wharfie-sim --updates [--seeds N]                       checks that services get and lose an image together
 wharfie-sim --mutations                                 finds the first seed that detects each mutation
 
   --nodes N      size of the cluster; by default 3 to 20, depending on the seed
@@ -41,6 +43,8 @@ struct Arguments {
     figures: bool,
     jobs: bool,
     failover: bool,
+    git: bool,
+    updates: bool,
     tasks: Option<usize>,
     calm: bool,
     all: bool,
@@ -72,6 +76,8 @@ fn arguments() -> Result<Arguments, String> {
             "--mutations" => all.mutations = true,
             "--jobs" => all.jobs = true,
             "--failover" => all.failover = true,
+            "--git" => all.git = true,
+            "--updates" => all.updates = true,
             "--all" => all.all = true,
             "--calm" => all.calm = true,
             "--trace" => all.trace = true,
@@ -145,6 +151,16 @@ fn main() -> ExitCode {
     if arguments.failover {
         return run_model(seeds, "takeovers", |seed| {
             wharfie_sim::failover::run(seed, None)
+        });
+    }
+    if arguments.git {
+        return run_model(seeds, "revisions", |seed| {
+            wharfie_sim::delivery::git::run(seed, None)
+        });
+    }
+    if arguments.updates {
+        return run_model(seeds, "updates", |seed| {
+            wharfie_sim::delivery::updates::run(seed, None)
         });
     }
     if arguments.mutations {

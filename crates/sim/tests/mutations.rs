@@ -52,3 +52,30 @@ fn every_mutation_of_jobs_is_detected() {
         );
     }
 }
+
+#[test]
+fn every_mutation_of_git_is_detected() {
+    use wharfie_sim::delivery::git::{Mutation, run};
+    for (mutation, promise) in [
+        (Mutation::NoInputs, "changes nothing"),
+        (Mutation::NoSupersede, "waits behind"),
+        (Mutation::NoRetry, "has not settled"),
+    ] {
+        let mut violations = (0..100).filter_map(|seed| run(seed, Some(mutation)).err());
+        assert!(
+            violations.any(|text| text.contains(promise)),
+            "{mutation:?} is not detected"
+        );
+    }
+}
+
+#[test]
+fn every_mutation_of_updates_is_detected() {
+    use wharfie_sim::delivery::updates::{Mutation, run};
+    for mutation in [Mutation::NoProgress, Mutation::NoRevert] {
+        assert!(
+            (0..100).any(|seed| run(seed, Some(mutation)).is_err()),
+            "{mutation:?} is not detected"
+        );
+    }
+}

@@ -47,3 +47,15 @@ fn jobs_keep_their_promises() {
             .unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
     }
 }
+
+#[test]
+fn commits_and_updates_keep_their_promises() {
+    for run in [
+        |seed| wharfie_sim::delivery::git::run(seed, None),
+        |seed| wharfie_sim::delivery::updates::run(seed, None),
+    ] {
+        for seed in 0..12 {
+            run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        }
+    }
+}

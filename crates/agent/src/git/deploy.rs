@@ -1,20 +1,22 @@
 //! One attempt to deploy a commit, from its claim in the store to its outcome there.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::OwnedSemaphorePermit;
 use tracing::{info, warn};
 use wharfie_api::git::CommitInfo;
-use wharfie_core::git::{self, DEFAULT_MAX_BYTES, Deployment, Phase, Preview};
+use wharfie_core::git::{self, Action, Deployment, Event, Outcome, Phase, Preview, StackKind};
 use wharfie_core::jobs::alarm::Notice;
 use wharfie_core::origin::Commit;
-use wharfie_core::presence::Partition;
+use wharfie_spawn::spawn;
 
-use super::GitManager;
-use super::checkout::Checkout;
-use super::poll::Polled;
-use crate::context::now;
+use super::checkout::Scratch;
+use super::output::Running;
+use super::poll::{MOVED_ON, Polled};
+use super::up::Checkout;
+use super::{GitManager, lock};
 use crate::error::{AgentError, ErrorKind};
 use crate::handler::ActiveRequest;
 
@@ -24,31 +26,19 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 /// Longest attempt, with its builds, migrations and rollouts.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4 * 3_600);
 
-/// How an attempt has ended.
-pub(super) struct Outcome {
-    pub(super) phase: Phase,
-    pub(super) error: String,
-    pub(super) log: String,
+fn outcome_of(failure: &AgentError) -> Outcome {
+    let phase = if failure.kind == ErrorKind::Invalid {
+        Phase::Failed
+    } else {
+        Phase::Interrupted
+    };
+    Outcome::of(phase, failure.text())
 }
 
-impl Outcome {
-    pub(super) fn of(phase: Phase, error: impl Into<String>) -> Self {
-        Self {
-            phase,
-            error: error.into(),
-            log: String::new(),
-        }
-    }
-}
-
-impl From<AgentError> for Outcome {
-    fn from(failure: AgentError) -> Self {
-        let phase = if failure.kind == ErrorKind::Invalid {
-            Phase::Failed
-        } else {
-            Phase::Interrupted
-        };
-        Self::of(phase, failure.text())
+fn failure_that_may_pass(error: String) -> Outcome {
+    Outcome {
+        may_pass: true,
+        ..Outcome::of(Phase::Failed, error)
     }
 }
 
@@ -60,75 +50,79 @@ pub(super) struct Work {
     /// The deployment as it was stored when the attempt began.
     pub(super) claim: Deployment,
     pub(super) preview: Option<Preview>,
+    pub(super) running: Arc<Running>,
+    /// Held while the commit is checked out and built. The wait for its rollouts holds up no other stack.
+    pub(super) turn: Mutex<Option<OwnedSemaphorePermit>>,
     _active: ActiveRequest,
 }
 
 impl Drop for Work {
     fn drop(&mut self) {
-        self.manager.state().deploying.remove(&self.stack);
+        lock(&self.manager.running).remove(&self.stack);
+        self.manager.step(Event::Left(&self.stack));
         self.manager.wake.notify_one();
     }
 }
 
 impl Work {
-    /// Stores the claim, so that no other node begins the same.
+    /// Performs [`Action::Begin`].
     pub(super) async fn begin(
         manager: &Arc<GitManager>,
         polled: &Arc<Polled>,
         stack: String,
         claim: Deployment,
         preview: Option<Preview>,
-    ) -> Result<Arc<Self>, AgentError> {
-        manager.state().deploying.insert(stack.clone());
+        is_stored: bool,
+    ) -> Result<(), AgentError> {
+        info!(
+            stack,
+            commit = claim.commit.id,
+            attempt = claim.attempts,
+            "deploying a commit"
+        );
         let work = Self {
             manager: Arc::clone(manager),
             polled: Arc::clone(polled),
+            running: Arc::default(),
+            turn: Mutex::default(),
             _active: ActiveRequest::new(&manager.context.active_requests),
             stack,
             claim,
             preview,
         };
+        lock(&manager.running).insert(work.stack.clone(), Arc::clone(&work.running));
         manager.record(&work.stack, &work.claim).await?;
-        Ok(Arc::new(work))
-    }
-
-    fn holds_claim(&self) -> bool {
-        self.manager.deployment(&self.stack).as_ref() == Some(&self.claim)
+        if work.claim.attempts == 1 && work.claim.retries == 0 {
+            manager.tell_forge(work.stack.clone(), work.claim.clone());
+        }
+        spawn(Arc::new(work).carry_out(is_stored));
+        Ok(())
     }
 
     /// Why this node must not go on, if there is a reason.
     pub(super) fn obstacle(&self) -> Option<&'static str> {
-        let repository = self.manager.repository(&self.polled.name);
-        match () {
-            () if !self.holds_claim() => Some("another node has taken over"),
-            () if repository.is_ok_and(|now| {
-                now.generation_of(self.preview.is_some()) != self.claim.generation
-            }) =>
-            {
-                Some("a user has asked for a new deployment")
-            }
-            () if self.manager.context.snapshot().partition == Partition::Minority => {
-                Some("its node was cut off from the others")
-            }
-            () => None,
-        }
+        self.manager
+            .decide(|controller, facts| controller.obstacle(&self.stack, facts))
     }
 
     /// Deploys the commit, or only watches its rollouts if it `is_stored` already. Then stores the outcome.
-    pub(super) async fn carry_out(self: Arc<Self>, is_stored: bool) {
-        let (manager, mut commit) = (&self.manager, self.claim.commit.clone());
+    async fn carry_out(self: Arc<Self>, is_stored: bool) {
         let attempt = async {
+            let manager = &self.manager;
             let turns = if self.preview.is_some() {
                 &manager.preview_deployments
             } else {
                 &manager.deployments
             };
-            let _turn = turns.acquire().await;
+            let turn = Arc::clone(turns).acquire_owned().await.ok();
+            *lock(&self.turn) = turn;
             let work = async {
-                match is_stored {
-                    true => self.watch_rollouts().await,
-                    false => self.deploy(&mut commit).await.unwrap_or_else(Outcome::from),
+                if is_stored {
+                    return self.watch_rollouts().await;
                 }
+                self.deploy()
+                    .await
+                    .unwrap_or_else(|failure| outcome_of(&failure))
             };
             let late = |_| Outcome::of(Phase::Failed, "it has not finished within 4 hours");
             tokio::time::timeout(ATTEMPT_TIMEOUT, work)
@@ -143,42 +137,41 @@ impl Work {
                 }
             }
         };
-        let Outcome { phase, error, log } = tokio::select! {
+        let outcome = tokio::select! {
             outcome = attempt => outcome,
             why = obstacle => Outcome::of(Phase::Interrupted, why),
-
         };
-        let _ = tokio::fs::remove_dir_all(manager.checkouts().join(&self.stack)).await;
-        // A node that is cut off would overwrite the newer records of the others.
-        while self.holds_claim() && !manager.may_act(&manager.context.snapshot()) {
-            tokio::time::sleep(WATCH_INTERVAL).await;
-        }
-        if !self.holds_claim() {
-            return;
-        }
-        let ended = Deployment {
-            commit,
-            phase,
-            error,
-            log,
-            ..self.claim.clone()
+        lock(&self.turn).take();
+        let outcome = Outcome {
+            subject: self.running.subject.get().cloned(),
+            inputs: self.running.inputs.get().cloned(),
+            log: self.running.log(),
+            ..outcome
         };
-        if let Err(failure) = manager.finish(&self.stack, ended).await {
-            warn!(
-                stack = self.stack,
-                "the end of a deployment cannot be stored: {}",
-                failure.text()
-            );
+        let manager = Arc::clone(&self.manager);
+        let actions = loop {
+            match manager.step(Event::Ended(&self.stack, &outcome)) {
+                actions if actions.contains(&Action::Repeat) => {
+                    tokio::time::sleep(WATCH_INTERVAL).await
+                }
+                actions => break actions,
+            }
+        };
+        let (polls, others): (Vec<_>, Vec<_>) = actions
+            .into_iter()
+            .partition(|action| matches!(action, Action::RequestPoll(_)));
+        for action in others {
+            manager.perform(action).await;
         }
-        let (manager, name) = (Arc::clone(manager), self.polled.name.clone());
+        // The poll has to find the stack free.
         drop(self);
-        if phase != Phase::Interrupted {
-            // A push during the deployment has triggered a poll that had to wait.
-            manager.request_poll(&name).await;
+        for action in polls {
+            manager.perform(action).await;
         }
     }
 
     async fn watch_rollouts(&self) -> Outcome {
+        lock(&self.turn).take();
         loop {
             let entry = self
                 .manager
@@ -194,30 +187,46 @@ impl Work {
         }
     }
 
-    /// Adds the subject to the commit once that is known.
-    async fn deploy(self: &Arc<Self>, commit: &mut Commit) -> Result<Outcome, AgentError> {
-        let (manager, settings) = (&self.manager, &self.polled.repository.settings);
-
-        let nodes = self.working_nodes();
-        let dir = manager.checkouts().join(&self.stack);
-        let _ = tokio::fs::remove_dir_all(&dir).await;
-        tokio::fs::DirBuilder::new()
-            .recursive(true)
-            .mode(0o700)
-            .create(&dir)
-            .await?;
-        let checkout = Checkout {
-            git: &self.polled.git,
-            dir: tokio::fs::canonicalize(dir).await?,
-            max_bytes: settings.max_bytes.unwrap_or(DEFAULT_MAX_BYTES),
+    async fn deploy(self: &Arc<Self>) -> Result<Outcome, AgentError> {
+        let (manager, polled, nodes) = (&self.manager, &self.polled, self.working_nodes());
+        let home = match self.preview {
+            Some(_) => None,
+            None => match manager.home_for(polled, &self.stack) {
+                Ok(home) => home,
+                Err(failure) => return Ok(failure_that_may_pass(failure.text())),
+            },
         };
-        let subject = checkout.fetch_head(&self.claim.branch, &commit.id).await?;
-        commit.subject = subject.ok_or_else(|| AgentError::failed("the branch has moved on"))?;
-        checkout.write_files(&commit.id).await?;
-        if self.preview.is_some() {
-            manager.prepare_preview(&self.polled, &self.stack).await?;
+        let dir = Scratch::create(manager.checkouts().join(&self.stack)).await?;
+        let written = async {
+            let fetched = polled
+                .fetch(&self.claim.branch, &self.claim.commit.id)
+                .await?;
+            let _ = self.running.subject.set(fetched.subject.clone());
+            Checkout::write(manager, polled, fetched, dir).await
+        };
+        let checkout = match written.await {
+            Ok(checkout) => checkout,
+            Err(failure) if failure.kind == ErrorKind::Invalid || failure.what == MOVED_ON => {
+                return Err(failure);
+            }
+            Err(failure) => return Ok(failure_that_may_pass(failure.text())),
+        };
+        match StackKind::of(&self.stack, &self.claim.commit.repository).1 {
+            StackKind::Preview => manager.prepare_preview(polled, &self.stack).await?,
+            StackKind::Folder(_)
+                if manager.context.access.owners().0.contains_key(&polled.name) =>
+            {
+                manager.share_owner(&polled.name, &self.stack).await?;
+            }
+            StackKind::Folder(_) | StackKind::Main => {}
         }
-        let mut outcome = self.up(checkout.files(), commit).await?;
+        let commit = Commit {
+            subject: checkout.fetched.subject.clone(),
+            ..self.claim.commit.clone()
+        };
+        let mut order = checkout.order(polled, &self.stack, commit, self.preview.clone());
+        (order.home, order.pulls) = (home, self.claim.pulls);
+        let mut outcome = self.up(&checkout, order).await?;
         if outcome.phase == Phase::Failed && !nodes.is_subset(&self.working_nodes()) {
             // The lost node may have had the build, or the stack's coordinator.
             outcome.phase = Phase::Interrupted;
@@ -238,35 +247,71 @@ impl Work {
 }
 
 impl GitManager {
-    /// Stores how a deployment has ended, and notifies of a failure.
-    pub(super) async fn finish(&self, stack: &str, ended: Deployment) -> Result<(), AgentError> {
-        let ended = Deployment {
-            since: now(),
-            ..ended
-        };
-        self.record(stack, &ended).await?;
+    /// The node on which a stack starts, unless it runs somewhere already.
+    ///
+    /// # Errors
+    /// That node is down, and the stack may need its paths.
+    pub(super) fn home_for(
+        &self,
+        polled: &Polled,
+        stack: &str,
+    ) -> Result<Option<String>, AgentError> {
+        let (repository, snapshot) = (&polled.repository, self.context.snapshot());
+        let mut reports = snapshot
+            .nodes
+            .iter()
+            .filter_map(|node| node.report.as_deref());
+        let runs = self.context.cache.stack(stack).is_some()
+            || reports.any(|report| report.containers.iter().any(|c| c.project == stack));
+        if runs || repository.home.is_empty() {
+            return Ok(None);
+        }
+        if snapshot
+            .nodes
+            .iter()
+            .any(|node| node.id == repository.home && node.reachable)
+        {
+            return Ok(Some(repository.home.clone()));
+        }
+        if !repository.settings.host_access {
+            return Ok(None);
+        }
+        let node = self.context.name_of(&repository.home);
+        Err(AgentError::failed(format!(
+            "node {node}, whose paths it may mount, does not answer"
+        ))
+        .help(format!(
+            "`wharfie git set {} --on NODE` starts it on another one",
+            polled.name
+        )))
+    }
+
+    /// Logs how a deployment has ended, and notifies of a failure if that `is_alarm`.
+    pub(super) fn announce(&self, stack: &str, ended: &Deployment, is_alarm: bool) {
         let (commit, why) = (CommitInfo::from(&ended.commit), &ended.error);
         match ended.phase {
             Phase::Deployed => info!(stack, commit = commit.id, "the commit is deployed"),
+            Phase::Failed => warn!(stack, commit = commit.id, "the commit has failed: {why}"),
             Phase::Deploying | Phase::Interrupted => warn!(
                 stack,
                 commit = commit.id,
                 "the deployment was interrupted: {why}"
             ),
-            Phase::Failed => {
-                warn!(stack, commit = commit.id, "the commit has failed: {why}");
-                let text = format!(
-                    "stack {stack}: commit {commit} has failed: {why}. `wharfie git logs {stack}` shows the output"
-                );
-                let notice = Notice {
-                    event: "deploy-failed",
-                    subject: stack.to_owned(),
-                    text,
-                };
-                // Previews have no receivers of their own.
-                crate::jobs::notify(&self.context, &ended.commit.repository, "", &notice);
-            }
         }
-        Ok(())
+        if is_alarm {
+            let notice = Notice {
+                event: "deploy-failed",
+                subject: stack.to_owned(),
+                text: format!(
+                    "stack {stack}: commit {commit} has failed: {why}. `wharfie git logs {stack}` shows the output"
+                ),
+            };
+            // Previews have no receivers of their own.
+            let with_receivers = match StackKind::of(stack, &ended.commit.repository) {
+                (main, StackKind::Preview) => main,
+                _ => stack,
+            };
+            crate::jobs::notify(&self.context, with_receivers, "", &notice);
+        }
     }
 }

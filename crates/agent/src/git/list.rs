@@ -1,108 +1,163 @@
 //! The state of the followed stacks, for lists, `status` and metrics.
 
-use wharfie_api::git::{FollowedStack, GitState};
+use wharfie_api::git::{FollowedStack, GitState, Retry};
 use wharfie_core::duty;
-use wharfie_core::git::{Phase, rollout_verdict};
+use wharfie_core::git::{Deployment, Phase, PollFindings, Repository, StackKind, rollout_verdict};
 use wharfie_core::ingress::definition::hosts;
 use wharfie_core::origin::Commit;
+use wharfie_core::snapshot::StackEntry;
 
 use crate::context::Context;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
 
-/// The stacks of all repositories and their previews, by name.
+/// `is_due` says that the head is about to be deployed again.
+fn state_of(last: Option<&Deployment>, entry: Option<&StackEntry>, is_due: bool) -> GitState {
+    let origin = entry.and_then(|entry| entry.stack.origin.as_ref());
+    let is_overridden = origin.is_some_and(|origin| origin.is_overridden());
+    match last.map(|last| last.phase) {
+        None if is_overridden => GitState::Held,
+        None => GitState::Waiting,
+        Some(Phase::Deploying | Phase::Interrupted) => GitState::Deploying,
+        Some(_) if is_due => GitState::Deploying,
+        Some(Phase::Failed) => GitState::Failed,
+        Some(Phase::Deployed) if entry.is_none() => GitState::Down,
+        Some(Phase::Deployed) if is_overridden => GitState::Held,
+        Some(Phase::Deployed) => GitState::Deployed,
+    }
+}
+
+fn retry_of(last: &Deployment) -> Option<Retry> {
+    let is_in_attempt =
+        last.retries > 0 && matches!(last.phase, Phase::Deploying | Phase::Interrupted);
+    (last.retry_at.is_some() || is_in_attempt).then_some(Retry {
+        at: last.retry_at,
+        is_overdue: last.was_announced,
+    })
+}
+
+/// One stack of a repository. `source` is its [`Commit::repository`].
+fn describe(
+    context: &Context,
+    (stack, source): (&str, &str),
+    repository: &Repository,
+    last: Option<&Deployment>,
+    findings: PollFindings,
+) -> FollowedStack {
+    let ((name, kind), settings) = (StackKind::of(stack, source), &repository.settings);
+    let (is_main, is_paused) = (kind == StackKind::Main, repository.pauses(stack));
+    let entry = if is_main && settings.folders().is_some() {
+        None
+    } else {
+        context.cache.stack(stack)
+    };
+    let origin = entry.as_ref().and_then(|entry| entry.stack.origin.as_ref());
+    let is_due = last.is_some_and(|last| last.generation != repository.generation_of(stack, kind))
+        && !is_paused
+        && findings.error.is_none();
+    // A rollback leaves some services at the commit, and others before it.
+    let is_mixed = |commit: &Commit| {
+        last.is_some_and(|last| last.phase == Phase::Failed && last.commit.id == commit.id)
+            || entry
+                .as_ref()
+                .is_some_and(|entry| matches!(rollout_verdict(entry, commit.seen), Some(Err(_))))
+    };
+    let is_exact = is_main && !settings.branch.is_empty() && settings.tags().is_none();
+    let PollFindings { error, mut notes } = if is_main {
+        findings
+    } else {
+        PollFindings::default()
+    };
+    notes.extend(last.iter().flat_map(|last| last.warnings.clone()));
+    FollowedStack {
+        name: stack.to_owned(),
+        repository: name.to_owned(),
+        url: settings.url.clone(),
+        branch: match last {
+            Some(last) if !is_exact => last.branch.clone(),
+            _ => settings.branch.clone(),
+        },
+        state: state_of(last, entry.as_ref(), is_due),
+        is_paused,
+        running: origin
+            .and_then(|origin| origin.running.as_ref())
+            .filter(|commit| !is_mixed(commit))
+            .map(Into::into),
+        last: last
+            .map(|last| &last.commit)
+            .or(origin.map(|origin| &origin.latest))
+            .map(Into::into),
+        since: last.map(|last| last.since),
+        error: last
+            .map(|last| last.error.clone())
+            .filter(|error| !error.is_empty()),
+        node: last
+            .filter(|last| last.phase == Phase::Deploying)
+            .map(|last| context.name_of(&last.node))
+            .unwrap_or_default(),
+        poll_error: error,
+        notes,
+        deploy_key: Some(repository.deploy_key.clone()).filter(|key| !key.is_empty()),
+        hosts: entry
+            .iter()
+            .flat_map(|entry| hosts(&entry.stack.project))
+            .map(str::to_owned)
+            .collect(),
+        path: match kind {
+            StackKind::Folder(folder) => folder.to_owned(),
+            _ => settings.path.clone(),
+        },
+        is_folder: matches!(kind, StackKind::Folder(_)),
+        retry: last.and_then(retry_of),
+    }
+}
+
+/// The stacks of all repositories, with their previews and folders, by name.
 pub(crate) fn followed_stacks(context: &Context) -> Vec<FollowedStack> {
     let objects = &context.cache.objects;
-    let (repositories, deployments, findings) = (
-        objects.of(&REPOSITORY),
-        objects.of(&DEPLOYMENT),
-        objects.of(&POLL),
-    );
+    let repositories = objects.of(&REPOSITORY);
     if repositories.is_empty() {
         return Vec::new();
     }
-    let snapshot = context.snapshot();
-    let previews = deployments
+    let (deployments, findings, snapshot) = (
+        objects.of(&DEPLOYMENT),
+        objects.of(&POLL),
+        context.snapshot(),
+    );
+    let others = deployments
         .iter()
-        .map(|(stack, d)| (stack, &d.commit.repository))
-        .filter(|(stack, name)| stack != name);
-    let stacks = repositories.keys().map(|name| (name, name)).chain(previews);
-    let described = stacks.filter_map(|(stack, name)| {
-        let (repository, last, entry) = (
+        .map(|(stack, last)| (stack, &last.commit.repository))
+        .filter(|(stack, source)| stack != source);
+    let stacks = repositories.keys().map(|name| (name, name)).chain(others);
+    let described = stacks.filter_map(|(stack, source)| {
+        let name = StackKind::of(stack, source).0;
+        let findings = findings.get(name).cloned().unwrap_or_default();
+        let mut followed = describe(
+            context,
+            (stack, source),
             repositories.get(name)?,
             deployments.get(stack),
-            context.cache.stack(stack),
+            findings,
         );
-        let origin = entry.as_ref().and_then(|entry| entry.stack.origin.as_ref());
-        let is_main = stack == name;
-        let findings = findings
-            .get(name)
-            .filter(|_| is_main)
-            .cloned()
-            .unwrap_or_default();
-        let is_due = last.is_some_and(|last| last.generation != repository.generation_of(!is_main))
-            && !repository.is_paused
-            && findings.error.is_none();
-        let state = match last.map(|last| last.phase) {
-            None if origin.is_some_and(|origin| origin.is_overridden()) => GitState::Held,
-            None => GitState::Waiting,
-            Some(Phase::Deploying | Phase::Interrupted) => GitState::Deploying,
-            Some(_) if is_due => GitState::Deploying,
-            Some(Phase::Failed) => GitState::Failed,
-            Some(Phase::Deployed) if entry.is_none() => GitState::Down,
-            Some(Phase::Deployed) if origin.is_some_and(|origin| origin.is_overridden()) => {
-                GitState::Held
-            }
-            Some(Phase::Deployed) => GitState::Deployed,
-        };
-        let deployer = last
-            .filter(|last| last.phase == Phase::Deploying)
-            .map(|last| context.name_of(&last.node));
-        let poller = || {
-            duty::ranked(&snapshot, name)
-                .first()
-                .map(|node| node.name.clone())
-        };
-        // A rollback leaves some services at the commit, and others before it.
-        let is_mixed = |commit: &Commit| {
-            last.is_some_and(|last| last.phase == Phase::Failed && last.commit.id == commit.id)
-                || entry.as_ref().is_some_and(|entry| {
-                    matches!(rollout_verdict(entry, commit.seen), Some(Err(_)))
-                })
-        };
-        Some(FollowedStack {
-            name: stack.clone(),
-            repository: name.clone(),
-            url: repository.settings.url.clone(),
-            branch: last
-                .filter(|_| !is_main || repository.settings.branch.is_empty())
-                .map_or(&repository.settings.branch, |last| &last.branch)
-                .clone(),
-            state,
-            is_paused: repository.is_paused,
-            running: origin
-                .and_then(|origin| origin.running.as_ref())
-                .filter(|commit| !is_mixed(commit))
-                .map(Into::into),
-            last: last
-                .map(|last| &last.commit)
-                .or(origin.map(|origin| &origin.latest))
-                .map(Into::into),
-            since: last.map(|last| last.since),
-            error: last
-                .map(|last| last.error.clone())
-                .filter(|error| !error.is_empty()),
-            node: deployer.or_else(poller).unwrap_or_default(),
-            poll_error: findings.error,
-            notes: findings.notes,
-            deploy_key: Some(repository.deploy_key.clone()).filter(|key| !key.is_empty()),
-            hosts: entry
-                .iter()
-                .flat_map(|entry| hosts(&entry.stack.project))
-                .map(str::to_owned)
-                .collect(),
-        })
+        if followed.node.is_empty()
+            && let Some(poller) = duty::ranked(&snapshot, name).first()
+        {
+            followed.node.clone_from(&poller.name);
+        }
+        Some(followed)
     });
     let mut all: Vec<FollowedStack> = described.collect();
+    let folders = all.iter().filter(|followed| followed.is_folder);
+    let states =
+        Vec::from_iter(folders.map(|followed| (followed.repository.clone(), followed.state)));
+    // A folder reports its own failure.
+    for whole in all.iter_mut().filter(|followed| followed.has_folders()) {
+        let own = states.iter().filter(|(name, _)| *name == whole.name);
+        whole.state = match own.map(|(_, state)| *state == GitState::Deploying).max() {
+            Some(true) => GitState::Deploying,
+            Some(false) => GitState::Deployed,
+            None => GitState::Waiting,
+        };
+    }
     all.sort_by(|a, b| a.name.cmp(&b.name));
     all
 }

@@ -1,11 +1,15 @@
 //! Stacks that follow git repositories. One node polls each repository ([`poll`]), and deploys its new commits ([`deploy`])
-//! with the `up` of the command line, so a commit means the same as any other project. Decisions are in
-//! [`wharfie_core::git`].
+//! with the `up` of the command line, so a commit means the same as any other project. [`GitController`] decides.
 
+mod change;
 mod checkout;
 mod credentials;
 mod deploy;
+mod folders;
+mod forge;
 mod list;
+mod output;
+mod plan;
 mod poll;
 mod previews;
 mod program;
@@ -14,44 +18,37 @@ mod settings;
 mod up;
 mod webhook;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use axum::Router;
 use tokio::sync::{Notify, Semaphore};
-use tokio::time::Instant;
 use tracing::warn;
 use wharfie_access::{Caller, Principal, Role, TEAM_PREFIX};
 use wharfie_api::Node;
-use wharfie_core::git::{Deployment, Phase, Repository};
-use wharfie_core::presence::Confidence;
+use wharfie_core::git::{
+    Action, Deployment, Event, GitController, GitFacts, Repository, StackKind,
+};
+use wharfie_core::presence::{Confidence, Partition};
 use wharfie_core::{ClusterSnapshot, duty};
 use wharfie_spawn::spawn;
 
-use crate::context::Context;
+use crate::context::{Context, now};
 use crate::error::AgentError;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
+use crate::locks::Locks;
 use crate::secrets::SecretManager;
 pub(crate) use list::followed_stacks;
 pub(crate) use routes::routes;
 
-/// Interval of the search for due polls, while there are repositories.
+/// Interval of [`Event::Tick`], while there are repositories.
 const TICK: Duration = Duration::from_secs(1);
-
-/// Interval of a repository's polls, unless it has its own.
-const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
-
-/// Least time between two such polls on one node. Each starts programs, so this bounds the cost of an idle node.
-const POLL_SPACING: Duration = Duration::from_secs(6);
-
-/// Pause before a deployment that was interrupted is tried again.
-const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 const PARALLEL_POLLS: usize = 8;
 const PARALLEL_DEPLOYMENTS: usize = 3;
-/// Previews have their own turns, so that they do not hold up main stacks.
+/// Previews and plans have their own turns, so that they do not hold up main stacks.
 const PARALLEL_PREVIEWS: usize = 2;
 
 pub(crate) struct GitManager {
@@ -59,32 +56,25 @@ pub(crate) struct GitManager {
     secrets: Arc<SecretManager>,
     /// The agent's API, through which deployments act.
     api: OnceLock<Router>,
-    state: Mutex<State>,
+    controller: Mutex<GitController>,
+    /// The attempts of this process, by stack.
+    running: Mutex<BTreeMap<String, Arc<output::Running>>>,
+    /// What polls have read from the head of each repository.
+    examined: Mutex<BTreeMap<String, poll::Examined>>,
     wake: Notify,
     polls: Semaphore,
-    deployments: Semaphore,
-    preview_deployments: Semaphore,
-    /// Held while settings are changed.
-    changing: tokio::sync::Mutex<()>,
+    deployments: Arc<Semaphore>,
+    preview_deployments: Arc<Semaphore>,
+    /// Held during a poll, by repository.
+    polling: Locks,
+    /// Held while settings are changed, by repository.
+    changing: Locks,
+    /// Held while a forge is told of a commit, by stack.
+    telling: Locks,
 }
 
-#[derive(Default)]
-struct State {
-    /// The repositories that this node polls.
-    pollers: BTreeMap<String, Poller>,
-    /// The stacks that this process is deploying.
-    deploying: BTreeSet<String>,
-    /// When the last poll at the default interval began.
-    last_spaced: Option<Instant>,
-}
-
-#[derive(Default)]
-struct Poller {
-    /// When the last poll began.
-    last: Option<Instant>,
-    is_triggered: bool,
-    /// Held during a poll.
-    lock: Arc<tokio::sync::Mutex<()>>,
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl GitManager {
@@ -93,17 +83,17 @@ impl GitManager {
             context,
             secrets,
             api: OnceLock::new(),
-            state: Mutex::default(),
+            controller: Mutex::default(),
+            running: Mutex::default(),
+            examined: Mutex::default(),
             wake: Notify::new(),
             polls: Semaphore::new(PARALLEL_POLLS),
-            deployments: Semaphore::new(PARALLEL_DEPLOYMENTS),
-            preview_deployments: Semaphore::new(PARALLEL_PREVIEWS),
-            changing: tokio::sync::Mutex::default(),
+            deployments: Semaphore::new(PARALLEL_DEPLOYMENTS).into(),
+            preview_deployments: Semaphore::new(PARALLEL_PREVIEWS).into(),
+            polling: Locks::default(),
+            changing: Locks::default(),
+            telling: Locks::default(),
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn api(&self) -> Router {
@@ -118,10 +108,38 @@ impl GitManager {
             .of(&REPOSITORY)
             .get(name)
             .cloned();
-        found.ok_or_else(|| {
-            AgentError::failed(format!("stack {name} follows no repository"))
-                .help("`wharfie git ls` lists those that do")
+        found.ok_or_else(|| match self.folder_of(name) {
+            Some((repository, folder)) => AgentError::failed(format!("stack {name} is one folder of {repository}")).help(format!(
+                "`wharfie git set {repository}` changes the settings of all folders, and `--skip-folder {folder}` leaves this one out"
+            )),
+            None => AgentError::failed(format!("stack {name} follows no repository")).help("`wharfie git ls` lists those that do"),
         })
+    }
+
+    /// The repository and the folder of a stack that is one among many.
+    fn folder_of(&self, stack: &str) -> Option<(String, String)> {
+        match StackKind::of(stack, &self.deployment(stack)?.commit.repository) {
+            (repository, StackKind::Folder(folder)) => {
+                Some((repository.to_owned(), folder.to_owned()))
+            }
+            _ => None,
+        }
+    }
+
+    /// The repository that a command about a stack concerns.
+    fn repository_name(&self, stack: &str) -> String {
+        self.folder_of(stack)
+            .map_or_else(|| stack.to_owned(), |(repository, _)| repository)
+    }
+
+    /// The last deployments of all stacks of a repository.
+    fn deployments_of(&self, name: &str) -> BTreeMap<String, Deployment> {
+        let all = self.context.cache.objects.of(&DEPLOYMENT);
+        let own = all
+            .iter()
+            .filter(|(stack, last)| StackKind::of(stack, &last.commit.repository).0 == name);
+        own.map(|(stack, last)| (stack.clone(), last.clone()))
+            .collect()
     }
 
     fn deployment(&self, stack: &str) -> Option<Deployment> {
@@ -155,14 +173,77 @@ impl GitManager {
             && self.context.confidence() != Confidence::Rejoined
     }
 
-    /// Whether a node is working on a deployment.
-    fn is_busy(&self, snapshot: &ClusterSnapshot, stack: &str, deployment: &Deployment) -> bool {
-        let is_elsewhere = snapshot
-            .nodes
-            .iter()
-            .any(|node| node.id == deployment.node && !node.me && node.reachable);
-        self.state().deploying.contains(stack)
-            || deployment.phase == Phase::Deploying && is_elsewhere
+    /// Calls the controller. The facts are read under its lock, so that they are never older than its state.
+    fn decide<T>(&self, ask: impl FnOnce(&mut GitController, &GitFacts<'_>) -> T) -> T {
+        let mut controller = lock(&self.controller);
+        let (cache, snapshot) = (&self.context.cache, self.context.snapshot());
+        let facts = GitFacts {
+            me: &self.context.nodes.id(),
+            may_act: self.may_act(&snapshot),
+            is_in_minority: snapshot.partition == Partition::Minority,
+            repositories: &cache.objects.of(&REPOSITORY),
+            deployments: &cache.objects.of(&DEPLOYMENT),
+            findings: &cache.objects.of(&POLL),
+            is_poller: &|name| {
+                duty::ranked(&snapshot, name)
+                    .first()
+                    .is_some_and(|node| node.me)
+            },
+            is_reachable: &|id| {
+                snapshot
+                    .nodes
+                    .iter()
+                    .any(|node| node.id == id && node.reachable)
+            },
+            origin: &|stack| cache.desired(stack).origin.clone(),
+        };
+        ask(&mut controller, &facts)
+    }
+
+    fn step(&self, event: Event<'_>) -> Vec<Action> {
+        self.decide(|controller, facts| controller.step(event, facts, now()))
+    }
+
+    /// Whether a node is working on the last deployment of a stack.
+    fn is_busy(&self, stack: &str) -> bool {
+        self.decide(|controller, facts| controller.is_busy(stack, facts))
+    }
+
+    /// Performs an action that needs no poll's result.
+    async fn perform(self: &Arc<Self>, action: Action) {
+        match action {
+            Action::Poll(name) => self.spawn_poll(name),
+            Action::RequestPoll(name) => self.request_poll(&name).await,
+            Action::Store {
+                stack,
+                ended,
+                is_news,
+                is_alarm,
+            } => {
+                if let Err(failure) = self.record(&stack, &ended).await {
+                    return warn!(
+                        stack,
+                        "the end of a deployment cannot be stored: {}",
+                        failure.text()
+                    );
+                }
+                self.announce(&stack, &ended, is_alarm);
+                if is_news {
+                    self.tell_forge(stack, *ended);
+                }
+            }
+            Action::Begin { .. } | Action::Repeat => {}
+        }
+    }
+
+    fn spawn_poll(self: &Arc<Self>, name: String) {
+        let manager = Arc::clone(self);
+        spawn(async move {
+            // The poll has stored its failure.
+            let _ = manager.poll(&name).await;
+            manager.step(Event::PollEnded(&name));
+            manager.wake.notify_one();
+        });
     }
 
     /// The rights with which the commits of a repository are deployed: those of its stack's owner.
@@ -203,11 +284,7 @@ impl GitManager {
 
     /// Asks for a poll on this node. Many requests during a poll lead to one more.
     fn trigger(&self, name: &str) {
-        self.state()
-            .pollers
-            .entry(name.to_owned())
-            .or_default()
-            .is_triggered = true;
+        self.step(Event::Triggered(name));
         self.wake.notify_one();
     }
 
@@ -220,11 +297,10 @@ impl GitManager {
         let mut changes = self.context.cache.objects.changes(&REPOSITORY);
         loop {
             let repositories = self.context.cache.objects.of(&REPOSITORY);
+            lock(&self.examined).retain(|name, _| repositories.contains_key(name));
             if !repositories.is_empty() {
-                let snapshot = self.context.snapshot();
-                if self.may_act(&snapshot) {
-                    self.release_own_claims().await;
-                    self.start_due_polls(&snapshot, &repositories);
+                for action in self.step(Event::Tick) {
+                    self.perform(action).await;
                 }
             }
             tokio::select! {
@@ -235,128 +311,9 @@ impl GitManager {
         }
     }
 
-    /// Marks the deployments as interrupted that an earlier agent of this node has begun. Other nodes wait for them.
-    async fn release_own_claims(&self) {
-        let me = self.context.nodes.id();
-        for (stack, deployment) in self.context.cache.objects.of(&DEPLOYMENT).iter() {
-            let is_own = deployment.phase == Phase::Deploying && deployment.node == me;
-            if is_own
-                && !self.state().deploying.contains(stack)
-                && self.deployment(stack).as_ref() == Some(deployment)
-            {
-                let error = format!("the agent of {} has stopped", self.context.nodes.me().name);
-                let released = Deployment {
-                    phase: Phase::Interrupted,
-                    error,
-                    ..deployment.clone()
-                };
-                if let Err(failure) = self.record(stack, &released).await {
-                    warn!(stack, "{}", failure.text());
-                }
-            }
-        }
-    }
-
     async fn record(&self, stack: &str, deployment: &Deployment) -> Result<(), AgentError> {
         self.context
             .put_everywhere(DEPLOYMENT.put(stack, deployment), "git")
             .await
-    }
-
-    /// The repositories with a deployment that has not ended and that nobody works on, or with none for their settings.
-    fn unfinished<'r>(
-        &self,
-        snapshot: &ClusterSnapshot,
-        repositories: &'r BTreeMap<String, Repository>,
-    ) -> BTreeSet<&'r String> {
-        let (deployments, findings) = (
-            self.context.cache.objects.of(&DEPLOYMENT),
-            self.context.cache.objects.of(&POLL),
-        );
-        let is_open = |(stack, d): &(&String, &Deployment)| {
-            matches!(d.phase, Phase::Deploying | Phase::Interrupted)
-                && !self.is_busy(snapshot, stack, d)
-        };
-        let open: BTreeSet<&String> = deployments
-            .iter()
-            .filter(is_open)
-            .map(|(_, d)| &d.commit.repository)
-            .collect();
-        let unfinished = repositories.iter().filter(|(name, repository)| {
-            let is_outdated = deployments.get(*name).is_some_and(|d| {
-                d.generation != repository.generation && d.phase != Phase::Deploying
-            });
-            // A server that refuses is not asked every few seconds.
-            (open.contains(name) || is_outdated)
-                && findings
-                    .get(*name)
-                    .is_none_or(|found| found.error.is_none())
-        });
-        unfinished.map(|(name, _)| name).collect()
-    }
-
-    fn start_due_polls(
-        self: &Arc<Self>,
-        snapshot: &ClusterSnapshot,
-        repositories: &BTreeMap<String, Repository>,
-    ) {
-        let is_own = |name: &String| {
-            duty::ranked(snapshot, name)
-                .first()
-                .is_some_and(|node| node.me)
-        };
-        let own: BTreeMap<&String, &Repository> = repositories
-            .iter()
-            .filter(|(name, r)| !r.is_paused && is_own(name))
-            .collect();
-        let (unfinished, now) = (self.unfinished(snapshot, repositories), Instant::now());
-        let mut state = self.state();
-        state
-            .pollers
-            .retain(|name, poller| own.contains_key(name) || poller.lock.try_lock().is_err());
-        let (mut due, mut longest_waiting) = (Vec::new(), None);
-        for (name, repository) in own {
-            let poller = state.pollers.entry(name.clone()).or_default();
-            let has_waited = |pause: Duration| poller.last.is_none_or(|last| now - last >= pause);
-            let every = repository
-                .settings
-                .every_ms
-                .map(|every| Duration::from_millis(every.unsigned_abs()));
-            if poller.lock.try_lock().is_err() {
-                continue;
-            } else if poller.is_triggered
-                || every.is_some_and(has_waited)
-                || unfinished.contains(name) && has_waited(RETRY_PAUSE)
-            {
-                due.push(name);
-            } else if every.is_none() && has_waited(DEFAULT_INTERVAL) {
-                longest_waiting = longest_waiting
-                    .into_iter()
-                    .chain([(poller.last, name)])
-                    .min();
-            }
-        }
-        if let Some((_, name)) = longest_waiting.filter(|_| {
-            state
-                .last_spaced
-                .is_none_or(|last| now - last >= POLL_SPACING)
-        }) {
-            state.last_spaced = Some(now);
-            due.push(name);
-        }
-        for name in due {
-            let poller = state.pollers.entry(name.clone()).or_default();
-            let Ok(held) = Arc::clone(&poller.lock).try_lock_owned() else {
-                continue;
-            };
-            (poller.last, poller.is_triggered) = (Some(now), false);
-            let (manager, name) = (Arc::clone(self), name.clone());
-            spawn(async move {
-                // The poll has stored its failure.
-                let _ = manager.poll(&name).await;
-                drop(held);
-                manager.wake.notify_one();
-            });
-        }
     }
 }

@@ -1,36 +1,98 @@
-//! One poll of a repository: lists its branches, and begins what they call for.
+//! One poll of a repository: lists its branches, and reports the head of each stack to the controller.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
-use tracing::{info, warn};
+use tokio::sync::OnceCell;
+use tracing::warn;
 use wharfie_core::git::{
-    self, Deployment, GitUrl, MAX_ATTEMPTS, Phase, PollFindings, Preview, Repository, Situation,
-    Step,
+    self, Action, Event, Folder, GitSettings, GitUrl, Head, Heads, Inputs, Phase, PollFindings,
+    Preview, Repository, TAGS,
 };
-use wharfie_core::origin::Commit;
 use wharfie_core::report::DELIVERY_LEVEL;
-use wharfie_spawn::spawn;
 
-use super::GitManager;
+use super::checkout::Fetched;
 use super::credentials::Credentials;
 use super::deploy::Work;
 use super::program::Git;
-use crate::context::now;
-use crate::error::AgentError;
+use super::{GitManager, lock};
+use crate::error::{AgentError, ErrorKind};
 use crate::kinds::POLL;
+
+type Fetch = OnceCell<Result<Arc<Fetched>, AgentError>>;
 
 /// A repository as one poll has found it.
 pub(super) struct Polled {
     pub(super) name: String,
     pub(super) repository: Repository,
     pub(super) credentials: Credentials,
-    pub(super) git: Git,
+    pub(super) git: Arc<Git>,
+    pub(super) heads: Heads,
+    /// The branch or tag that is followed.
+    pub(super) branch: String,
+    /// Its commit.
+    pub(super) head: String,
+    checkouts: PathBuf,
+    /// By branch.
+    fetches: Mutex<BTreeMap<String, Arc<Fetch>>>,
+}
+
+impl Polled {
+    /// Fetches the commit at the head of a branch, once for all of its stacks.
+    pub(super) async fn fetch(&self, branch: &str, id: &str) -> Result<Arc<Fetched>, AgentError> {
+        let cell = Arc::clone(lock(&self.fetches).entry(branch.to_owned()).or_default());
+        let fetch = async || {
+            let head = Fetched::head(
+                Arc::clone(&self.git),
+                &self.checkouts,
+                &self.repository.settings,
+                branch,
+                id,
+            );
+            head.await.map(Arc::new)
+        };
+        let fetched = cell.get_or_init(fetch).await.clone()?;
+        if fetched.id != id {
+            return Err(AgentError::failed(MOVED_ON));
+        }
+        Ok(fetched)
+    }
+}
+
+pub(super) const MOVED_ON: &str = "the branch has moved on";
+
+/// What polls have read from the heads of a repository, so that they fetch only new ones.
+#[derive(Default)]
+pub(super) struct Examined {
+    /// The folders of a commit, with the settings that have chosen them.
+    pub(super) folders: Option<(String, GitSettings, Vec<Folder>)>,
+    /// Whether a commit has the inputs of a stack, by stack.
+    comparisons: BTreeMap<String, (String, Inputs, bool)>,
+}
+
+/// One stack of a repository.
+pub(super) struct Target<'a> {
+    pub(super) stack: &'a str,
+    /// See [`Head::source`].
+    pub(super) source: &'a str,
+    pub(super) branch: &'a str,
+    pub(super) head: &'a str,
+    pub(super) preview: Option<Preview>,
+}
+
+/// The result of a poll.
+#[derive(Default)]
+pub(super) struct Found {
+    /// The latest commit that concerns each stack.
+    pub(super) commits: BTreeMap<String, String>,
+    pub(super) notes: Vec<String>,
 }
 
 impl GitManager {
-    /// Polls a repository, and stores what is wrong with it. Returns the commit at the head of its branch. The caller
-    /// holds the lock of its poller.
-    pub(super) async fn poll(self: &Arc<Self>, name: &str) -> Result<String, AgentError> {
+    /// Polls a repository, and stores what is wrong with it.
+    pub(super) async fn poll(self: &Arc<Self>, name: &str) -> Result<Found, AgentError> {
+        let _polling = self.polling.of(name).lock_owned().await;
         let known = self
             .context
             .cache
@@ -39,11 +101,18 @@ impl GitManager {
             .get(name)
             .cloned()
             .unwrap_or_default();
-        let polled = self.poll_branches(name).await;
+        let mut polled = self.poll_stacks(name).await;
+        // A push between the list and the fetch.
+        if polled
+            .as_ref()
+            .is_err_and(|failure| failure.what == MOVED_ON)
+        {
+            polled = self.poll_stacks(name).await;
+        }
         let findings = match &polled {
-            Ok((_, notes)) => PollFindings {
+            Ok(found) => PollFindings {
                 error: None,
-                notes: notes.clone(),
+                notes: found.notes.clone(),
             },
             Err(failure) => PollFindings {
                 error: Some(failure.text()),
@@ -69,138 +138,178 @@ impl GitManager {
             );
             self.context.put_everywhere(put, "git").await?;
         }
-        polled.map(|(head, _)| head)
+        polled
     }
 
-    async fn poll_branches(
-        self: &Arc<Self>,
-        name: &str,
-    ) -> Result<(String, Vec<String>), AgentError> {
+    /// Asks a repository's server for its branches.
+    pub(super) async fn look_at(&self, name: &str) -> Result<Arc<Polled>, AgentError> {
         self.context
             .check_level(DELIVERY_LEVEL, "following repositories", false)?;
         self.caller(name)?;
         let (repository, credentials) = (self.repository(name)?, self.credentials(name).await?);
+        let settings = &repository.settings;
         let git = Git::new(
             &self.context,
-            GitUrl::parse(&repository.settings.url)?,
+            GitUrl::parse(&settings.url)?,
+            &settings.ca,
             &credentials,
             Some(&repository.host_keys),
         )?;
         let heads = {
             let _permit = self.polls.acquire().await;
-            git.heads(&repository.settings.branch).await?
+            git.heads(&settings.branch).await?
         };
-        let branch = Some(&repository.settings.branch)
-            .filter(|branch| !branch.is_empty())
-            .unwrap_or(&heads.default)
-            .clone();
         // Without the main branch, the answer is no proof that the branches of previews are gone.
-        let head = heads
-            .commits
-            .get(&branch)
-            .cloned()
-            .ok_or_else(|| missing_branch(&branch))?;
-        git::check_branch(&branch)?;
-        if !self.may_act(&self.context.snapshot()) || self.repository(name)? != repository {
-            self.trigger(name);
-            return Ok((head, Vec::new()));
-        }
-        let polled = Arc::new(Polled {
+        let (branch, head) = heads
+            .head_of(&settings.branch)
+            .ok_or_else(|| missing_branch(&settings.branch))?;
+        git::check_branch(branch.trim_start_matches(TAGS))?;
+        Ok(Arc::new(Polled {
             name: name.to_owned(),
             repository,
             credentials,
-            git,
-        });
-        self.advance(&polled, &branch, &head, None).await?;
-        Ok((head, self.follow_previews(&polled, &heads, &branch).await?))
+            git: Arc::new(git),
+            heads,
+            branch,
+            head,
+            checkouts: self.checkouts(),
+            fetches: Mutex::default(),
+        }))
     }
 
-    /// Takes the next step for the stack of one branch.
+    async fn poll_stacks(self: &Arc<Self>, name: &str) -> Result<Found, AgentError> {
+        let polled = self.look_at(name).await?;
+        let mut found = Found::default();
+        found.commits.insert(name.to_owned(), polled.head.clone());
+        if !self.is_current(&polled) {
+            return Ok(found);
+        }
+        if polled.repository.settings.folders().is_some() {
+            self.follow_folders(&polled, &mut found).await?;
+            return Ok(found);
+        }
+        let main = Target {
+            stack: name,
+            source: name,
+            branch: &polled.branch,
+            head: &polled.head,
+            preview: None,
+        };
+        self.advance(&polled, main, &mut found).await?;
+        self.follow_previews(&polled, &mut found).await?;
+        Ok(found)
+    }
+
+    /// Whether this node may act on a poll. If not, it asks for another one.
+    fn is_current(&self, polled: &Polled) -> bool {
+        let is_current = self.may_act(&self.context.snapshot())
+            && self
+                .repository(&polled.name)
+                .is_ok_and(|now| now == polled.repository);
+        if !is_current {
+            self.trigger(&polled.name);
+        }
+        is_current
+    }
+
+    /// The last commit of a stack, if the head has the same inputs.
+    async fn same_as(
+        &self,
+        polled: &Polled,
+        target: &Target<'_>,
+    ) -> Result<Option<String>, AgentError> {
+        let running = lock(&self.running).get(target.stack).cloned();
+        let Some(last) = self
+            .deployment(target.stack)
+            .filter(|last| last.commit.id != target.head)
+        else {
+            return Ok(None);
+        };
+        let inputs = match running {
+            Some(running) if last.phase == Phase::Deploying => running.inputs.get().cloned(),
+            _ => last.inputs,
+        };
+        let Some(inputs) = inputs else {
+            return Ok(None);
+        };
+        let known = lock(&self.examined).get(&polled.name).and_then(|examined| {
+            let (id, compared, is_same) = examined.comparisons.get(target.stack)?;
+            (id == target.head && *compared == inputs).then_some(*is_same)
+        });
+        let is_same = match known {
+            Some(is_same) => is_same,
+            None => match polled.fetch(target.branch, target.head).await {
+                Ok(fetched) => inputs.are_same_in(&fetched.listing),
+                // The deployment reports that.
+                Err(failure) if failure.kind == ErrorKind::Invalid => false,
+                Err(failure) => return Err(failure),
+            },
+        };
+        let mut examined = lock(&self.examined);
+        let comparisons = &mut examined.entry(polled.name.clone()).or_default().comparisons;
+        comparisons.insert(
+            target.stack.to_owned(),
+            (target.head.to_owned(), inputs, is_same),
+        );
+        Ok(is_same.then_some(last.commit.id))
+    }
+
+    /// Takes the next step for one stack.
     pub(super) async fn advance(
         self: &Arc<Self>,
         polled: &Arc<Polled>,
-        branch: &str,
-        head: &str,
-        preview: Option<Preview>,
+        target: Target<'_>,
+        found: &mut Found,
     ) -> Result<(), AgentError> {
-        let stack = preview
-            .as_ref()
-            .map_or_else(|| polled.name.clone(), Preview::stack);
-        let (last, desired, snapshot) = (
-            self.deployment(&stack),
-            self.context.cache.desired(&stack),
-            self.context.snapshot(),
-        );
-        let generation = polled.repository.generation_of(preview.is_some());
-        let step = git::next_step(Situation {
-            head,
-            generation,
-            last: last.as_ref(),
-            is_busy: last
-                .as_ref()
-                .is_some_and(|last| self.is_busy(&snapshot, &stack, last)),
-            origin: desired.origin.as_ref(),
-            now: now(),
-        });
-        let last = last.unwrap_or_default();
-        let (commit, attempts) = match step {
-            Step::Wait => return Ok(()),
-            Step::GiveUp => {
-                let why = Some(last.error.as_str())
-                    .filter(|why| !why.is_empty())
-                    .unwrap_or("its node was lost");
-                let error = format!("it was tried {MAX_ATTEMPTS} times: {why}");
-                return self
-                    .finish(
-                        &stack,
-                        Deployment {
-                            phase: Phase::Failed,
-                            error,
-                            ..last
-                        },
+        let same_as = self.same_as(polled, &target).await?;
+        let mut latest = same_as.clone().unwrap_or_else(|| target.head.to_owned());
+        let head = Head {
+            stack: target.stack,
+            source: target.source,
+            branch: target.branch,
+            id: target.head,
+            same_as: same_as.as_deref(),
+        };
+        let actions = if self.is_current(polled) {
+            self.step(Event::Found(head))
+        } else {
+            Vec::new()
+        };
+        for action in actions {
+            match action {
+                Action::Begin {
+                    stack,
+                    claim,
+                    is_stored,
+                } => {
+                    latest.clone_from(&claim.commit.id);
+                    Work::begin(
+                        self,
+                        polled,
+                        stack,
+                        *claim,
+                        target.preview.clone(),
+                        is_stored,
                     )
-                    .await;
+                    .await?;
+                }
+                other => self.perform(other).await,
             }
-            Step::Conclude => (
-                desired.origin.clone().unwrap_or_default().latest,
-                last.attempts,
-            ),
-            Step::Deploy { seen, attempt } => (
-                Commit {
-                    repository: polled.name.clone(),
-                    id: head.to_owned(),
-                    subject: String::new(),
-                    seen,
-                },
-                attempt,
-            ),
-        };
-        let claim = Deployment {
-            commit,
-            branch: branch.to_owned(),
-            generation,
-            attempts,
-            node: self.context.nodes.id(),
-            since: now(),
-            ..Deployment::default()
-        };
-        info!(
-            stack,
-            commit = head,
-            attempt = attempts,
-            "deploying a commit"
-        );
-        let work = Work::begin(self, polled, stack, claim, preview).await?;
-        spawn(work.carry_out(step == Step::Conclude));
+        }
+        found.commits.insert(target.stack.to_owned(), latest);
         Ok(())
     }
 }
 
 pub(super) fn missing_branch(branch: &str) -> AgentError {
-    match branch {
-        "" => AgentError::failed("the repository has no default branch")
+    match branch.strip_prefix(TAGS) {
+        Some(pattern) => AgentError::failed(format!(
+            "the repository has no tag {pattern} with a version, such as 1.2.0, for the `*`"
+        ))
+        .help("push one, or give another pattern with --tags"),
+        None if branch.is_empty() => AgentError::failed("the repository has no default branch")
             .help("push a commit, or name a branch with --branch"),
-        _ => AgentError::failed(format!("the repository has no branch {branch}"))
-            .help("push it, or name another one with `wharfie git add --branch`"),
+        None => AgentError::failed(format!("the repository has no branch {branch}"))
+            .help("push it, or name another one with --branch"),
     }
 }

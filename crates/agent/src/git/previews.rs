@@ -7,12 +7,12 @@ use tracing::info;
 use wharfie_access::directory::{Directory, OWNER};
 use wharfie_api::{Request, What};
 use wharfie_core::Intent;
-use wharfie_core::git::{Deployment, Heads, Phase, Preview, choose_previews};
+use wharfie_core::git::{Deployment, Phase, Preview, choose_previews};
 use wharfie_core::reconcile::DownOptions;
 use wharfie_core::secrets::{Kind, own_name};
 
 use super::GitManager;
-use super::poll::Polled;
+use super::poll::{Found, Polled, Target};
 use crate::error::AgentError;
 use crate::kinds::DEPLOYMENT;
 use crate::nodes::proxy::client_as;
@@ -20,21 +20,18 @@ use crate::nodes::proxy::client_as;
 impl GitManager {
     /// The previews of a repository, by stack.
     pub(super) fn previews(&self, name: &str) -> BTreeMap<String, Deployment> {
-        let all = self.context.cache.objects.of(&DEPLOYMENT);
-        let own = all
-            .iter()
-            .filter(|(stack, deployment)| deployment.commit.repository == name && *stack != name);
-        own.map(|(stack, deployment)| (stack.clone(), deployment.clone()))
-            .collect()
+        let mut own = self.deployments_of(name);
+        own.retain(|stack, last| last.commit.repository == name && stack != name);
+        own
     }
 
-    /// Makes the previews follow the branches. Returns why some branches have none, or cannot lose theirs.
+    /// Makes the previews follow the branches. Notes why some branches have none, or cannot lose theirs.
     pub(super) async fn follow_previews(
         self: &Arc<Self>,
         polled: &Arc<Polled>,
-        heads: &Heads,
-        main: &str,
-    ) -> Result<Vec<String>, AgentError> {
+        found: &mut Found,
+    ) -> Result<(), AgentError> {
+        let (heads, main) = (&polled.heads, &polled.branch);
         let (name, existing) = (&polled.name, self.previews(&polled.name));
         let branches: BTreeSet<&str> = existing
             .values()
@@ -42,11 +39,11 @@ impl GitManager {
             .collect();
         let (chosen, mut notes) =
             choose_previews(&polled.repository.settings.previews, heads, main, &branches);
-        for (stack, deployment) in existing
+        for (stack, _) in existing
             .iter()
             .filter(|(_, d)| !chosen.contains(&d.branch.as_str()))
         {
-            if !self.is_busy(&self.context.snapshot(), stack, deployment)
+            if !self.is_busy(stack)
                 && let Err(failure) = self.remove_preview(name, stack).await
             {
                 notes.push(format!(
@@ -62,14 +59,24 @@ impl GitManager {
                 || self.is_free(name, &stack),
                 |known| known.branch == branch,
             );
-            match heads.commits.get(branch).filter(|_| is_own) {
-                Some(head) => self.advance(polled, branch, head, Some(preview)).await?,
-                None => notes.push(format!(
+            match heads.commits.get(branch) {
+                Some(head) if is_own => {
+                    let target = Target {
+                        stack: &stack,
+                        source: name,
+                        branch,
+                        head,
+                        preview: Some(preview),
+                    };
+                    self.advance(polled, target, found).await?;
+                }
+                _ => notes.push(format!(
                     "branch {branch} has no preview, because the name {stack} is taken"
                 )),
             }
         }
-        Ok(notes)
+        found.notes = notes;
+        Ok(())
     }
 
     /// Whether a new preview may take the name of a stack. After a restore it finds its own stack there.
@@ -91,8 +98,8 @@ impl GitManager {
                 .is_none_or(|owner| owners.0.get(name) == Some(owner))
     }
 
-    /// Gives a preview the owner of its main stack.
-    async fn share_owner(&self, name: &str, stack: &str) -> Result<(), AgentError> {
+    /// Gives a preview or a folder the owner of its repository.
+    pub(super) async fn share_owner(&self, name: &str, stack: &str) -> Result<(), AgentError> {
         let share_owner = |directory: &Directory| {
             let (main, own) = (directory.owners.0.get(name), directory.owners.0.get(stack));
             Ok(Vec::from_iter((main != own).then(|| {

@@ -13,7 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::process::Command;
-use wharfie_core::git::{GitUrl, Heads};
+use wharfie_core::git::{GitUrl, Heads, TAGS};
 
 use super::credentials::Credentials;
 use crate::context::Context;
@@ -37,8 +37,8 @@ const INHERITED: [&str; 7] = [
 ];
 
 /// Git takes the options of `ssh` only as a command line. This one is constant: paths come in variables, and git appends
-/// its arguments as `"$@"`.
-const SSH_COMMAND: &str = r#"ssh -F /dev/null -o BatchMode=yes -o IdentitiesOnly=yes -o IdentityAgent=none -o ConnectTimeout=15 -o UpdateHostKeys=no -o CheckHostIP=no -o GlobalKnownHostsFile=/dev/null -o "StrictHostKeyChecking=$WHARFIE_CHECKING" -o "UserKnownHostsFile=\"$WHARFIE_KEYS/known_hosts\"" -i "$WHARFIE_KEYS/key""#;
+/// its arguments as `"$@"`. The log level hides the banner of a server.
+const SSH_COMMAND: &str = r#"ssh -F /dev/null -o BatchMode=yes -o LogLevel=ERROR -o IdentitiesOnly=yes -o IdentityAgent=none -o ConnectTimeout=15 -o UpdateHostKeys=no -o CheckHostIP=no -o GlobalKnownHostsFile=/dev/null -o "StrictHostKeyChecking=$WHARFIE_CHECKING" -o "UserKnownHostsFile=\"$WHARFIE_KEYS/known_hosts\"" -i "$WHARFIE_KEYS/key""#;
 
 /// A directory beside the agent's socket, which is in memory and for the agent alone. It is removed when dropped.
 pub(super) struct PrivateDir(pub(super) PathBuf);
@@ -144,7 +144,15 @@ pub(super) async fn run(mut command: Command, timeout: Duration) -> Result<Strin
 
 /// The error of git or ssh, with advice if its cause is known.
 fn explain(errors: &str) -> AgentError {
-    const ADVICE: [(&str, &str); 6] = [
+    const ADVICE: [(&str, &str); 8] = [
+        (
+            "certificate verification failed",
+            "pass the certificate of the server's authority with --ca-file",
+        ),
+        (
+            "SSL certificate problem",
+            "pass the certificate of the server's authority with --ca-file",
+        ),
         (
             "Permission denied (publickey",
             "give the server the deploy key that `wharfie git ls --format json` shows",
@@ -155,11 +163,11 @@ fn explain(errors: &str) -> AgentError {
         ),
         (
             "terminal prompts disabled",
-            "pass a token that may read the repository with `wharfie git add --token-file`",
+            "pass a token that may read the repository with --token-file",
         ),
         (
             "Authentication failed",
-            "pass a token that may read the repository with `wharfie git add --token-file`",
+            "pass a token that may read the repository with --token-file",
         ),
         (
             "returned error: 30",
@@ -195,7 +203,7 @@ fn explain(errors: &str) -> AgentError {
 pub(super) struct Git {
     pub(super) url: GitUrl,
     environment: Vec<(&'static str, String)>,
-    /// The files of `ssh`.
+    /// The files of `ssh`, or the certificates for HTTPS.
     keys: Option<PrivateDir>,
 }
 
@@ -204,6 +212,7 @@ impl Git {
     pub(super) fn new(
         context: &Context,
         url: GitUrl,
+        ca: &str,
         credentials: &Credentials,
         host_keys: Option<&str>,
     ) -> std::io::Result<Self> {
@@ -240,10 +249,18 @@ impl Git {
             ];
             environment.extend(settings.map(|(name, value)| (name, value.to_owned())));
         }
-        let keys = (url.scheme == "ssh")
+        let (is_ssh, has_ca) = (url.scheme == "ssh", url.scheme == "https" && !ca.is_empty());
+        let keys = (is_ssh || has_ca)
             .then(|| PrivateDir::create(context))
             .transpose()?;
-        if let Some(keys) = &keys {
+        if has_ca && let Some(keys) = &keys {
+            keys.write("ca.pem", ca)?;
+            environment.push((
+                "GIT_SSL_CAINFO",
+                keys.0.join("ca.pem").display().to_string(),
+            ));
+        }
+        if is_ssh && let Some(keys) = &keys {
             keys.write("key", &credentials.private_key)?;
             keys.write("known_hosts", host_keys.unwrap_or_default())?;
             let checking = if host_keys.is_some() {
@@ -285,6 +302,7 @@ impl Git {
         // With `--heads` the server leaves out tags and pull requests, which can be most of its refs.
         let arguments = match branch {
             "" => vec!["ls-remote", "--symref", "--", &url, "HEAD", "refs/heads/*"],
+            _ if branch.starts_with(TAGS) => vec!["ls-remote", "--heads", "--tags", "--", &url],
             _ => vec!["ls-remote", "--heads", "--", &url],
         };
         Ok(Heads::parse(

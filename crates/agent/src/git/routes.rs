@@ -8,14 +8,14 @@ use axum::response::Response;
 use axum::{Extension, Router};
 use tracing::debug;
 use wharfie_access::Caller;
-use wharfie_api::git::{AddRepository, FollowedStack, GitChange};
+use wharfie_api::git::{AddRepository, FollowedStack, GitChange, GitOutput, SetRepository};
 use wharfie_api::routes;
+use wharfie_core::git::{Phase, PlanOrder};
 use wharfie_spawn::spawn;
 
-use super::settings::paused;
 use super::{GitManager, followed_stacks, webhook};
 use crate::error::AgentError;
-use crate::forward::forward_counted;
+use crate::forward::{forward_counted, forward_long};
 use crate::handler::{Routes, reply};
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
@@ -33,7 +33,10 @@ pub(crate) fn routes(manager: &Arc<GitManager>) -> Router {
         .serve(routes::GIT_CHANGE, change)
         .serve(routes::GIT_RM, remove)
         .serve(routes::GIT_SYNC, sync)
+        .serve(routes::GIT_SET, set)
         .serve(routes::GIT_LOGS, logs)
+        .serve(routes::GIT_OUTPUT, output)
+        .serve(routes::GIT_PLAN, plan)
         .serve(routes::GIT_WEBHOOK, webhook::receive)
         .serve(routes::GIT_TRIGGER, trigger)
         .into_router()
@@ -64,23 +67,50 @@ async fn remove(State(manager): Manager, Path(name): Path<String>) -> Response {
     reply(manager.remove(&name).await)
 }
 
-async fn logs(State(manager): Manager, Path(name): Path<String>) -> Response {
-    let none = || {
-        AgentError::failed(format!("no commit was deployed to stack {name}"))
-            .help("`wharfie git ls` lists the followed stacks")
-    };
-    reply(
-        manager
-            .deployment(&name)
-            .map(|last| {
-                if last.log.is_empty() {
-                    last.error
-                } else {
-                    last.log
-                }
-            })
-            .ok_or_else(none),
-    )
+async fn set(
+    State(manager): Manager,
+    Path(name): Path<String>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<SetRepository>,
+) -> Response {
+    reply(manager.set(&caller.principal, &name, request).await)
+}
+
+async fn plan(
+    State(manager): Manager,
+    Path(name): Path<String>,
+    Json(order): Json<PlanOrder>,
+) -> Response {
+    reply(manager.plan(&name, order).await)
+}
+
+/// Only the node that deploys has the output so far.
+async fn reply_with_output<T: serde::Serialize>(
+    manager: &GitManager,
+    name: &str,
+    request: Request,
+    answer: fn(GitOutput) -> T,
+) -> Response {
+    let running = manager
+        .deployment(name)
+        .filter(|last| last.phase == Phase::Deploying);
+    if let Some(node) = running.and_then(|last| manager.context.nodes.by_id(&last.node))
+        && !node.me
+        && !request.headers().contains_key(FORWARDED_BY)
+        && let Ok(answer) = forward_counted(&manager.context, &node, request).await
+        && answer.status().is_success()
+    {
+        return answer;
+    }
+    reply(manager.output(name).map(answer))
+}
+
+async fn logs(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
+    reply_with_output(&manager, &name, request, |output| output.text).await
+}
+
+async fn output(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
+    reply_with_output(&manager, &name, request, |output| output).await
 }
 
 async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> {
@@ -89,10 +119,9 @@ async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> 
 }
 
 async fn sync(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
-    let poller = manager.poller(&name);
+    let poller = manager.poller(&manager.repository_name(&name));
     if !poller.me && !request.headers().contains_key(FORWARDED_BY) {
-        let answer = forward_counted(&manager.context, &poller, request).await;
-        return answer.unwrap_or_else(|failure| reply::<()>(Err(failure)));
+        return forward_long(&manager.context, &poller, request).await;
     }
     // In a task of its own: a client that leaves must not cut a poll short.
     let polled = spawn(async move { manager.poll_now(&name).await }).await;
@@ -117,10 +146,9 @@ impl GitManager {
         }
     }
 
-    async fn poll_now(self: &Arc<Self>, name: &str) -> Result<String, AgentError> {
-        if self.repository(name)?.is_paused {
-            return Err(paused(name));
-        }
+    async fn poll_now(self: &Arc<Self>, stack: &str) -> Result<String, AgentError> {
+        let name = &self.repository_name(stack);
+        self.check_is_polled(name, stack)?;
         let settled = async {
             while !self.may_act(&self.context.snapshot()) {
                 tokio::time::sleep(SETTLE_INTERVAL).await;
@@ -132,19 +160,11 @@ impl GitManager {
                 AgentError::failed("no commit is deployed while less than half of the nodes answer")
                     .help("`wharfie status` names the nodes that are down")
             })?;
-        let lock = Arc::clone(
-            &self
-                .state()
-                .pollers
-                .entry(name.to_owned())
-                .or_default()
-                .lock,
-        );
-        let polled = {
-            let _held = lock.lock().await;
-            self.poll(name).await
-        };
+        let mut commits = self.poll(name).await?.commits;
         self.wake.notify_one();
-        polled
+        Ok(commits
+            .remove(stack)
+            .or_else(|| commits.remove(name))
+            .unwrap_or_default())
     }
 }

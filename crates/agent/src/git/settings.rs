@@ -1,14 +1,15 @@
-//! Adds, changes and removes followed repositories.
+//! Adds followed repositories, and changes their settings.
+
+use std::collections::BTreeMap;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use wharfie_access::Principal;
-use wharfie_api::git::{AddRepository, AddedRepository, GitChange};
+use wharfie_api::git::{AddRepository, AddedRepository, Extras, SetRepository};
 use wharfie_core::git::{
-    DEFAULT_MAX_BYTES, GitSettings, GitUrl, Previews, Repository, check_branch,
+    DEFAULT_MAX_BYTES, GitSettings, GitUrl, Phase, Repository, StackKind, TAGS, check_branch,
 };
-use wharfie_core::heal::Millis;
-use wharfie_core::report::DELIVERY_LEVEL;
+use wharfie_core::report::{DELIVERY_LEVEL, TRAFFIC_LEVEL};
 
 use super::GitManager;
 use super::credentials::Credentials;
@@ -16,9 +17,21 @@ use super::poll::missing_branch;
 use super::program::{Git, generate_key};
 use crate::context::now;
 use crate::error::AgentError;
-use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
+use crate::kinds::REPOSITORY;
 
-const MAX_TOKEN_BYTES: usize = 4_096;
+/// A repository before or after a request.
+#[derive(Clone, Default)]
+struct Setup {
+    repository: Repository,
+    credentials: Credentials,
+}
+
+/// The part of a request that is not among the settings.
+struct Changes {
+    extras: Extras,
+    env: BTreeMap<String, Option<String>>,
+    is_of_admin: bool,
+}
 
 /// Refuses the settings that are for admins.
 fn check_rights(
@@ -54,61 +67,118 @@ fn check_rights(
     }
 }
 
-fn advance(generation: &mut Millis) {
-    *generation = now().max(*generation + 1);
-}
-
-fn check_token(token: &str, url: &GitUrl) -> Result<String, AgentError> {
-    let token = token.trim_start_matches('\u{feff}').trim();
-    match () {
-        () if !url.scheme.starts_with("http") => {
-            Err(AgentError::invalid("a token needs an https:// address"))
-        }
-        () if token.is_empty()
-            || token.len() > MAX_TOKEN_BYTES
-            || token.contains(char::is_control) =>
-        {
-            Err(AgentError::invalid(format!(
-                "a token is one line of at most {MAX_TOKEN_BYTES} bytes"
-            )))
-        }
-        () => Ok(token.to_owned()),
+/// The credentials after a request. None goes to another server than it was given for.
+fn credentials_for(
+    settings: &GitSettings,
+    url: &GitUrl,
+    old: &Setup,
+    changes: Changes,
+) -> Result<Credentials, AgentError> {
+    let (before, mut known) = (&old.repository.settings, old.credentials.clone());
+    if !GitUrl::parse(&before.url).is_ok_and(|before| before.has_same_server(url)) {
+        known.token.clear();
     }
+    if before.forge_page().ok().map(|page| page.origin())
+        != settings.forge_page().ok().map(|page| page.origin())
+    {
+        known.forge_token.clear();
+    }
+    let is_http = url.scheme.starts_with("http");
+    if changes
+        .extras
+        .submodule_key
+        .as_ref()
+        .is_some_and(|key| !key.is_empty())
+        && url.scheme != "ssh"
+    {
+        return Err(
+            AgentError::invalid("--submodule-key-file needs an SSH address")
+                .help("over HTTPS, submodules get the token of the repository"),
+        );
+    }
+    let mut credentials = known.changed(changes.extras, changes.env)?;
+    if !is_http && !credentials.token.is_empty() {
+        return Err(AgentError::invalid("a token needs an https:// address"));
+    }
+    if is_http && !url.user.is_empty() && credentials.token.is_empty() {
+        return Err(
+            AgentError::invalid("the address has a user, but there is no token").help(
+                "all users can see the address: pass a token with --token-file, and not in it",
+            ),
+        );
+    }
+    if settings.forge.is_some() {
+        credentials.token_for_forge(settings)?;
+    }
+    if settings.webhook && credentials.webhook_secret.is_empty() {
+        credentials.webhook_secret = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
+    }
+    Ok(credentials)
 }
 
 impl GitManager {
-    /// Follows a repository, or replaces its settings. Nothing is stored unless its server answers.
+    /// Follows a repository, or replaces its settings.
     pub(super) async fn add(
         &self,
         who: &Principal,
         name: &str,
         request: AddRepository,
     ) -> Result<AddedRepository, AgentError> {
+        let _changing = self.changing.of(name).lock_owned().await;
         let AddRepository {
             mut settings,
-            token,
-            variables,
-            preview_variables,
+            extras,
         } = request;
-        let url = settings.check(name)?;
-        settings.url = url.to_string();
         let before = self.repository(name).ok();
-        check_rights(who, &settings, before.as_ref())?;
-        if let Some(old) = &before
-            && settings.branch.is_empty()
-        {
-            settings.branch.clone_from(&old.settings.branch);
+        if let Some(old) = &before {
+            settings.keep_from(&old.settings);
         }
-        self.context.nodes.wait_for_first_reports().await;
-        self.context
-            .check_level(DELIVERY_LEVEL, "following repositories", before.is_none())?;
+        let changes = Changes {
+            extras,
+            env: BTreeMap::new(),
+            is_of_admin: who.is_admin(),
+        };
+        self.set_up(who, name, before, settings, changes).await
+    }
+
+    /// Changes some settings, and keeps all others.
+    pub(super) async fn set(
+        &self,
+        who: &Principal,
+        name: &str,
+        request: SetRepository,
+    ) -> Result<AddedRepository, AgentError> {
+        let _changing = self.changing.of(name).lock_owned().await;
+        let before = self.repository(name)?;
+        let settings = before.settings.patched(&request.settings)?;
+        let changes = Changes {
+            extras: request.extras,
+            env: request.env,
+            is_of_admin: before.is_of_admin,
+        };
+        self.set_up(who, name, Some(before), settings, changes)
+            .await
+    }
+
+    /// Refuses settings that would take the stacks of another repository, or lose some of its own.
+    fn check_stacks(
+        &self,
+        name: &str,
+        settings: &GitSettings,
+        before: Option<&Repository>,
+    ) -> Result<(), AgentError> {
         if let Some(other) = self
             .deployment(name)
-            .filter(|deployment| deployment.commit.repository != name)
+            .filter(|last| last.commit.repository != name)
         {
+            let (other, kind) = StackKind::of(name, &other.commit.repository);
+            let kind = if kind == StackKind::Preview {
+                "preview"
+            } else {
+                "folder"
+            };
             return Err(AgentError::failed(format!(
-                "stack {name} is a preview of {}",
-                other.commit.repository
+                "stack {name} is a {kind} of {other}"
             )));
         }
         if settings.previews.branches.is_empty() && !self.previews(name).is_empty() {
@@ -119,49 +189,146 @@ impl GitManager {
                 "repeat --previews, or remove them with `wharfie git rm {name}`"
             )));
         }
-        let known = match &before {
-            Some(_) => self.credentials(name).await?,
-            None => Credentials::default(),
-        };
-        let is_same_server = before
-            .as_ref()
-            .and_then(|old| GitUrl::parse(&old.settings.url).ok())
-            .is_some_and(|old| old.has_same_server(&url));
-        let mut repository = before.clone().unwrap_or_default();
-        let mut credentials = Credentials {
-            token: match token {
-                Some(token) => check_token(&token, &url)?,
-                None if is_same_server => known.token.clone(),
-                None => String::new(),
-            },
-            variables: variables.unwrap_or_else(|| known.variables.clone()),
-            preview_variables: preview_variables.unwrap_or_else(|| known.preview_variables.clone()),
-            ..known.clone()
-        };
-        if url.scheme.starts_with("http") && !url.user.is_empty() && credentials.token.is_empty() {
-            return Err(
-                AgentError::invalid("the address has a user, but there is no token").help(
-                    "all users can see the address: pass a token with --token-file, and not in it",
+        match (
+            before.map(|old| old.settings.folders().is_some()),
+            settings.folders(),
+        ) {
+            (Some(true), None) => Err(AgentError::failed(format!(
+                "{name} has a stack for each folder"
+            ))
+            .help(format!(
+                "repeat --folders, or run `wharfie git rm {name}` first"
+            ))),
+            (Some(false), Some(_)) => Err(AgentError::failed(format!("{name} is one stack")).help(
+                format!(
+                    "follow the folders under another name, or run `wharfie git rm {name}` first"
                 ),
-            );
+            )),
+            _ => Ok(()),
         }
+    }
+
+    /// The node on which the stacks of a repository start: the one that `on` names, or the one at which an admin adds it.
+    fn choose_home(
+        &self,
+        name: &str,
+        on: Option<&str>,
+        new: &Repository,
+        before: Option<&Repository>,
+    ) -> Result<String, AgentError> {
+        let running = self
+            .context
+            .cache
+            .stack(name)
+            .map(|entry| entry.stack.home.clone())
+            .filter(|home| !home.is_empty());
+        let gets_paths =
+            before.is_none_or(|old| new.settings.host_access && !old.settings.host_access);
+        match (on, running) {
+            (Some(""), _) => Ok(String::new()),
+            (Some(on), running) => {
+                let node = self.context.nodes.find(on)?;
+                match running {
+                    Some(home) if home != node.id => {
+                        Err(AgentError::invalid(format!("stack {name} is on node {}, not on {}", self.context.name_of(&home), node.name))
+                            .help(format!("take it down first with `wharfie -p {name} down`; its volumes stay on the node that they are on")))
+                    }
+                    _ => Ok(node.id),
+                }
+            }
+            (None, running) if new.home.is_empty() && new.is_of_admin && gets_paths => {
+                Ok(running.unwrap_or_else(|| self.context.nodes.id()))
+            }
+            (None, _) => Ok(new.home.clone()),
+        }
+    }
+
+    /// Has the stacks deployed again that a change concerns.
+    fn advance_generations(&self, name: &str, old: &Setup, new: &mut Setup) {
+        let (was, is, generation) = (
+            &old.credentials,
+            &new.credentials,
+            old.repository.next_generation(now()),
+        );
+        let (before, repository) = (&old.repository, &mut new.repository);
+        let changes_all = repository.settings.of_deployment() != before.settings.of_deployment()
+            || repository.is_of_admin != before.is_of_admin
+            || is.variables_file != was.variables_file;
+        let (had, has) = (&before.settings.previews, &repository.settings.previews);
+        if changes_all
+            || (&is.preview_variables, &is.preview_sops_key)
+                != (&was.preview_variables, &was.preview_sops_key)
+            || (&had.volumes, &had.secrets) != (&has.volumes, &has.secrets)
+        {
+            repository.preview_generation = generation;
+        }
+        if changes_all || (&is.variables, &is.sops_key) != (&was.variables, &was.sops_key) {
+            repository.generation = generation;
+        }
+        let paths = is.supplied.keys().chain(was.supplied.keys());
+        let files =
+            Vec::from_iter(paths.filter(|path| is.supplied.get(*path) != was.supplied.get(*path)));
+        // These change no stack, but may end a failure.
+        let may_help = (
+            &is.token,
+            &is.submodule_key,
+            &repository.home,
+            repository.settings.max_bytes,
+        ) != (
+            &was.token,
+            &was.submodule_key,
+            &before.home,
+            before.settings.max_bytes,
+        );
+        for (stack, last) in self.deployments_of(name) {
+            let kind = StackKind::of(&stack, &last.commit.repository).1;
+            let uses = |file: &&String| {
+                kind != StackKind::Preview
+                    && last
+                        .inputs
+                        .as_ref()
+                        .is_none_or(|inputs| inputs.covers(file))
+            };
+            if files.iter().any(uses)
+                || may_help && last.phase == Phase::Failed && last.inputs.is_none()
+            {
+                match kind {
+                    StackKind::Main => repository.generation = generation,
+                    StackKind::Preview => repository.preview_generation = generation,
+                    StackKind::Folder(_) => {
+                        repository
+                            .folders
+                            .entry(stack.clone())
+                            .or_default()
+                            .generation = generation
+                    }
+                }
+            }
+        }
+    }
+
+    /// Asks the server, and completes a setup with its default branch and the keys. `host_keys` are those that it has to show.
+    async fn meet_server(
+        &self,
+        name: &str,
+        url: GitUrl,
+        new: &mut Setup,
+        host_keys: Option<&str>,
+    ) -> Result<AddedRepository, AgentError> {
+        let Setup {
+            repository,
+            credentials,
+        } = new;
         let is_ssh = url.scheme == "ssh";
         let has_new_key = is_ssh && credentials.private_key.is_empty();
         if has_new_key {
             (credentials.private_key, repository.deploy_key) =
                 generate_key(&self.context, name).await?;
         }
-        if settings.webhook && credentials.webhook_secret.is_empty() {
-            credentials.webhook_secret = URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>());
-        }
-        let git = Git::new(
-            &self.context,
-            url,
-            &credentials,
-            is_same_server.then_some(&repository.host_keys),
-        )?;
-        let (heads, (host_keys, fingerprints)) =
-            (git.heads(&settings.branch).await, git.host_keys().await);
+        let settings = &mut repository.settings;
+        let git = Git::new(&self.context, url, &settings.ca, credentials, host_keys)?;
+        let heads = git.heads(&settings.branch).await;
+        let (host_keys, fingerprints) = git.host_keys().await;
         let awaits_key = is_ssh
             && !host_keys.is_empty()
             && heads
@@ -172,58 +339,24 @@ impl GitManager {
                 what: format!("cannot read {}: {}", settings.url, failure.what),
                 ..failure
             })?;
-            if settings.branch.is_empty() {
-                settings.branch.clone_from(&heads.default);
-            }
-            heads
-                .commits
-                .get(&settings.branch)
+            let (branch, _) = heads
+                .head_of(&settings.branch)
                 .ok_or_else(|| missing_branch(&settings.branch))?;
-            check_branch(&settings.branch)?;
+            check_branch(branch.trim_start_matches(TAGS))?;
+            if settings.branch.is_empty() {
+                settings.branch = branch;
+            }
         }
-        let _changing = self.changing.lock().await;
-        let shared = |s: &GitSettings| GitSettings {
-            every_ms: None,
-            max_bytes: None,
-            webhook: false,
-            previews: Previews::default(),
-            ..s.clone()
-        };
-        let (old, new) = (&repository.settings.previews, &settings.previews);
-        let changes_all = shared(&settings) != shared(&repository.settings)
-            || who.is_admin() != repository.is_of_admin;
-        if changes_all
-            || credentials.preview_variables != known.preview_variables
-            || (&old.volumes, &old.secrets) != (&new.volumes, &new.secrets)
-        {
-            advance(&mut repository.preview_generation);
-        }
-        if changes_all || credentials.variables != known.variables {
-            advance(&mut repository.generation);
-        }
-        let repository = Repository {
-            settings,
-            host_keys,
-            is_of_admin: who.is_admin(),
-            ..repository
-        };
-        if before.is_none() || credentials != known {
-            self.store_credentials(name, Some(&credentials)).await?;
-        }
-        self.context
-            .put_everywhere(REPOSITORY.put(name, &repository), "git add")
-            .await?;
-        self.request_poll(name).await;
+        repository.host_keys = host_keys;
         Ok(AddedRepository {
-            branch: repository.settings.branch,
-            deploy_key: is_ssh.then_some(repository.deploy_key),
+            branch: settings.branch.clone(),
+            url: settings.url.clone(),
+            has_folders: settings.folders().is_some(),
+            deploy_key: is_ssh.then(|| repository.deploy_key.clone()),
             awaits_key,
             is_paused: repository.is_paused,
             host_keys: fingerprints,
-            webhook_secret: repository
-                .settings
-                .webhook
-                .then_some(credentials.webhook_secret),
+            webhook_secret: settings.webhook.then(|| credentials.webhook_secret.clone()),
             webhook_port: self
                 .context
                 .settings
@@ -234,61 +367,71 @@ impl GitManager {
         })
     }
 
-    pub(super) async fn change(&self, name: &str, change: GitChange) -> Result<(), AgentError> {
-        let _changing = self.changing.lock().await;
-        let mut repository = self.repository(name)?;
-        if change == GitChange::Redeploy && repository.is_paused {
-            return Err(paused(name));
-        }
-        let is_down = self.context.cache.stack(name).is_none() && self.deployment(name).is_some();
-        let is_held = is_down
-            || self
-                .context
-                .cache
-                .desired(name)
-                .origin
-                .as_ref()
-                .is_some_and(|origin| origin.is_overridden());
-        if change == GitChange::Redeploy || change == GitChange::Resume && is_held {
-            advance(&mut repository.generation);
-        }
-        if change == GitChange::Redeploy {
-            advance(&mut repository.preview_generation);
-        }
-        repository.is_paused = change == GitChange::Pause;
+    /// Stores new settings, if their server answers.
+    async fn set_up(
+        &self,
+        who: &Principal,
+        name: &str,
+        before: Option<Repository>,
+        mut settings: GitSettings,
+        changes: Changes,
+    ) -> Result<AddedRepository, AgentError> {
+        let url = settings.check(name)?;
+        settings.url = url.to_string();
+        check_rights(who, &settings, before.as_ref())?;
+        self.context.nodes.wait_for_first_reports().await;
         self.context
-            .put_everywhere(REPOSITORY.put(name, &repository), "git")
+            .check_level(DELIVERY_LEVEL, "following repositories", before.is_none())?;
+        if settings.is_recent() || changes.extras.is_recent() {
+            let is_new = before.as_ref().is_none_or(|old| !old.settings.is_recent());
+            self.context
+                .check_level(TRAFFIC_LEVEL, "these options of `wharfie git`", is_new)?;
+        }
+        self.check_stacks(name, &settings, before.as_ref())?;
+        let mut old = Setup::default();
+        if let Some(repository) = &before {
+            (old.repository, old.credentials) = (repository.clone(), self.credentials(name).await?);
+        }
+        let mut repository = Repository {
+            settings,
+            is_of_admin: changes.is_of_admin,
+            ..old.repository.clone()
+        };
+        repository.home = self.choose_home(
+            name,
+            changes.extras.on.as_deref(),
+            &repository,
+            before.as_ref(),
+        )?;
+        let mut new = Setup {
+            credentials: credentials_for(&repository.settings, &url, &old, changes)?,
+            repository,
+        };
+        let is_same_server =
+            GitUrl::parse(&old.repository.settings.url).is_ok_and(|old| old.has_same_server(&url));
+        let added = self
+            .meet_server(
+                name,
+                url,
+                &mut new,
+                is_same_server.then_some(&old.repository.host_keys),
+            )
+            .await?;
+        // A user may have paused it on another node while the server was asked.
+        if self.repository(name).ok() != before {
+            return Err(AgentError::failed(format!(
+                "another command has changed {name} in the meantime"
+            ))
+            .help("run this one again"));
+        }
+        self.advance_generations(name, &old, &mut new);
+        if before.is_none() || new.credentials != old.credentials {
+            self.store_credentials(name, Some(&new.credentials)).await?;
+        }
+        self.context
+            .put_everywhere(REPOSITORY.put(name, &new.repository), "git add")
             .await?;
         self.request_poll(name).await;
-        Ok(())
+        Ok(added)
     }
-
-    /// Stops following a repository. Its stack stays as it is.
-    pub(super) async fn remove(&self, name: &str) -> Result<(), AgentError> {
-        let _changing = self.changing.lock().await;
-        // Paused first, so that no poll creates a preview again. After a failure the command can be repeated.
-        let repository = Repository {
-            is_paused: true,
-            ..self.repository(name)?
-        };
-        self.context
-            .put_everywhere(REPOSITORY.put(name, &repository), "git rm")
-            .await?;
-        for stack in self.previews(name).keys() {
-            self.remove_preview(name, stack).await?;
-        }
-        let deletions = vec![
-            REPOSITORY.delete(name),
-            DEPLOYMENT.delete(name),
-            POLL.delete(name),
-        ];
-        let records = self.context.put_cached(deletions, "git rm").await?;
-        self.context.nodes.replicate_to_all(records).await;
-        self.store_credentials(name, None).await
-    }
-}
-
-pub(super) fn paused(name: &str) -> AgentError {
-    AgentError::failed(format!("the repository of {name} is paused"))
-        .help(format!("`wharfie git resume {name}` follows it again"))
 }

@@ -1,64 +1,197 @@
 //! Runs the command that deploys a checkout. It reaches the agent, and through it the Engines, only by a socket of its
 //! own, at which it has the rights of the stack's owner.
 
-use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::path::PathBuf;
-use std::process::Stdio;
-use std::sync::Arc;
+use std::process::{Output, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 
+use axum::Router;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::AsyncWriteExt;
 use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 use wharfie_api::routes;
-use wharfie_core::git::{DeployOrder, Phase};
+use wharfie_core::git::{
+    self, DeployOrder, DeployReport, Inputs, Outcome, Phase, Preview, StackKind,
+};
 use wharfie_core::origin::Commit;
 use wharfie_core::presence::Partition;
 
-use super::deploy::{Outcome, Work};
-use super::program::PrivateDir;
+use super::checkout::{Fetched, Scratch};
+use super::credentials::Credentials;
+use super::deploy::Work;
+use super::poll::{MOVED_ON, Polled};
+use super::program::{Git, PrivateDir};
+use super::{GitManager, lock};
 use crate::boot::own_program;
 use crate::error::AgentError;
 use crate::handler::{Origin, error_response};
 use crate::nodes::proxy::serve_as;
 
-/// Bytes of output that are kept. Every node stores them.
-const MAX_LOG_BYTES: usize = 32 << 10;
-
-const MAX_ERROR_CHARS: usize = 600;
-/// Shorter values, such as `1`, occur in any text.
-const MIN_HIDDEN_BYTES: usize = 4;
+const MAX_ERROR_CHARS: usize = 1_500;
+const MAX_WARNINGS: usize = 10;
 
 /// The exit code of a command that has lost an agent or an Engine, or lacks a right.
 const UNAVAILABLE: i32 = 4;
 
-/// Guards the socket of one deployment, and records the command's requests.
-struct Gate {
-    work: std::sync::Weak<Work>,
+/// The files of a commit for one command.
+pub(super) struct Checkout {
+    pub(super) fetched: Arc<Fetched>,
+    dir: Scratch,
+    private_dir: PrivateDir,
+}
+
+impl Checkout {
+    pub(super) async fn write(
+        manager: &GitManager,
+        polled: &Polled,
+        fetched: Arc<Fetched>,
+        dir: Scratch,
+    ) -> Result<Self, AgentError> {
+        let (repository, key) = (&polled.repository, &polled.credentials.submodule_key);
+        let git = if key.is_empty() {
+            Arc::clone(&polled.git)
+        } else {
+            let credentials = Credentials {
+                private_key: key.clone(),
+                ..polled.credentials.clone()
+            };
+            let url = polled.git.url.clone();
+            Arc::new(Git::new(
+                &manager.context,
+                url,
+                &repository.settings.ca,
+                &credentials,
+                Some(&repository.host_keys),
+            )?)
+        };
+        let checkout = Self {
+            fetched,
+            dir,
+            private_dir: PrivateDir::create(&manager.context)?,
+        };
+        checkout
+            .fetched
+            .write_files(
+                &checkout.files(),
+                &git,
+                &repository.settings.skipped_submodules,
+            )
+            .await?;
+        Ok(checkout)
+    }
+
+    fn files(&self) -> PathBuf {
+        self.dir.0.join("files")
+    }
+
+    /// The order for a stack. A preview gets none of the secrets of its main stack.
+    pub(super) fn order(
+        &self,
+        polled: &Polled,
+        stack: &str,
+        commit: Commit,
+        preview: Option<Preview>,
+    ) -> DeployOrder {
+        let (credentials, mut settings) = (
+            polled.credentials.clone(),
+            polled.repository.settings.clone(),
+        );
+        if let StackKind::Folder(folder) = StackKind::of(stack, &commit.repository).1 {
+            folder.clone_into(&mut settings.path);
+        }
+        let (variables, sops_key, supplied) = match preview {
+            Some(_) => (
+                credentials.preview_variables,
+                credentials.preview_sops_key,
+                [].into(),
+            ),
+            None => (
+                credentials.variables,
+                credentials.sops_key,
+                credentials.supplied,
+            ),
+        };
+        DeployOrder {
+            stack: stack.to_owned(),
+            checkout: self.files(),
+            checkouts: self.dir.0.parent().unwrap_or(&self.dir.0).to_owned(),
+            socket: self.private_dir.0.join("sock"),
+            private_dir: self.private_dir.0.clone(),
+            variables_file: credentials.variables_file,
+            settings,
+            commit,
+            variables,
+            sops_key,
+            supplied,
+            preview,
+            ..DeployOrder::default()
+        }
+    }
+}
+
+/// Guards the socket of one command, and records its requests.
+#[derive(Default)]
+pub(super) struct Gate {
+    /// Unset for a command that may not change its stack.
+    work: Weak<Work>,
+    stack: String,
+    report_file: PathBuf,
+    fetched: Weak<Fetched>,
+    has_changed_stack: AtomicBool,
     was_stopped: AtomicBool,
     was_forbidden: AtomicBool,
 }
 
-/// Lets the command change its stack only while its commit is the right one. The build before that can take long.
-async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
-    let checked = match gate.work.upgrade() {
-        Some(work)
-            if request.method() == Method::POST
-                && request.uri().path() == routes::STACK_CHANGE.at([&work.stack]).target() =>
-        {
-            work.check_is_current().await
+impl Gate {
+    pub(super) fn closed(order: &DeployOrder) -> Self {
+        Self {
+            stack: order.stack.clone(),
+            report_file: order.report_file(),
+            ..Self::default()
         }
-        Some(_) => Ok(()),
-        None => Err(AgentError::failed("the deployment has ended")),
-    };
-    if let Err(failure) = checked {
+    }
+
+    /// What the command has reported so far. Passes its inputs on to the polls.
+    pub(super) async fn read_report(&self) -> DeployReport {
+        let bytes = tokio::fs::read(&self.report_file).await.unwrap_or_default();
+        let mut report: DeployReport = serde_json::from_slice(&bytes).unwrap_or_default();
+        if let (Some(work), Some(fetched), Some(paths)) = (
+            self.work.upgrade(),
+            self.fetched.upgrade(),
+            report.inputs.take(),
+        ) {
+            work.running
+                .inputs
+                .get_or_init(|| Inputs::of(paths, &fetched.listing));
+        }
+        report
+    }
+
+    /// Lets the command change its stack only while its commit is the right one. The build before that can take long.
+    async fn admit_change(&self) -> Result<(), AgentError> {
+        let work = self
+            .work
+            .upgrade()
+            .ok_or_else(|| AgentError::failed("no deployment is going on"))?;
+        work.check_is_current().await?;
+        self.read_report().await;
+        self.has_changed_stack.store(true, Ordering::SeqCst);
+        lock(&work.turn).take();
+        Ok(())
+    }
+}
+
+async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> Response {
+    let is_change = request.method() == Method::POST
+        && request.uri().path() == routes::STACK_CHANGE.at([&gate.stack]).target();
+    if is_change && let Err(failure) = gate.admit_change().await {
         gate.was_stopped.store(true, Ordering::SeqCst);
         return error_response(StatusCode::CONFLICT, failure);
     }
@@ -68,62 +201,28 @@ async fn guard(State(gate): State<Arc<Gate>>, request: Request, next: Next) -> R
     response
 }
 
-/// Reads to the end, and returns the last whole lines.
-async fn tail(mut output: pipe::Receiver) -> String {
-    let (mut kept, mut buffer) = (Vec::new(), vec![0; MAX_LOG_BYTES]);
-    while let Ok(count @ 1..) = output.read(&mut buffer).await {
-        kept.extend_from_slice(&buffer[..count]);
-        if let Some(excess @ 1..) = kept.len().checked_sub(MAX_LOG_BYTES) {
-            let rest_of_line = kept[excess..]
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .map_or(0, |at| at + 1);
-            kept.drain(..excess + rest_of_line);
-        }
-    }
-    String::from_utf8_lossy(&kept).into_owned()
+/// Text from a commit, for a line of `status`.
+fn one_line(text: &str) -> String {
+    let line = text.lines().collect::<Vec<_>>().join(" ");
+    wharfie_compose::printable(&line)
+        .chars()
+        .take(MAX_ERROR_CHARS)
+        .collect()
 }
 
-/// Puts the names of variables in place of their values. Viewers see the error of a deployment.
-fn without_values(text: String, variables: &BTreeMap<String, String>) -> String {
-    let mut telling: Vec<_> = variables
-        .iter()
-        .filter(|(_, value)| value.len() >= MIN_HIDDEN_BYTES)
-        .collect();
-    telling.sort_by_key(|(_, value)| Reverse(value.len()));
-    telling.into_iter().fold(text, |text, (name, value)| {
-        let name = format!("${{{name}}}");
-        text.replace(value, &name)
-            .replace(&value.escape_debug().to_string(), &name)
-    })
-}
-
-impl Work {
-    async fn check_is_current(&self) -> Result<(), AgentError> {
-        let branch = &self.claim.branch;
-        // The other half may have deployed a later commit, and the last write wins when the two meet again.
-        if self.manager.context.snapshot().partition == Partition::Half
-            && self.polled.git.heads(branch).await?.commits.get(branch)
-                != Some(&self.claim.commit.id)
-        {
-            return Err(AgentError::failed("the branch has moved on"));
-        }
-        self.obstacle()
-            .map_or(Ok(()), |why| Err(AgentError::failed(why)))
-    }
-
-    /// Serves the command's connections until it is dropped.
+impl GitManager {
+    /// Serves a command's connections until it is dropped.
     async fn serve(
         &self,
+        name: &str,
         listener: UnixListener,
-        gate: Arc<Gate>,
+        api: Router,
     ) -> Result<Infallible, AgentError> {
-        let api = self.manager.api().layer(from_fn_with_state(gate, guard));
         let mut connections = JoinSet::new();
         loop {
             let (stream, _) = listener.accept().await?;
             // Each request has a connection, so an owner who loses a right loses it here too.
-            let caller = self.manager.caller(&self.polled.name)?;
+            let caller = self.caller(name)?;
             connections.spawn(serve_as(
                 Box::new(stream),
                 api.clone(),
@@ -132,85 +231,110 @@ impl Work {
         }
     }
 
-    pub(super) async fn up(
-        self: &Arc<Self>,
-        checkout: PathBuf,
-        commit: &Commit,
-    ) -> Result<Outcome, AgentError> {
-        let (dir, credentials) = (
-            PrivateDir::create(&self.manager.context)?,
-            &self.polled.credentials,
-        );
-        let order = DeployOrder {
-            stack: self.stack.clone(),
-            checkout,
-            checkouts: tokio::fs::canonicalize(self.manager.checkouts()).await?,
-            socket: dir.0.join("sock"),
-            failure_file: dir.0.join("failure"),
-            settings: self.polled.repository.settings.clone(),
-            commit: commit.clone(),
-            variables: if self.preview.is_some() {
-                &credentials.preview_variables
-            } else {
-                &credentials.variables
-            }
-            .clone(),
-            preview: self.preview.clone(),
-        };
+    /// Runs the command for an order of a repository to its end.
+    pub(super) async fn run_order(
+        &self,
+        name: &str,
+        order: &DeployOrder,
+        gate: &Arc<Gate>,
+        [stdout, stderr]: [Stdio; 2],
+    ) -> Result<Output, AgentError> {
         let listener = UnixListener::bind(&order.socket)?;
-        let gate = Arc::new(Gate {
-            work: Arc::downgrade(self),
-            was_stopped: AtomicBool::default(),
-            was_forbidden: AtomicBool::default(),
-        });
-        let (writer, output) = pipe::pipe()?;
         let mut child = {
-            let (writer, mut command) = (writer.into_blocking_fd()?, own_program());
+            let mut command = own_program();
             command
                 .args(["--ansi", "never", "--progress", "plain", "git-deploy"])
                 .current_dir(&order.checkout);
-            if !self.manager.caller(&self.polled.name)?.principal.is_admin() {
+            if !self.caller(name)?.principal.is_admin() {
                 // The node's logins to registries are for admins.
-                command.env("DOCKER_CONFIG", &dir.0);
+                command.env("DOCKER_CONFIG", &order.private_dir);
             }
             command
                 .stdin(Stdio::piped())
-                .stdout(writer.try_clone()?)
-                .stderr(writer)
+                .stdout(stdout)
+                .stderr(stderr)
                 .spawn()?
         };
-        let input = serde_json::to_vec(&order).map_err(|e| AgentError::internal(e.to_string()))?;
+        let input = serde_json::to_vec(order).map_err(|e| AgentError::internal(e.to_string()))?;
         let ended = async {
             if let Some(mut pipe) = child.stdin.take() {
                 pipe.write_all(&input).await?;
             }
-            let (log, status) = tokio::join!(tail(output), child.wait());
-            status.map(|status| (log, status))
+            child.wait_with_output().await
         };
-        let (log, status) = tokio::select! {
-            ended = ended => ended?,
-            Err(failure) = self.serve(listener, Arc::clone(&gate)) => return Err(failure),
-        };
-        let phase = match status.code() {
-            Some(0) => {
-                return Ok(Outcome {
-                    log,
-                    ..Outcome::of(Phase::Deployed, "")
-                });
+        let api = self
+            .api()
+            .layer(from_fn_with_state(Arc::clone(gate), guard));
+        tokio::select! {
+            ended = ended => Ok(ended?),
+            Err(failure) = self.serve(name, listener, api) => Err(failure),
+        }
+    }
+}
+
+impl Work {
+    async fn check_is_current(&self) -> Result<(), AgentError> {
+        // The other half may have deployed a later commit, and the last write wins when the two meet again.
+        if self.manager.context.snapshot().partition == Partition::Half {
+            let branch = if self.preview.is_some() {
+                &self.claim.branch
+            } else {
+                &self.polled.repository.settings.branch
+            };
+            let head = self.polled.git.heads(branch).await?.head_of(branch);
+            if head.is_none_or(|(_, id)| id != self.claim.commit.id) {
+                return Err(AgentError::failed(MOVED_ON));
             }
+        }
+        self.obstacle()
+            .map_or(Ok(()), |why| Err(AgentError::failed(why)))
+    }
+
+    pub(super) async fn up(
+        self: &Arc<Self>,
+        checkout: &Checkout,
+        order: DeployOrder,
+    ) -> Result<Outcome, AgentError> {
+        let gate = Arc::new(Gate {
+            work: Arc::downgrade(self),
+            fetched: Arc::downgrade(&checkout.fetched),
+            ..Gate::closed(&order)
+        });
+        let (writer, output) = pipe::pipe()?;
+        let writer = writer.into_blocking_fd()?;
+        let command = self.manager.run_order(
+            &self.polled.name,
+            &order,
+            &gate,
+            [writer.try_clone()?.into(), writer.into()],
+        );
+        let collected = async {
+            self.running.collect(output).await;
+            Ok(())
+        };
+        let (Output { status, .. }, ()) = tokio::try_join!(command, collected)?;
+        let report = gate.read_report().await;
+        let phase = match status.code() {
+            Some(0) => Phase::Deployed,
             _ if gate.was_stopped.load(Ordering::SeqCst) => Phase::Interrupted,
             Some(UNAVAILABLE) if !gate.was_forbidden.load(Ordering::SeqCst) => Phase::Interrupted,
             Some(_) => Phase::Failed,
             None => Phase::Interrupted,
         };
-        let error = tokio::fs::read_to_string(&order.failure_file)
-            .await
-            .unwrap_or_else(|_| format!("its command has ended with {status}"));
-        let error = without_values(error, &order.variables);
-        let error = wharfie_compose::printable(&error.lines().collect::<Vec<_>>().join(" "))
-            .chars()
-            .take(MAX_ERROR_CHARS)
-            .collect();
-        Ok(Outcome { phase, error, log })
+        let error = match report.error {
+            _ if status.success() => String::new(),
+            Some(error) => error,
+            None => format!("its command has ended with {status}"),
+        };
+        Ok(Outcome {
+            may_pass: git::may_pass(&error) && !gate.has_changed_stack.load(Ordering::SeqCst),
+            warnings: report
+                .warnings
+                .iter()
+                .take(MAX_WARNINGS)
+                .map(|text| one_line(text))
+                .collect(),
+            ..Outcome::of(phase, one_line(&error))
+        })
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
-use axum::http::header::CONTENT_LENGTH;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures_util::StreamExt;
@@ -46,11 +46,46 @@ fn proof(headers: &HeaderMap) -> Option<Proof> {
         .map(Proof::Signature)
 }
 
+/// Signs the field `payload` of a form while it arrives. Gitea and Forgejo sign that, and GitHub the whole body.
+struct FormPayload {
+    signed: hmac::Context,
+    /// The start of the field's name, or of an escape, that the next chunk completes.
+    rest: Vec<u8>,
+    has_begun: bool,
+}
+
+impl FormPayload {
+    const START: &[u8] = b"payload=";
+
+    fn update(&mut self, chunk: &[u8]) {
+        self.rest.extend(
+            chunk
+                .iter()
+                .map(|byte| if *byte == b'+' { b' ' } else { *byte }),
+        );
+        if !self.has_begun {
+            if self.rest.len() < Self::START.len() {
+                return;
+            }
+            self.rest.drain(..Self::START.len());
+            self.has_begun = true;
+        }
+        let last_two = self.rest.len().saturating_sub(2);
+        let open_escape = self.rest[last_two..].iter().position(|byte| *byte == b'%');
+        let end = open_escape.map_or(self.rest.len(), |at| last_two + at);
+        self.signed
+            .update(&Vec::from_iter(percent_encoding::percent_decode(
+                &self.rest[..end],
+            )));
+        self.rest.drain(..end);
+    }
+}
+
 /// The same for an unknown name, so that nobody learns which stacks exist.
 fn refusal() -> Response {
     let failure =
         AgentError::not_permitted("the webhook has no valid signature, or this stack accepts none")
-            .help("`wharfie git add --webhook` prints the address and the secret");
+            .help("`wharfie git set --webhook` prints the address and the secret");
     error_response(StatusCode::UNAUTHORIZED, failure)
 }
 
@@ -90,6 +125,15 @@ pub(super) async fn receive(
     };
     // The body is read in any case: a sender that is still writing would miss the answer.
     let key = hmac::Key::new(hmac::HMAC_SHA256, secret.as_bytes());
+    let is_form = request.headers().get(CONTENT_TYPE).is_some_and(|kind| {
+        kind.as_bytes()
+            .starts_with(b"application/x-www-form-urlencoded")
+    });
+    let mut form = is_form.then(|| FormPayload {
+        signed: hmac::Context::with_key(&key),
+        rest: Vec::new(),
+        has_begun: false,
+    });
     let (mut signed, mut bytes, mut chunks) = (
         hmac::Context::with_key(&key),
         0,
@@ -102,11 +146,15 @@ pub(super) async fn receive(
             return too_large();
         }
         signed.update(&chunk);
+        form.iter_mut().for_each(|form| form.update(&chunk));
     }
     // `verify` compares in constant time.
     let is_same = |a: &[u8], b: &[u8]| hmac::verify(&key, a, hmac::sign(&key, b).as_ref()).is_ok();
     let is_valid = match proof.filter(|_| !secret.is_empty()) {
-        Some(Proof::Signature(signature)) => is_same(&signature, signed.sign().as_ref()),
+        Some(Proof::Signature(signature)) => {
+            let mut candidates = form.map(|form| form.signed).into_iter().chain([signed]);
+            candidates.any(|signed| is_same(&signature, signed.sign().as_ref()))
+        }
         Some(Proof::Token(token)) => is_same(&token, secret.as_bytes()),
         None => false,
     };
@@ -115,4 +163,29 @@ pub(super) async fn receive(
     }
     manager.request_poll(&name).await;
     StatusCode::ACCEPTED.into_response()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_payload_of_a_form_has_one_signature_however_it_arrives() {
+        let (key, body) = (
+            hmac::Key::new(hmac::HMAC_SHA256, b"secret"),
+            b"payload=%7B%22a%22%3A+%22%2B%25%22%7D",
+        );
+        for size in 1..=body.len() {
+            let mut form = FormPayload {
+                signed: hmac::Context::with_key(&key),
+                rest: Vec::new(),
+                has_begun: false,
+            };
+            body.chunks(size).for_each(|chunk| form.update(chunk));
+            assert!(
+                hmac::verify(&key, br#"{"a": "+%"}"#, form.signed.sign().as_ref()).is_ok(),
+                "chunks of {size}"
+            );
+        }
+    }
 }

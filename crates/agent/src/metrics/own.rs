@@ -71,7 +71,7 @@ const VOLUME_METRICS: [Column<DataSetInfo>; 6] = [
 
 #[rustfmt::skip]
 const GIT_METRICS: [Column<FollowedStack>; 4] = [
-    ("wharfie_git_deploy_failed", "1 if the last commit has failed.", |g| Some((g.state == GitState::Failed).into())),
+    ("wharfie_git_deploy_failed", "1 if the last commit has failed.", |g| Some(g.has_failed().into())),
     ("wharfie_git_deploy_timestamp_seconds", "When the last deployment began or ended.", |g| g.since.map(Value::milliseconds)),
     ("wharfie_git_poll_failed", "1 if the repository cannot be polled.", |g| Some(g.poll_error.is_some().into())),
     ("wharfie_git_paused", "1 if the repository is paused, or its last commit was undone.", |g| Some((g.is_paused || g.state == GitState::Held).into())),

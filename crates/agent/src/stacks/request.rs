@@ -162,7 +162,13 @@ impl StackManager {
         tell: UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,
     ) {
-        let since = now();
+        let since = match &request.what {
+            What::Intent(intent) if matches!(&**intent, Intent::Up { options, .. } if options.commit.is_some()) => {
+                self.oldest_running_rollout(&name)
+            }
+            _ => None,
+        };
+        let since = since.unwrap_or_else(now);
         // A `before-rollout` job stores a part of the change in a version of its own.
         let before = self.context.cache.stack(&name).map(|entry| entry.stack);
         let word = match &request.what {

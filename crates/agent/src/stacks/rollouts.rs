@@ -54,6 +54,19 @@ impl StackManager {
         each.collect()
     }
 
+    /// When the oldest rollout of a stack began that is still updating. A commit answers for those of the one before it.
+    pub(super) fn oldest_running_rollout(&self, name: &str) -> Option<Millis> {
+        let entry = self.context.cache.stack(name)?;
+        let rollouts = entry
+            .assignments
+            .values()
+            .filter_map(|assignment| assignment.rollout.as_ref());
+        rollouts
+            .filter(|rollout| rollout.phase == Phase::Updating)
+            .map(|rollout| rollout.began)
+            .min()
+    }
+
     /// Reports the progress of the rollouts that a request began, until they have ended. Fails if one was paused or
     /// rolled back, or if a later change replaced it. `goals` are the revisions that the request rolls out.
     pub(crate) async fn follow_rollouts(

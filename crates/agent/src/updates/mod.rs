@@ -7,8 +7,8 @@ mod registry;
 mod routes;
 mod tls;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::collections::BTreeSet;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -29,6 +29,7 @@ use crate::context::{Context, now};
 use crate::error::AgentError;
 use crate::images::ImageManager;
 use crate::kinds::{UPDATE, stack_of};
+use crate::locks::Locks;
 pub(crate) use routes::{all_updates, routes};
 
 /// Longest sleep while services have updates. Nodes come and go, and timers do not notice that the clock was set.
@@ -36,15 +37,13 @@ const MAX_SLEEP_MS: Millis = 10_000;
 /// Pause after [`Action::Wait`].
 const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
-type Lock = Arc<tokio::sync::Mutex<()>>;
-
 pub(crate) struct UpdateManager {
     context: Arc<Context>,
     images: Arc<ImageManager>,
     /// The agent's API, through which updates act.
     api: OnceLock<Router>,
     /// Held during a run, by stack.
-    runs: Mutex<BTreeMap<String, Lock>>,
+    runs: Locks,
     run_ended: Notify,
     servers: ask::Servers,
 }
@@ -72,16 +71,10 @@ impl UpdateManager {
             context,
             images,
             api: OnceLock::new(),
-            runs: Mutex::default(),
+            runs: Locks::default(),
             run_ended: Notify::new(),
             servers: ask::Servers::default(),
         })
-    }
-
-    fn lock_of(&self, stack: &str) -> Lock {
-        let mut runs = self.runs.lock().unwrap_or_else(PoisonError::into_inner);
-        runs.retain(|_, lock| Arc::strong_count(lock) > 1);
-        Arc::clone(runs.entry(stack.to_owned()).or_default())
     }
 
     /// Begins the runs that are due, as long as the agent runs.
@@ -118,7 +111,7 @@ impl UpdateManager {
         let (began, mut times) = (now(), Vec::new());
         for name in BTreeSet::from_iter(names) {
             times.push(Millis::MAX);
-            let Ok(held) = self.lock_of(name).try_lock_owned() else {
+            let Ok(held) = self.runs.of(name).try_lock_owned() else {
                 continue;
             };
             let controller = UpdateController::new(Purpose::Schedule, began);

@@ -156,7 +156,7 @@ impl UpdateManager {
         purpose: Purpose,
     ) -> Result<Vec<News>, AgentError> {
         let run = async move {
-            let held = tokio::time::timeout(TURN_TIMEOUT, self.lock_of(&name).lock_owned()).await;
+            let held = tokio::time::timeout(TURN_TIMEOUT, self.runs.of(&name).lock_owned()).await;
             let held = held.map_err(|_| {
                 AgentError::failed(format!("an update of stack {name} is in progress")).help(
                     format!("`wharfie -p {name} rollout status` shows how far it has come"),

@@ -17,6 +17,7 @@ use wharfie_access::directory::Socket;
 use wharfie_core::Stack;
 use wharfie_core::condition::Condition;
 use wharfie_core::desired::Definition;
+use wharfie_core::git::PlanOrder;
 use wharfie_core::ingress::Route as HttpRoute;
 use wharfie_core::ingress::ambassador::Ambassador;
 use wharfie_core::ingress::traefik::Setup;
@@ -286,14 +287,20 @@ routes! {
         GIT_LS: Get "/v1/git" -> list(FollowedStack) = "git ls" .filtered(Filter::ByName);
         /// Follows a repository, or replaces its settings
         GIT_ADD: Put "/v1/git/{name}" (AddRepository) -> json(AddedRepository) = "git add" .needs(Create);
+        /// Changes some settings or variables of a repository
+        GIT_SET: Post "/v1/git/{name}/settings" (SetRepository) -> json(AddedRepository) = "git set" .needs(Change);
         /// Pauses or resumes following, or deploys the head again
         GIT_CHANGE: Post "/v1/git/{name}" (GitChange) -> json(()) = "git change" .needs(Change);
         /// Stops following; the stack stays, and its previews are removed
         GIT_RM: Delete "/v1/git/{name}" -> json(()) = "git rm" .needs(Change);
-        /// Polls now; returns the commit at the head of the branch
+        /// Polls now; returns the latest commit of the branch that concerns the stack
         GIT_SYNC: Post "/v1/git/{name}/sync" (()) -> json(String) = "git sync" .needs(Change);
         /// The end of the output of a stack's last deployment
         GIT_LOGS: Get "/v1/git/{name}/log" -> json(String) = "git logs" .needs(Change);
+        /// The same with its position, to follow a deployment
+        GIT_OUTPUT: Get "/v1/git/{name}/output" -> json(GitOutput) = "git logs" .needs(Change);
+        /// What the head of the branch would change
+        GIT_PLAN: Post "/v1/git/{name}/plan" (PlanOrder as Map<String, Value>) -> json(GitPlan) = "git plan" .needs(Change).read_only();
         /// Triggers a poll; takes the signed webhooks of GitHub, GitLab and Gitea
         GIT_WEBHOOK: Post "/v1/git/{name}/webhook" -> accepted() = "git webhook" .needs(Need::Public).read_only();
         /// Services whose images are kept current, and what their registries have

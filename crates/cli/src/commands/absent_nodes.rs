@@ -10,7 +10,7 @@ use crate::output;
 /// The commands that store something for all nodes. Those that change a stack, and `create` and `set` of secrets and
 /// configs, count the disks themselves.
 const CHANGING: &str = "ack, ambassador add, ambassador retarget, ambassador rm, config rm, config rollback, \
-    director import, director init, director release, dns add, dns import, dns rm, git add, git pause, git resume, git rm, \
+    director import, director init, director release, dns add, dns import, dns rm, git add, git pause, git resume, git rm, git set, \
     ingress add, ingress allow, ingress import, ingress init, ingress release, ingress rm, job pause, job resume, \
     network create, network rm, node drain, node label, node rm, node undrain, notify add, notify mute, notify rm, \
     notify unmute, owner set, restore, rollout pause, rollout resume, secret rm, secret rollback, socket create, socket rm, \

@@ -5,9 +5,13 @@ use std::collections::BTreeSet;
 use clap::Args;
 use serde_json::json;
 use wharfie_client::failure::Failure;
+use wharfie_compose::Loaded;
 use wharfie_core::Intent;
 use wharfie_core::desired::Definition;
+use wharfie_core::git::PlanOrder;
+use wharfie_core::reconcile::UpOptions;
 
+use super::git::without_clone;
 use super::images_of_others;
 use super::providers;
 use super::shape::{self, UpShape};
@@ -35,7 +39,15 @@ pub(crate) struct Plan {
 impl Plan {
     /// Runs the command.
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let mut loaded = shape::load(context, &self.services, &self.up.shape)?;
+        let options = self.up.up_options(&self.services);
+        let mut loaded = match shape::load(context, &self.services, &self.up.shape) {
+            Ok(loaded) => loaded,
+            Err(failure) => {
+                let is_json = self.format == Listing::Json;
+                return without_clone::plan(context, failure, &PlanOrder { options, is_json })
+                    .await;
+            }
+        };
         if providers::any(&loaded.project) {
             warn(
                 "providers are not run, so this plan lacks the variables that they set for dependent services",
@@ -49,44 +61,55 @@ impl Plan {
         if control.several() || control.agent().is_remote() {
             travel.travelling.iter().for_each(|line| say(line));
         }
-        let options = self.up.up_options(&self.services);
-        let mut seen = control
-            .observe_for_up(&loaded.project, &BTreeSet::new())
-            .await?;
-        images_of_others::assume(&control, &loaded.project, &mut seen, &options).await;
-        let mut plan = control.plan_up(&loaded, &seen, &options)?;
-        wharfie_core::unused_resources::create(&loaded.project, &seen, &mut plan);
-        plan.notices.iter().for_each(|n| warn(n));
-        control.check(&loaded, &plan)?;
-        control.check_labels(&loaded, true).await;
-        super::job::describe_plan(&loaded.project);
-        let name = &loaded.project.name;
-        let intent = Intent::Up {
-            project: Box::new(Definition::from(&loaded.project)),
-            options: options.clone(),
-        };
-        let control = control.prepared(&seen);
-        let plan = control.plan_request(name, &intent, Some(&loaded), &plan);
-        let plan = plan.await?;
-        let placement = match control.several() {
-            true => control.placement(&loaded.project, &options, &seen).await?,
-            false => Vec::new(),
-        };
-        if self.format == Listing::Json {
-            let mut plan = json!(plan);
-            if control.several() {
-                plan["placement"] = json!(placement);
-            }
-            return Ok(output::json(&plan)?);
-        }
-        output::lines(placement.iter().map(ToString::to_string))?;
-        if plan.lines().next().is_none()
-            && !placement
-                .iter()
-                .any(|task| task.moves || task.node.is_none())
-        {
-            say("Nothing to do: all containers match the compose file");
-        }
-        Ok(output::lines(plan.lines())?)
+        print(&control, &loaded, &options, self.format).await
     }
+}
+
+/// Prints the plan for a project that has its bundles and its encrypted secrets.
+pub(super) async fn print(
+    control: &Control,
+    loaded: &Loaded,
+    options: &UpOptions,
+    format: Listing,
+) -> Result<(), Failure> {
+    let mut seen = control
+        .observe_for_up(&loaded.project, &BTreeSet::new())
+        .await?;
+    images_of_others::assume(control, &loaded.project, &mut seen, options).await;
+    let mut plan = control.plan_up(loaded, &seen, options)?;
+    wharfie_core::unused_resources::create(&loaded.project, &seen, &mut plan);
+    plan.notices.iter().for_each(|n| warn(n));
+    control.check(loaded, &plan)?;
+    control.check_labels(loaded, true).await;
+    shape::warn_of_idle_checks(&loaded.project);
+    super::job::describe_plan(&loaded.project);
+    let name = &loaded.project.name;
+    let intent = Intent::Up {
+        project: Box::new(Definition::from(&loaded.project)),
+        options: options.clone(),
+    };
+    let control = control.prepared(&seen);
+    let plan = control.plan_request(name, &intent, Some(loaded), &plan);
+    let plan = plan.await?;
+    let placement = if control.several() {
+        control.placement(&loaded.project, options, &seen).await?
+    } else {
+        Vec::new()
+    };
+    if format == Listing::Json {
+        let mut plan = json!(plan);
+        if control.several() {
+            plan["placement"] = json!(placement);
+        }
+        return Ok(output::json(&plan)?);
+    }
+    output::lines(placement.iter().map(ToString::to_string))?;
+    if plan.lines().next().is_none()
+        && !placement
+            .iter()
+            .any(|task| task.moves || task.node.is_none())
+    {
+        say("Nothing to do: all containers match the compose file");
+    }
+    Ok(output::lines(plan.lines())?)
 }

@@ -24,7 +24,7 @@ use crate::signals::Interrupts;
 ///
 /// The service's dependencies are started first. Its ports are published only with -P. The command
 /// gets a terminal if standard input and output are terminals. Returns the command's exit code.
-#[derive(Debug, Args)]
+#[derive(Debug, Clone, Args)]
 #[command(
     after_help = "Examples:\n  wharfie run --rm web sh\n  wharfie run --rm -T -e DEBUG=1 test make check\n  wharfie run -d --name seed -p 8080:80 web"
 )]
@@ -80,12 +80,30 @@ pub(crate) struct Run {
     /// The command and its arguments, instead of the service's command
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     command: Vec<String>,
+    /// Whether the project is the one that the agent has stored, so that its files are only in bundles.
+    #[arg(skip)]
+    is_stored: bool,
 }
 
 impl Run {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let named = [self.service.clone()];
-        let mut loaded = context.load(&named)?;
+        let failure = match context.load(&named) {
+            Ok(loaded) => return self.run_in(context, loaded).await,
+            Err(failure) => failure,
+        };
+        let loaded = super::git::without_clone::load(context, failure, &named).await?;
+        if self.images.build {
+            return Err(Failure::usage("--build needs a clone of the repository"));
+        }
+        // The agent keeps the dependencies running, and only a commit changes them.
+        let mut alone = self.clone();
+        (alone.no_deps, alone.images.no_build, alone.is_stored) = (true, true, true);
+        alone.run_in(context, loaded).await
+    }
+
+    async fn run_in(&self, context: &Context, mut loaded: Loaded) -> Result<(), Failure> {
+        let named = [self.service.clone()];
         context::check_services(&loaded.project, &named)?;
 
         super::secret_commands::run(&mut loaded)?;
@@ -101,9 +119,11 @@ impl Run {
         control
             .use_updated_image(&mut loaded.project, &self.service)
             .await?;
-        control
-            .attach_bundles(&mut loaded.project, !context.dry_run())
-            .await?;
+        if !self.is_stored {
+            control
+                .attach_bundles(&mut loaded.project, !context.dry_run())
+                .await?;
+        }
 
         if let Some(deployed) = loaded.project.any_service(&self.service) {
             service.image.clone_from(&deployed.image);
@@ -130,7 +150,7 @@ impl Run {
             )
         });
         let control = control.use_node_with_data(&project, &service).await?;
-        if control.has_project_files() {
+        if control.has_project_files() && !self.is_stored {
             // Edits show at once, as in the stack's containers on this host.
             service
                 .volumes

@@ -5,7 +5,7 @@ use wharfie_api::routes;
 use wharfie_api::secrets::{FilesForContainer, PreparedFile};
 use wharfie_client::failure::Failure;
 use wharfie_compose::Loaded;
-use wharfie_compose::model::Project;
+use wharfie_compose::model::{FileObject, Project};
 use wharfie_core::desired::Definition;
 use wharfie_core::secrets::{Kind, used};
 
@@ -57,7 +57,7 @@ impl Control {
         Ok(())
     }
 
-    /// Has the agent prepare the external secrets and configs, the identity token and the bundles of a service for a
+    /// Has the agent prepare the stored secrets and configs, the identity token and the bundles of a service for a
     /// container: paths in the container, and on its host.
     pub(crate) async fn files_for(
         &self,
@@ -65,19 +65,21 @@ impl Control {
         service: &str,
         container: &str,
     ) -> Result<Vec<(String, String)>, Failure> {
+        // The command has the other contents itself.
+        let is_kept = |object: &FileObject| object.external || object.stored.is_some();
         let mut project = project.clone();
         let definition = project.any_service(service);
         let mut used = definition.into_iter().flat_map(|s| used(&project, s));
         let identity = definition.and_then(|s| wharfie_core::identity::of(&project, s));
         let has_bundles =
             definition.is_some_and(|s| s.volumes.iter().any(|mount| mount.bundle.is_some()));
-        if identity.is_none() && !has_bundles && !used.any(|(_, _, object)| object.external) {
+        if identity.is_none() && !has_bundles && !used.any(|(_, _, object)| is_kept(object)) {
             return Ok(Vec::new());
         }
         drop(used);
         for kind in Kind::ALL {
-            // The agent is to prepare the external ones only.
-            kind.objects_mut(&mut project).retain(|_, o| o.external);
+            kind.objects_mut(&mut project)
+                .retain(|_, object| is_kept(object));
         }
         let request = FilesForContainer {
             project: Definition::from(&project),
@@ -123,8 +125,6 @@ impl Control {
 
 #[cfg(test)]
 mod tests {
-    use wharfie_compose::model::FileObject;
-
     use super::*;
 
     #[test]

@@ -9,7 +9,7 @@ impl Status {
     pub(super) fn delivery_conditions(&self) -> Vec<Condition> {
         let mut all = Vec::new();
         for followed in &self.followed {
-            let (name, repository) = (&followed.name, &followed.repository);
+            let name = &followed.name;
             let condition = |code, what: String, fix: String| {
                 Condition::new(
                     Subject::Stack(name.clone()),
@@ -22,7 +22,7 @@ impl Status {
                 && !followed.is_paused
             {
                 let fix = format!(
-                    "fix the cause, then `wharfie git sync {name}` polls at once. `wharfie git add` changes the settings"
+                    "fix the cause, then `wharfie git sync {name}` polls at once. `wharfie git set` changes the settings"
                 );
                 all.push(condition(
                     Code::GitPollFailed,
@@ -30,9 +30,10 @@ impl Status {
                     fix,
                 ));
             }
-            if let (GitState::Failed, Some(commit), Some(why)) =
-                (followed.state, &followed.last, &followed.error)
+            if let (true, Some(commit), Some(why)) =
+                (followed.has_failed(), &followed.last, &followed.error)
             {
+                let repository = followed.changed_as();
                 let fix = format!(
                     "`wharfie git logs {name}` shows the output. Push a fix, or try again with `wharfie git sync --force {repository}`"
                 );
@@ -78,12 +79,33 @@ impl Status {
 
     pub(super) fn delivery_notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
+        let paused = self
+            .followed
+            .iter()
+            .filter(|followed| followed.is_paused && followed.has_folders());
+        let paused = Vec::from_iter(paused.map(|followed| followed.name.clone()));
         for followed in &self.followed {
             let (name, last) = (&followed.name, followed.last.clone().unwrap_or_default());
-            let resume = format!("`wharfie git resume {}`", followed.repository);
+            let resume = format!("`wharfie git resume {}`", followed.changed_as());
             let state = match followed.state {
                 _ if followed.is_paused && *name == followed.repository => {
                     Some(format!("its repository is not polled until {resume}"))
+                }
+                _ if followed.has_folders() => None,
+                _ if followed.is_paused
+                    && followed.is_folder
+                    && !paused.contains(&followed.repository) =>
+                {
+                    Some(format!("it gets no commits until {resume}"))
+                }
+                GitState::Failed if followed.retry.is_some() => {
+                    let why = followed.error.as_deref().unwrap_or_default();
+                    let cause = if followed.has_failed() {
+                        String::new()
+                    } else {
+                        format!(": {why}")
+                    };
+                    Some(format!("commit {last} is tried again{cause}"))
                 }
                 GitState::Deploying => {
                     Some(format!("{} is deploying commit {last}", followed.node))

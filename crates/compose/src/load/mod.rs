@@ -107,6 +107,18 @@ impl Loaded {
     }
 }
 
+/// A project without files, whose faults have no locations.
+impl From<Project> for Loaded {
+    fn from(project: Project) -> Self {
+        Self {
+            project,
+            warnings: Vec::new(),
+            tree: Node::from(""),
+            sources: Sources::default(),
+        }
+    }
+}
+
 fn mark_of(tree: &Node, path: &str) -> Mark {
     let mut node = tree;
     let mut best = tree.mark;

@@ -139,7 +139,7 @@ pub fn objections(project: &Project, checkouts: &Path) -> Vec<Objection> {
         );
         for (index, mount) in service.volumes.iter().enumerate() {
             if mount.kind == MountKind::Bind && !mount.read_only && in_checkout(&mount.source) {
-                let why = "writes to the repository's files, which are not kept: add `:ro`, or use a named volume";
+                let why = "writes outside of the repository, to files that are not kept: use a directory within it, or a named volume";
                 all.push(Objection::new(format!("{path}.volumes[{index}]"), why));
             }
         }

@@ -9,6 +9,8 @@ pub struct Heads {
     pub default: String,
     /// Ids of the commits, by branch.
     pub commits: BTreeMap<String, String>,
+    /// Ids of the commits, by tag.
+    pub tags: BTreeMap<String, String>,
 }
 
 fn is_object_id(text: &str) -> bool {
@@ -16,11 +18,20 @@ fn is_object_id(text: &str) -> bool {
 }
 
 impl Heads {
-    /// Reads the branches, and skips all other lines.
+    /// Reads the branches and tags, and skips all other lines.
     #[must_use]
     pub fn parse(output: &str) -> Self {
         let mut heads = Self::default();
         for (target, name) in output.lines().filter_map(|line| line.split_once('\t')) {
+            if let Some(tag) = name
+                .strip_prefix("refs/tags/")
+                .filter(|_| is_object_id(target))
+            {
+                // The line with the commit of an annotated tag follows that of the tag itself.
+                heads
+                    .tags
+                    .insert(tag.trim_end_matches("^{}").to_owned(), target.to_owned());
+            }
             match (
                 target.strip_prefix("ref: refs/heads/"),
                 name.strip_prefix("refs/heads/"),
@@ -34,6 +45,42 @@ impl Heads {
         }
         heads
     }
+
+    /// The branch or tag that a [`super::GitSettings::branch`] stands for, and its commit.
+    #[must_use]
+    pub fn head_of(&self, branch: &str) -> Option<(String, String)> {
+        let (branch, id) = match branch.strip_prefix(super::TAGS) {
+            Some(pattern) => self
+                .highest_tag(pattern)
+                .map(|(tag, id)| (format!("{}{tag}", super::TAGS), id))?,
+            None if branch.is_empty() => (self.default.clone(), self.commits.get(&self.default)?),
+            None => (branch.to_owned(), self.commits.get(branch)?),
+        };
+        Some((branch, id.clone()))
+    }
+
+    /// The tag with the highest version in the place of a pattern's `*`, and its commit. A version has only digits and dots.
+    #[must_use]
+    pub fn highest_tag(&self, pattern: &str) -> Option<(&String, &String)> {
+        let (start, end) = pattern.split_once('*')?;
+        let version = |tag: &str| -> Option<Vec<u64>> {
+            let text = tag.strip_prefix(start)?.strip_suffix(end)?;
+            let parts = text.strip_prefix('v').unwrap_or(text).split('.');
+            parts.map(|part| part.parse().ok()).collect()
+        };
+        let versions = self
+            .tags
+            .iter()
+            .filter_map(|tag| Some((version(tag.0)?, tag)));
+        versions.max().map(|(_, tag)| tag)
+    }
+}
+
+/// The entries in the answer of `git ls-tree -r -l -z`: mode, type, id and size, and the path.
+pub(super) fn entries(listing: &str) -> impl Iterator<Item = (&str, &str)> {
+    listing
+        .split('\0')
+        .filter_map(|entry| entry.split_once('\t'))
 }
 
 /// The answer of `git ls-tree -r -l -z`.
@@ -52,10 +99,7 @@ impl Tree {
     #[must_use]
     pub fn parse(output: &str) -> Self {
         let mut tree = Self::default();
-        for (fields, path) in output
-            .split('\0')
-            .filter_map(|entry| entry.split_once('\t'))
-        {
+        for (fields, path) in entries(output) {
             tree.files += 1;
             match fields.split_whitespace().collect::<Vec<_>>()[..] {
                 [_, "commit", id, _] if is_object_id(id) => {
@@ -69,16 +113,30 @@ impl Tree {
     }
 }
 
-/// The URLs of submodules by their paths, from the answer of `git config -z --list` for `.gitmodules`.
+/// An entry of `.gitmodules`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Submodule<'a> {
+    /// Its address.
+    pub url: &'a str,
+    /// Whether it has `update = none`. Git leaves it empty then.
+    pub is_skipped: bool,
+}
+
+/// The submodules by their paths, from the answer of `git config -z --list` for `.gitmodules`.
 #[must_use]
-pub fn submodule_urls(output: &str) -> BTreeMap<&str, &str> {
+pub fn submodules(output: &str) -> BTreeMap<&str, Submodule<'_>> {
     let settings: BTreeMap<&str, &str> = output
         .split('\0')
         .filter_map(|entry| entry.split_once('\n'))
         .collect();
     let each = settings.iter().filter_map(|(key, path)| {
-        let url = settings.get(format!("{}.url", key.strip_suffix(".path")?).as_str())?;
-        Some((*path, *url))
+        let section = key.strip_suffix(".path")?;
+        let setting = |name: &str| settings.get(format!("{section}.{name}").as_str()).copied();
+        let submodule = Submodule {
+            url: setting("url")?,
+            is_skipped: setting("update") == Some("none"),
+        };
+        Some((*path, submodule))
     });
     each.collect()
 }

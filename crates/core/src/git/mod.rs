@@ -1,92 +1,69 @@
 //! Stacks that follow a git repository: the stored objects, and which commit is deployed when.
 
 mod confine;
+mod content;
+mod controller;
+mod directories;
+mod folders;
+mod forge;
+mod inputs;
 mod listing;
 mod preview;
+mod settings;
 mod step;
 mod url;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use wharfie_compose::Invalid;
 use wharfie_time::Millis;
 
 pub use confine::{Objection, objections};
-pub use listing::{Heads, Tree, submodule_urls};
+pub use content::{
+    SopsFormat, encrypted_names, is_lfs_pointer, sops_format, values_in, without_values,
+};
+pub use controller::{Action, Event, GitController, GitFacts, Head, Outcome, may_pass};
+pub use directories::{Committed, Directories, FormerData};
+pub use folders::{Folder, find_folders, name_stacks};
+pub use forge::{Forge, StatusCall};
+pub use inputs::Inputs;
+pub use listing::{Heads, Submodule, Tree, submodules};
 pub use preview::{Preview, Previews, choose_previews};
+pub use settings::{DEFAULT_MAX_BYTES, GitSettings, TAGS};
 pub use step::{MAX_ATTEMPTS, Situation, Step, next_step, origin_after, rollout_verdict};
 pub use url::{GitUrl, check_branch, check_path};
 
 use crate::origin::Commit;
+use crate::up_options::UpOptions;
 
 /// Begins the name of the secret with the credentials of a repository.
 pub const CREDENTIALS: &str = "git:";
 
-/// Default of [`GitSettings::max_bytes`].
-pub const DEFAULT_MAX_BYTES: u64 = 1 << 30;
+/// How long a commit may wait for what it lacks before that is a problem. A CI needs some minutes to push an image.
+const PATIENCE_MS: Millis = 10 * 60_000;
 
-/// Longest name of a followed stack. Those of its previews are longer, and must fit into a label of DNS.
-const MAX_NAME_BYTES: usize = 32;
-
-/// The settings of a followed repository.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "schemas", derive(schemars::JsonSchema))]
-#[serde(default)]
-pub struct GitSettings {
-    /// Its address.
-    pub url: String,
-    /// The branch; empty for the repository's default branch.
-    pub branch: String,
-    /// The project's directory within the repository.
-    pub path: String,
-    /// The Compose files, relative to that directory; the usual names if there are none.
-    pub files: Vec<String>,
-    /// Active profiles.
-    pub profiles: Vec<String>,
-    /// Interval of polls, in milliseconds. By default it is a minute, and longer on a node with many repositories.
-    pub every_ms: Option<Millis>,
-    /// Largest commit, packed or checked out. By default 1 GiB.
-    pub max_bytes: Option<u64>,
-    /// Whether the containers of services that a commit drops are removed.
-    pub prune: bool,
-    /// Whether nodes accept webhooks for it.
-    pub webhook: bool,
-    /// Whether its services may have access to their host.
-    pub host_access: bool,
-    /// Stacks for other branches.
-    pub previews: Previews,
+/// The kinds of stacks that follow a repository.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StackKind<'a> {
+    /// The one that has the repository's name.
+    Main,
+    /// That of another branch.
+    Preview,
+    /// That of one folder among many.
+    Folder(&'a str),
 }
 
-impl GitSettings {
-    /// Checks the settings for the stack with a name, and returns their address.
-    ///
-    /// # Errors
-    /// The name or a setting is invalid.
-    pub fn check(&self, name: &str) -> Result<GitUrl, Invalid> {
-        if name.is_empty()
-            || name.len() > MAX_NAME_BYTES
-            || wharfie_compose::normalize_project_name(name) != name
-        {
-            return Err(Invalid(format!(
-                "{name:?} is not a name for a followed stack: use up to {MAX_NAME_BYTES} lower-case letters, digits, \"-\" and \"_\""
-            )));
+impl<'a> StackKind<'a> {
+    /// Reads the [`Commit::repository`] of a stack. Returns the name of the repository too. A folder follows that name after a
+    /// slash, so that released versions do not take its stack for a preview, and remove it.
+    #[must_use]
+    pub fn of(stack: &str, source: &'a str) -> (&'a str, Self) {
+        match source.split_once('/') {
+            Some((repository, folder)) => (repository, Self::Folder(folder)),
+            None if stack == source => (source, Self::Main),
+            None => (source, Self::Preview),
         }
-        if !self.branch.is_empty() {
-            check_branch(&self.branch)?;
-        }
-        self.files
-            .iter()
-            .chain([&self.path])
-            .try_for_each(|path| check_path(path))?;
-        if self.every_ms.is_some_and(|every| every < 1_000) {
-            return Err(Invalid(
-                "the interval of polls must be at least 1s".to_owned(),
-            ));
-        }
-        self.previews.check()?;
-        GitUrl::parse(&self.url)
     }
 }
 
@@ -108,17 +85,59 @@ pub struct Repository {
     pub deploy_key: String,
     /// The keys that its server had when it was added, in the format of `known_hosts`.
     pub host_keys: String,
+    /// The generation for which images are pulled again.
+    pub pull_generation: Millis,
+    /// Id of the node on which its stacks start, and whose paths they mount. Empty for any.
+    pub home: String,
+    /// What users have asked of the stacks of single folders, by stack.
+    pub folders: BTreeMap<String, FolderState>,
+}
+
+/// The fields of a [`Repository`] that the stack of one folder has for itself.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct FolderState {
+    /// Whether it gets no commits.
+    pub is_paused: bool,
+    /// Changes when its head is to be deployed again.
+    pub generation: Millis,
+    /// The generation for which its images are pulled again.
+    pub pull_generation: Millis,
 }
 
 impl Repository {
-    /// The generation that its main stack or a preview should have.
+    /// The generation that one of its stacks should have.
     #[must_use]
-    pub fn generation_of(&self, is_preview: bool) -> Millis {
-        if is_preview {
-            self.preview_generation
-        } else {
-            self.generation
+    pub fn generation_of(&self, stack: &str, kind: StackKind<'_>) -> Millis {
+        match kind {
+            StackKind::Main => self.generation,
+            StackKind::Preview => self.preview_generation,
+            StackKind::Folder(_) => self
+                .generation
+                .max(self.folders.get(stack).map_or(0, |own| own.generation)),
         }
+    }
+
+    /// Whether images are pulled for a generation of a stack.
+    #[must_use]
+    pub fn pulls_for(&self, stack: &str, generation: Millis) -> bool {
+        let own = self.folders.get(stack).map(|own| own.pull_generation);
+        generation != 0 && (self.pull_generation == generation || own == Some(generation))
+    }
+
+    /// Whether one of its stacks gets no commits.
+    #[must_use]
+    pub fn pauses(&self, stack: &str) -> bool {
+        self.is_paused || self.folders.get(stack).is_some_and(|own| own.is_paused)
+    }
+
+    /// A generation that is later than all of its stacks have.
+    #[must_use]
+    pub fn next_generation(&self, now: Millis) -> Millis {
+        let all = self.folders.values().map(|own| own.generation);
+        let all = all.chain([self.generation, self.preview_generation]);
+        all.map(|generation| generation.saturating_add(1))
+            .fold(now, Millis::max)
     }
 }
 
@@ -133,7 +152,7 @@ pub enum Phase {
     Interrupted,
     /// The stack has run it.
     Deployed,
-    /// It has failed, and is not tried again.
+    /// It has failed. It is tried again only at [`Deployment::retry_at`].
     Failed,
 }
 
@@ -159,6 +178,28 @@ pub struct Deployment {
     pub error: String,
     /// The end of its output.
     pub log: String,
+    /// Number of lines of output before that.
+    pub skipped_lines: usize,
+    /// What a user should know, although the commit was deployed.
+    pub warnings: Vec<String>,
+    /// The files that it depends on. Unset if any commit may change the stack.
+    pub inputs: Option<Inputs>,
+    /// Whether images are pulled even if they exist.
+    pub pulls: bool,
+    /// When it is tried again, after a failure that may pass.
+    pub retry_at: Option<Millis>,
+    /// Number of such failures so far.
+    pub retries: u32,
+    /// Whether users were told of its failure.
+    pub was_announced: bool,
+}
+
+impl Deployment {
+    /// Whether its failure may still be a matter of minutes.
+    #[must_use]
+    pub fn is_patient(&self) -> bool {
+        self.retry_at.is_some() && self.since - self.commit.seen < PATIENCE_MS
+    }
 }
 
 /// Problems that the last poll of a repository has found, stored under the repository's name.
@@ -167,7 +208,7 @@ pub struct Deployment {
 pub struct PollFindings {
     /// Why the poll has failed.
     pub error: Option<String>,
-    /// Why branches have no preview.
+    /// Why branches have no preview, or folders no stack.
     pub notes: Vec<String>,
 }
 
@@ -182,9 +223,9 @@ pub struct DeployOrder {
     pub checkouts: PathBuf,
     /// The socket at which the agent serves the stack's owner.
     pub socket: PathBuf,
-    /// The file that gets the reason of a failure.
-    pub failure_file: PathBuf,
-    /// The repository's settings.
+    /// A directory in memory, for decrypted files and for the [`DeployReport`].
+    pub private_dir: PathBuf,
+    /// The repository's settings, with the path of this stack.
     pub settings: GitSettings,
     /// The commit.
     pub commit: Commit,
@@ -192,4 +233,45 @@ pub struct DeployOrder {
     pub variables: BTreeMap<String, String>,
     /// Set if the stack is a preview.
     pub preview: Option<Preview>,
+    /// The name of the file that the variables come from. They stand in for it if the commit lacks it.
+    pub variables_file: String,
+    /// Files that are not committed, by their paths in the repository.
+    pub supplied: BTreeMap<String, String>,
+    /// The age keys for files in the format of SOPS.
+    pub sops_key: String,
+    /// Id of the node on which a new stack starts.
+    pub home: Option<String>,
+    /// Whether images are pulled even if they exist.
+    pub pulls: bool,
+    /// Set if the command only prints a plan.
+    pub plan: Option<PlanOrder>,
+}
+
+impl DeployOrder {
+    /// The file to which the command writes its [`DeployReport`].
+    #[must_use]
+    pub fn report_file(&self) -> PathBuf {
+        self.private_dir.join("report")
+    }
+}
+
+/// What `wharfie plan` asks about the head of a branch.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanOrder {
+    /// The options of the `up`.
+    pub options: UpOptions,
+    /// Whether the plan is printed as JSON.
+    pub is_json: bool,
+}
+
+/// What the command that deploys a checkout has found, apart from its output.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct DeployReport {
+    /// Why it has failed.
+    pub error: Option<String>,
+    /// See [`Deployment::warnings`].
+    pub warnings: Vec<String>,
+    /// The paths in the repository that the project depends on, if they are known.
+    pub inputs: Option<BTreeSet<String>>,
 }

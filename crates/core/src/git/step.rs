@@ -45,8 +45,19 @@ pub enum Step {
     },
     /// Another node has stored the head, and could not say how that ended. Watch its rollouts.
     Conclude,
+    /// End the wait for the commit before the head. It may be a bad one, and the head its fix.
+    Supersede,
     /// Report the head as failed, since all attempts were interrupted.
     GiveUp,
+}
+
+impl Deployment {
+    /// Whether the stack has got its commit, so that only the rollouts are left.
+    pub(super) fn is_stored_in(&self, origin: Option<&Origin>) -> bool {
+        origin.is_some_and(|origin| {
+            origin.latest.id == self.commit.id && origin.latest.seen >= self.commit.seen
+        })
+    }
 }
 
 /// Decides the next step.
@@ -76,10 +87,18 @@ pub fn next_step(situation: Situation<'_>) -> Step {
     let is_stored =
         latest.is_some_and(|latest| latest.id == head && latest.seen >= last.commit.seen);
     match last.phase {
+        // A build or a migration goes on to its end, so that frequent pushes cannot keep all commits from running.
+        Phase::Deploying if is_busy && last.commit.id != head && last.is_stored_in(origin) => {
+            Step::Supersede
+        }
         _ if is_busy => Step::Wait,
         _ if last.generation != generation => first_attempt,
         _ if last.commit.id != head && is_stored => Step::Conclude,
         _ if last.commit.id != head => first_attempt,
+        Phase::Failed if last.retry_at.is_some_and(|at| at <= now) => Step::Deploy {
+            seen: last.commit.seen,
+            attempt: 1,
+        },
         Phase::Failed => Step::Wait,
         Phase::Deployed => {
             // A change on the other side of a partition has overwritten the stack.

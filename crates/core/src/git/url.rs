@@ -16,7 +16,7 @@ pub struct GitUrl {
     pub user: String,
     /// The host, with its port if it has one.
     pub server: String,
-    path: String,
+    pub(super) path: String,
     /// Whether it is written as `user@host:path`.
     is_scp: bool,
 }
@@ -76,6 +76,15 @@ impl GitUrl {
         })
     }
 
+    /// The server without its port.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        match self.server.rsplit_once(':') {
+            Some((host, port)) if !port.ends_with(']') => host,
+            _ => &self.server,
+        }
+    }
+
     /// Whether the credentials of one address are meant for another one too.
     #[must_use]
     pub fn has_same_server(&self, other: &Self) -> bool {
@@ -100,8 +109,7 @@ impl GitUrl {
             resolved.path = parts.join("/");
         } else {
             let named = Self::parse(url)?;
-            let host = |url: &Self| url.server.split(':').next().unwrap_or_default().to_owned();
-            if host(&named) != host(self) {
+            if named.host() != self.host() {
                 return Err(Invalid(format!(
                     "it is on {}, and only submodules on {} are fetched",
                     named.server, self.server

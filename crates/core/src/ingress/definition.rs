@@ -533,6 +533,27 @@ pub fn hosts(project: &Project) -> std::collections::BTreeSet<&str> {
         .collect()
 }
 
+/// The address of a project's first route with a plain host name.
+#[must_use]
+pub fn first_url(project: &Project) -> Option<String> {
+    project
+        .services
+        .values()
+        .flat_map(entries)
+        .find_map(|route| {
+            let route = Definition::deserialize(route).ok()?;
+            let host = route.host.iter().find(|host| !host.contains('*'))?;
+            let scheme = if route.tls == Tls::Only {
+                "https"
+            } else {
+                "http"
+            };
+            let is_web = !matches!(route.protocol, Scheme::Tcp | Scheme::Passthrough)
+                && route.listen.is_none();
+            is_web.then(|| format!("{scheme}://{host}/"))
+        })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -155,6 +155,13 @@ fn remove_resources(
             if external.contains(&name.as_str()) || !is_ours(&volume.labels) {
                 continue;
             }
+            // docker compose would leave the directory.
+            if let Some(directory) = volume.labels.get(labels::DIRECTORY) {
+                plan.notices.push(format!(
+                    "volume {name} stays, since it stands for {directory}: `wharfie volume rm {name}` removes it"
+                ));
+                continue;
+            }
             plan.push(
                 Operation::RemoveVolume { name: name.clone() },
                 after.to_vec(),

@@ -54,7 +54,14 @@ pub(super) fn prepare(
             why: why.to_owned(),
         })
     };
-    let policy = policy(options.pull.as_deref().unwrap_or(&service.pull_policy));
+    // `git sync --pull` is about all services, also those that have no image in a registry.
+    let keeps_own = options.commit.is_some() && !crate::builds::may_pull(service);
+    let asked = if keeps_own {
+        None
+    } else {
+        options.pull.as_deref()
+    };
+    let policy = policy(asked.unwrap_or(&service.pull_policy));
     if options.images_done {
         return match present {
             Some(_) => Ok(None),

@@ -27,7 +27,7 @@ pub(super) async fn perform(view: &View) -> Result<Update, Failure> {
             let head = view.api.send(routes::GIT_SYNC.at([name]), &()).await?;
             Ok(done(
                 &title,
-                &format!("the head of the branch is commit {}.", short_id(&head)),
+                &format!("its latest commit is {}.", short_id(&head)),
             ))
         }
         _ => {

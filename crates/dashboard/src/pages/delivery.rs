@@ -14,7 +14,7 @@ use crate::view::View;
 fn state(stack: &FollowedStack) -> Markup {
     let tone = match stack.state {
         _ if stack.poll_error.is_some() => Tone::Bad,
-        GitState::Failed => Tone::Bad,
+        _ if stack.has_failed() => Tone::Bad,
         GitState::Deployed if !stack.is_paused => Tone::Good,
         _ => Tone::Warning,
     };
@@ -32,7 +32,7 @@ fn actions(view: &View, stack: &FollowedStack) -> Markup {
         @if view.may_change(&stack.name) {
             div.actions {
                 @if stack.since.is_some() { (button("Output", "git", with("logs"))) }
-                @if stack.name == stack.repository {
+                @if stack.name == stack.changed_as() {
                     @if stack.is_paused || matches!(stack.state, GitState::Held | GitState::Down) { (button("Resume", "git", with("resume"))) }
                     @if !stack.is_paused { (button("Poll now", "git", with("sync"))) (button("Pause", "git", with("pause"))) }
                 }
@@ -45,8 +45,8 @@ pub(super) async fn git(view: &View, status: &Status) -> Rendered {
     let (shown, pages) = paged(&status.followed, &view.params);
     let rows = shown.iter().map(|stack| {
         [
-            html! { (link(&Scope::of_stack(&stack.name).href("stack"), &stack.name)) @for host in &stack.hosts { small { (text(host)) } } },
-            html! { (code(&stack.branch)) small { (text(&stack.url)) } },
+            html! { @if stack.has_folders() { (text(&stack.name)) } @else { (link(&Scope::of_stack(&stack.name).href("stack"), &stack.name)) } @for host in &stack.hosts { small { (text(host)) } } },
+            html! { (code(&stack.branch)) small { (text(&stack.url)) " " (text(&stack.path)) } },
             state(stack),
             html! { @if let Some(commit) = &stack.last { (text(&commit.to_string())) } @if let Some(since) = stack.since { small { (time(since)) } } },
             actions(view, stack),

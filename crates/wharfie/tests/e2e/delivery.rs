@@ -257,7 +257,7 @@ fn a_stack_follows_a_repository() {
             "secrets: [a]}}, secrets: {a: {external: true, name: 'git:site'".to_owned(),
         ),
         ("not kept", "volumes: ['../data:/x']".to_owned()),
-        ("add `:ro`", "volumes: ['./site:/x']".to_owned()),
+        ("--supply missing.env", "env_file: missing.env".to_owned()),
     ] {
         let compose = format!("{{services: {{web: {{image: busybox, {attribute}}}}}}}");
         repository.commit("reads", &[("compose.yaml", &compose)]);
@@ -289,6 +289,91 @@ fn a_stack_follows_a_repository() {
     h1.ok(["git", "add", "site", Repository::URL, "--every", "2h"])
         .says(["follows branch main", "first"]);
     wait_for_page(h1, "version", "one");
+}
+
+const HOME_LAB: &str = "
+services:
+  web:
+    image: busybox
+    init: true
+    command: httpd -f -h /www
+    stop_grace_period: 0s
+    env_file: .env
+    volumes: ['./data:/data', './page:/www/page']
+    healthcheck: {test: '! grep -q bad /www/page', interval: 300ms, start_period: 1h}
+    deploy: {update_config: {monitor: 100ms}}
+";
+
+#[test]
+fn only_commits_that_change_a_stack_reach_it() {
+    let Some(cluster) = Cluster::standalone(1, "unused", "") else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let repository = Repository::serve(h1);
+    repository.commit(
+        "first",
+        &[("wiki/compose.yaml", HOME_LAB), ("wiki/page", "one")],
+    );
+    repository.git("tag -a -m first v1.9");
+    h1.write("secret/.env", "GREETING='a $b \"c\"'\nKEPT=kept\n");
+    h1.ok([
+        "git",
+        "add",
+        "wiki",
+        Repository::URL,
+        "--path",
+        "wiki",
+        "--env-file",
+        "secret/.env",
+    ]);
+    let shell = |command: &str| {
+        h1.ok(["-p", "wiki", "exec", "-T", "web", "sh", "-c", command])
+            .stdout
+    };
+    assert_eq!(
+        shell("echo data >/data/file; echo $GREETING"),
+        "a $b \"c\"\n"
+    );
+
+    // The rollout of the bad commit would wait for an hour.
+    repository.commit("bad", &[("wiki/page", "bad")]);
+    let waiting = h1.start("git sync wiki");
+    wait_for_page(h1, "page", "bad");
+    h1.ok("git logs wiki --no-follow")
+        .says(["./data is kept in volume wiki_dir-data"]);
+    repository.commit("fix", &[("wiki/page", "two")]);
+    h1.ok("git sync wiki").says(["runs commit", "fix"]);
+    drop(waiting);
+
+    repository.commit("unrelated", &[("README", "text")]);
+    h1.ok("git sync wiki").says(["fix"]);
+    h1.ok("-p wiki history").never_says("unrelated");
+    h1.ok("git set wiki --env GREETING=changed");
+    assert_eq!(
+        shell("echo $GREETING $KEPT $(cat /data/file)"),
+        "changed kept data\n"
+    );
+
+    // The image arrives after the commit.
+    let late = HOME_LAB.replace("busybox", "127.0.0.1:1/late");
+    repository.commit("early", &[("wiki/compose.yaml", &late)]);
+    h1.fails(1, "git sync wiki").says(["It is tried again"]);
+    h1.host
+        .run("docker", ["tag", "busybox", "127.0.0.1:1/late"])
+        .unwrap();
+    wait_until(|| {
+        ensure!(followed(h1)[0].1 == "deployed", "{:?}", followed(h1));
+        Ok(())
+    });
+
+    h1.ok("git set wiki --tags v*")
+        .says(["follows the tags v*", "first"]);
+    repository.git("tag v1.10");
+    std::fs::remove_file(h1.path("compose.yaml")).unwrap();
+    h1.ok("-p wiki plan").says(["early", "wiki-web-1"]);
+    h1.ok("-p wiki run --rm -T web cat /www/page /data/file")
+        .says(["onedata"]);
 }
 
 const UPDATED: &str = "

@@ -1,32 +1,61 @@
-//! `wharfie git add`.
-
-use std::collections::BTreeMap;
-use std::path::PathBuf;
+//! `wharfie git add` and `wharfie git set`.
 
 use clap::Args;
-use wharfie_api::git::{AddRepository, AddedRepository};
+use clap::builder::PossibleValuesParser;
+use serde_json::{Map, Value};
+use wharfie_api::git::{AddRepository, AddedRepository, SetRepository};
 use wharfie_api::routes;
+use wharfie_client::Client;
 use wharfie_client::failure::Failure;
-use wharfie_compose::units::{parse_bytes, parse_duration};
-use wharfie_core::git::{GitSettings, Previews};
+use wharfie_core::git::{GitSettings, GitUrl, TAGS};
+use wharfie_core::report::TRAFFIC_LEVEL;
 
+use super::options::{Options, in_repository};
 use crate::context::Context;
 use crate::control::Control;
-use crate::input;
 use crate::output::{self, say, warn};
 
-const MAX_TOKEN_FILE_BYTES: usize = 64 << 10;
+/// The options that `--unset` takes, with the place of each among the settings. Those without one are credentials.
+const UNSET: [(&str, &str); 26] = [
+    ("path", "path"),
+    ("skip-folder", "skipped_folders"),
+    ("adopt", "adopted"),
+    ("file", "files"),
+    ("profile", "profiles"),
+    ("ca-file", "ca"),
+    ("webhook", "webhook"),
+    ("every", "every_ms"),
+    ("prune", "prune"),
+    ("allow-host-access", "host_access"),
+    ("data-dir", "data_dir"),
+    ("max-size", "max_bytes"),
+    ("skip-submodule", "skipped_submodules"),
+    ("forge", "forge"),
+    ("forge-url", "forge_url"),
+    ("preview-limit", "previews.limit"),
+    ("preview-secret", "previews.secrets"),
+    ("preview-volume", "previews.volumes"),
+    ("env-file", ""),
+    ("preview-env-file", ""),
+    ("token-file", ""),
+    ("sops-key-file", ""),
+    ("preview-sops-key-file", ""),
+    ("forge-token-file", ""),
+    ("submodule-key-file", ""),
+    ("on", ""),
+];
 
 /// Follows a repository: deploys the head of a branch, and each commit after it.
 ///
-/// Run it again to replace the settings. The branch, the token, the variables, the deploy key and the secret of webhooks
-/// then stay, unless you give others.
+/// Run it again to replace the settings. The branch, the node, --data-dir, what is skipped, and all files, keys and
+/// variables then stay, unless you give others. "wharfie git set" changes single settings.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie git add shop git@github.com:me/shop.git --webhook\n  wharfie git add blog https://git.example.org/me/sites.git --path blog --token-file token.txt\n  wharfie git add shop git@github.com:me/shop.git --previews 'feature/*' --preview-secret db_password"
+    after_help = "Examples:\n  wharfie git add shop git@github.com:me/shop.git --webhook\n  wharfie git add blog https://git.example.org/me/sites.git --path blog --token-file token.txt\n  wharfie git add shop git@github.com:me/shop.git --previews 'feature/*' --preview-secret db_password\n  wharfie git add home git@github.com:me/home.git --folders --sops-key-file age.txt --supply */.env",
+    mut_args = |arg| if arg.get_id().as_str().starts_with("preview_") { arg.requires("previews") } else { arg }
 )]
 pub(super) struct Add {
-    /// Name of the stack
+    /// Name of the stack; with --folders, of the repository
     #[arg(value_name = "NAME")]
     name: String,
 
@@ -34,201 +63,267 @@ pub(super) struct Add {
     #[arg(value_name = "URL")]
     url: String,
 
-    /// Branch to follow [default: the repository's default branch]
-    #[arg(long, value_name = "BRANCH", allow_hyphen_values = true)]
-    branch: Option<String>,
-
-    /// Directory of the project within the repository
-    #[arg(long, value_name = "DIR")]
-    path: Option<String>,
-
-    /// Compose file, relative to that directory (repeatable) [default: compose.yaml and its override]
-    #[arg(short, long = "file", value_name = "FILE")]
-    files: Vec<String>,
-
-    /// Profile to enable (repeatable)
-    #[arg(long = "profile", value_name = "PROFILE")]
-    profiles: Vec<String>,
-
-    /// File on this machine with variables for the compose file; they are stored as a secret
-    #[arg(long, value_name = "FILE")]
-    env_file: Option<PathBuf>,
-
-    /// File with a token for HTTPS ("-" is standard input); it is stored as a secret
-    #[arg(long, value_name = "FILE")]
-    token_file: Option<PathBuf>,
-
-    /// Accept webhooks at the API's port of every node, and print their secret
-    #[arg(long)]
-    webhook: bool,
-
-    /// Interval of polls [default: 1m, and longer on a node with more than ten repositories]
-    #[arg(long, value_name = "DURATION", value_parser = parse_interval)]
-    every: Option<i64>,
-
-    /// Remove the containers of services that a commit drops; volumes always stay
-    #[arg(long)]
-    prune: bool,
-
-    /// Let services mount paths of the host and be privileged. Whoever can push is then root on the nodes
-    #[arg(long)]
-    allow_host_access: bool,
-
-    /// Largest commit, packed or checked out [default: 1g]
-    #[arg(long, value_name = "SIZE", value_parser = parse_size)]
-    max_size: Option<u64>,
-
-    /// Give each matching branch a stack and host names of its own (repeatable)
-    #[arg(long, value_name = "PATTERN")]
-    previews: Vec<String>,
-
-    /// Most previews at a time [default: 5]
-    #[arg(long, value_name = "NUMBER", requires = "previews")]
-    preview_limit: Option<usize>,
-
-    /// Secret or config of the main stack of which previews get a copy (repeatable)
-    #[arg(long = "preview-secret", value_name = "NAME", requires = "previews")]
-    preview_secrets: Vec<String>,
-
-    /// Volume of the main stack that previews mount too, by its key (repeatable)
-    #[arg(long = "preview-volume", value_name = "KEY", requires = "previews")]
-    preview_volumes: Vec<String>,
-
-    /// File with the variables of previews, which get none from --env-file
-    #[arg(long, value_name = "FILE", requires = "previews")]
-    preview_env_file: Option<PathBuf>,
-
-    /// Return without waiting for the first deployment
-    #[arg(short, long)]
-    detach: bool,
+    #[command(flatten)]
+    options: Options,
 }
 
-fn parse_interval(text: &str) -> Result<i64, String> {
-    Ok(parse_duration(text)? / 1_000_000)
+/// Changes some settings or variables of a followed repository, and keeps all others.
+///
+/// --skip-folder, --skip-submodule, --adopt and --supply add to what is there. Other repeatable options replace it.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Examples:\n  wharfie git set shop --env LOG_LEVEL=debug\n  wharfie git set shop --branch stable --unset prune\n  wharfie git set home --supply wiki/.env"
+)]
+pub(super) struct Set {
+    /// Name of the stack; with --folders, of the repository
+    #[arg(value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    name: String,
+
+    /// Set one variable; without a value it comes from this shell (repeatable)
+    #[arg(short, long, value_name = "NAME[=VALUE]")]
+    env: Vec<String>,
+
+    /// Remove one variable (repeatable)
+    #[arg(long, value_name = "NAME")]
+    unset_env: Vec<String>,
+
+    /// Remove a supplied file (repeatable)
+    #[arg(long, value_name = "PATH")]
+    unset_file: Vec<String>,
+
+    /// Restore the default of an option, such as "prune" (repeatable)
+    #[arg(long, value_name = "OPTION", hide_possible_values = true, value_parser = PossibleValuesParser::new(UNSET.map(|(name, _)| name)))]
+    unset: Vec<String>,
+
+    /// New address of the repository
+    #[arg(long, value_name = "URL")]
+    url: Option<String>,
+
+    #[command(flatten)]
+    options: Options,
 }
 
-fn parse_size(text: &str) -> Result<u64, String> {
-    u64::try_from(parse_bytes(text)?).map_err(|_| "the size is negative".to_owned())
+fn warn_if_unencrypted(url: &GitUrl) {
+    if matches!(url.scheme, "http" | "git") {
+        warn(&format!(
+            "{}:// is not encrypted: whoever is on the way to the server can read the traffic and deploy other code",
+            url.scheme
+        ));
+    }
 }
 
-fn read_variables(path: Option<&PathBuf>) -> Result<Option<BTreeMap<String, String>>, Failure> {
-    let pairs = path
-        .map(|path| wharfie_compose::read_env_file(path))
-        .transpose();
-    Ok(pairs
-        .map_err(|fault| Failure::Invalid(fault.into()))?
-        .map(BTreeMap::from_iter))
+/// A released agent would ignore the options that it does not know.
+async fn check_version(agent: &Client) -> Result<(), Failure> {
+    let nodes = agent.call(routes::NODE_LS).await?;
+    let is_old = |node: &&wharfie_api::Node| {
+        node.me
+            && node
+                .report
+                .as_ref()
+                .is_some_and(|report| report.level < TRAFFIC_LEVEL)
+    };
+    match nodes.iter().find(is_old) {
+        Some(node) => Err(Failure::failed(format!(
+            "the version of wharfie on {} is too old for this command",
+            node.name
+        ))
+        .help("upgrade all nodes: `wharfie node upgrade --all`")),
+        None => Ok(()),
+    }
 }
 
 impl Add {
-    fn settings(&self) -> GitSettings {
-        let without_stack = |secret: &String| {
-            secret
-                .strip_prefix(&format!("{}/", self.name))
-                .unwrap_or(secret)
-                .to_owned()
-        };
-        GitSettings {
-            url: self.url.clone(),
-            branch: self.branch.clone().unwrap_or_default(),
-            path: self.path.clone().unwrap_or_default(),
-            files: self.files.clone(),
-            profiles: self.profiles.clone(),
-            every_ms: self.every,
-            max_bytes: self.max_size,
-            prune: self.prune,
-            webhook: self.webhook,
-            host_access: self.allow_host_access,
-            previews: Previews {
-                branches: self.previews.clone(),
-                limit: self.preview_limit,
-                volumes: self.preview_volumes.clone(),
-                secrets: self.preview_secrets.iter().map(without_stack).collect(),
-            },
-        }
-    }
-
     pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        let settings = self.settings();
+        let mut patch = self.options.settings(&self.name)?;
+        patch.insert("url".to_owned(), self.url.clone().into());
+        let settings = GitSettings::default()
+            .patched(&patch)
+            .map_err(Failure::usage)?;
         let url = settings.check(&self.name).map_err(Failure::usage)?;
-        let read_token = |path: &PathBuf| {
-            input::read_argument(
-                path,
-                MAX_TOKEN_FILE_BYTES,
-                "the file should have only the token",
-            )
-        };
         let request = AddRepository {
-            token: self
-                .token_file
-                .as_ref()
-                .map(read_token)
-                .transpose()?
-                .map(|(_, token)| token),
-            variables: read_variables(self.env_file.as_ref())?,
-            preview_variables: read_variables(self.preview_env_file.as_ref())?,
+            extras: self.options.extras()?,
             settings,
         };
-        if matches!(url.scheme, "http" | "git") {
-            warn(&format!(
-                "{}:// is not encrypted: whoever is on the way to the server can read the traffic and deploy other code",
-                url.scheme
-            ));
-        }
+        warn_if_unencrypted(&url);
         let control = Control::acting(context).await?;
-        let added = control
+        if request.settings.is_recent() || request.extras.is_recent() {
+            check_version(control.agent()).await?;
+        }
+        let mut added = control
             .agent()
             .send(routes::GIT_ADD.at([&self.name]), &request)
             .await?;
-        output::lines(self.describe(&url.to_string(), &added))?;
-        if added.awaits_key {
-            say(&format!(
-                "The server refuses this key so far. Add it there, then run `wharfie git sync {}`",
-                self.name
-            ));
+        added.url = url.to_string();
+        let mut lines = vec![headline(&self.name, &added)];
+        lines.extend(keys(&added));
+        lines.extend(webhook(&self.name, &added));
+        output::lines(lines)?;
+        finish(control.agent(), &self.name, &added, &self.options).await
+    }
+}
+
+impl Set {
+    fn request(&self) -> Result<SetRepository, Failure> {
+        let mut request = SetRepository {
+            settings: self.options.settings(&self.name)?,
+            extras: self.options.extras()?,
+            ..SetRepository::default()
+        };
+        if let Some(url) = &self.url {
+            warn_if_unencrypted(&GitUrl::parse(url).map_err(Failure::usage)?);
+            request
+                .settings
+                .insert("url".to_owned(), url.clone().into());
         }
-        if added.is_paused {
-            say(&format!(
-                "The settings apply after `wharfie git resume {}`",
-                self.name
-            ));
+        for variable in &self.env {
+            let of_shell = || {
+                std::env::var(variable).map_err(|_| {
+                    Failure::usage(format!("{variable} is not set in this shell"))
+                        .help(format!("write {variable}=VALUE"))
+                })
+            };
+            let (name, value) = match variable.split_once('=') {
+                Some((name, value)) => (name, value.to_owned()),
+                None => (variable.as_str(), of_shell()?),
+            };
+            request.env.insert(name.to_owned(), Some(value));
         }
-        match added.awaits_key || added.is_paused || self.detach {
-            true => Ok(()),
-            false => super::sync(control.agent(), &self.name).await,
+        request
+            .env
+            .extend(self.unset_env.iter().map(|name| (name.clone(), None)));
+        let extras = &mut request.extras;
+        extras.supplied.extend(
+            self.unset_file
+                .iter()
+                .map(|path| (in_repository(path), None)),
+        );
+        for (option, key) in UNSET
+            .into_iter()
+            .filter(|(option, _)| self.unset.iter().any(|unset| unset == option))
+        {
+            let was_given = match (option, key.split_once('.')) {
+                ("env-file", _) => {
+                    extras.variables_file = Some(String::new());
+                    extras.variables.replace([].into()).is_some()
+                }
+                ("preview-env-file", _) => extras.preview_variables.replace([].into()).is_some(),
+                ("token-file", _) => extras.token.replace(String::new()).is_some(),
+                ("sops-key-file", _) => extras.sops_key.replace(String::new()).is_some(),
+                ("preview-sops-key-file", _) => {
+                    extras.preview_sops_key.replace(String::new()).is_some()
+                }
+                ("forge-token-file", _) => extras.forge_token.replace(String::new()).is_some(),
+                ("submodule-key-file", _) => extras.submodule_key.replace(String::new()).is_some(),
+                ("on", _) => extras.on.replace(String::new()).is_some(),
+                (_, Some((outer, key))) => {
+                    let inner = request
+                        .settings
+                        .entry(outer)
+                        .or_insert_with(|| Map::new().into());
+                    !inner[key].take().is_null()
+                }
+                (_, None) => request
+                    .settings
+                    .insert(key.to_owned(), Value::Null)
+                    .is_some(),
+            };
+            if was_given {
+                return Err(Failure::usage(format!(
+                    "--{option} cannot be combined with --unset {option}"
+                )));
+            }
         }
+        if request.settings.is_empty()
+            && request.env.is_empty()
+            && request.extras == Default::default()
+        {
+            return Err(
+                Failure::usage("no setting is given").help("`wharfie git set --help` lists them")
+            );
+        }
+        Ok(request)
     }
 
-    fn describe(&self, url: &str, added: &AddedRepository) -> Vec<String> {
-        let branch = Some(&added.branch)
-            .filter(|branch| !branch.is_empty())
-            .map_or("the default branch".to_owned(), |branch| {
-                format!("branch {branch}")
-            });
-        let mut lines = vec![format!("Stack {} follows {branch} of {url}", self.name)];
-        lines.extend(
-            added
-                .host_keys
-                .iter()
-                .map(|fingerprint| format!("Server's key:    {fingerprint}")),
-        );
-        lines.extend(
-            added
-                .deploy_key
-                .iter()
-                .map(|key| format!("Deploy key:      {key}")),
-        );
-        if let Some(secret) = &added.webhook_secret {
-            let path = routes::GIT_WEBHOOK.at([&self.name]);
-            match added.webhook_port {
-                Some(port) => lines.push(format!(
-                    "Webhook:         http://NODE:{port}{}",
-                    path.target()
-                )),
-                None => warn("this node accepts no webhooks, because its `api-listen` is off"),
-            }
-            lines.push(format!("Webhook secret:  {secret}"));
+    pub(super) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let (request, agent) = (self.request()?, context.agent());
+        check_version(&agent).await?;
+        let added = agent
+            .send(routes::GIT_SET.at([&self.name]), &request)
+            .await?;
+        let mut lines = vec![headline(&self.name, &added)];
+        if self.url.is_some() || added.awaits_key {
+            lines.extend(keys(&added));
         }
-        lines
+        if request.settings.contains_key("webhook") {
+            lines.extend(webhook(&self.name, &added));
+        }
+        output::lines(lines)?;
+        finish(&agent, &self.name, &added, &self.options).await
     }
+}
+
+/// Waits for the deployment that new settings lead to, if there will be one.
+async fn finish(
+    agent: &Client,
+    name: &str,
+    added: &AddedRepository,
+    options: &Options,
+) -> Result<(), Failure> {
+    if added.awaits_key {
+        say(&format!(
+            "The server refuses this key so far. Add it there, then run `wharfie git sync {name}`"
+        ));
+    }
+    if added.is_paused {
+        say(&format!(
+            "The settings apply after `wharfie git resume {name}`"
+        ));
+    }
+    if added.awaits_key || added.is_paused || options.detach {
+        return Ok(());
+    }
+    super::sync::sync(agent, name).await
+}
+
+fn headline(name: &str, added: &AddedRepository) -> String {
+    let followed = match added.branch.strip_prefix(TAGS) {
+        Some(pattern) => format!("the tags {pattern}"),
+        None if added.branch.is_empty() => "the default branch".to_owned(),
+        None => format!("branch {}", added.branch),
+    };
+    let subject = if added.has_folders {
+        format!("The folders of {name} follow")
+    } else {
+        format!("Stack {name} follows")
+    };
+    format!("{subject} {followed} of {}", added.url)
+}
+
+fn keys(added: &AddedRepository) -> impl Iterator<Item = String> {
+    let of_server = added
+        .host_keys
+        .iter()
+        .map(|fingerprint| format!("Server's key:    {fingerprint}"));
+    of_server.chain(
+        added
+            .deploy_key
+            .iter()
+            .map(|key| format!("Deploy key:      {key}")),
+    )
+}
+
+fn webhook(name: &str, added: &AddedRepository) -> Vec<String> {
+    let Some(secret) = &added.webhook_secret else {
+        return Vec::new();
+    };
+    let mut lines = Vec::new();
+    match added.webhook_port {
+        Some(port) => lines.push(format!(
+            "Webhook:         http://NODE:{port}{}",
+            routes::GIT_WEBHOOK.at([name]).target()
+        )),
+        None => warn("this node accepts no webhooks, because its `api-listen` is off"),
+    }
+    lines.push(format!("Webhook secret:  {secret}"));
+    lines
 }

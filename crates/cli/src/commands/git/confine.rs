@@ -8,8 +8,8 @@ use wharfie_access::confine::findings;
 use wharfie_client::failure::Failure;
 use wharfie_compose::model::{Build, MountKind, Project};
 use wharfie_compose::{Faults, Loaded, resolve_within};
-use wharfie_core::git::{DeployOrder, Objection, objections};
-use wharfie_core::secrets::{Kind, own_name, used_slots};
+use wharfie_core::git::{DeployOrder, Objection, StackKind, objections};
+use wharfie_core::secrets::{own_name, used_slots};
 
 /// The limits of one deployment.
 pub(super) struct Confinement<'a> {
@@ -72,22 +72,6 @@ pub(super) fn paths(project: &Project, order: &DeployOrder) -> Vec<Objection> {
         all.extend(service.build.iter().flat_map(|build| {
             of_build(&format!("services.{name}.build"), build, project, checkout)
         }));
-    }
-    for kind in Kind::ALL {
-        for (key, object) in kind
-            .objects(project)
-            .iter()
-            .filter(|(_, object)| !object.file.is_empty())
-        {
-            // A missing file would be looked for on the nodes.
-            let error = resolve_within(checkout, &project.working_dir.join(&object.file)).err();
-            all.extend(error.map(|error| {
-                Objection::new(
-                    format!("{}.{key}.file", kind.section()),
-                    format!("cannot be used: {error}"),
-                )
-            }));
-        }
     }
     all
 }
@@ -174,7 +158,7 @@ impl<'a> Confinement<'a> {
                 }
                 () if is_preview && is_secret => all.push(Objection::new(
                     finding.path,
-                    "is not for previews: `wharfie git add --preview-secret` lists those that are",
+                    "is not for previews: `wharfie git set --preview-secret` lists those that are",
                 )),
                 () if is_preview && !is_shared => all.push(Objection::new(
                     finding.path,
@@ -200,27 +184,31 @@ impl<'a> Confinement<'a> {
         loaded: &Loaded,
         objections: Vec<Objection>,
     ) -> Result<(), Failure> {
-        let refused = objections
+        let (for_host, others): (Vec<_>, Vec<_>) = objections
             .into_iter()
-            .filter(|objection| !(objection.is_host_access && self.has_host_access));
-        let faults = refused.map(
-            |Objection {
-                 path,
-                 why,
-                 is_host_access,
-             }| {
-                let way_out = match (is_host_access, self.order.preview.is_some()) {
-                    (false, _) => "",
-                    (true, false) => {
-                        "; an admin can allow that with `wharfie git add --allow-host-access`"
-                    }
-                    (true, true) => "; previews get no access to a host",
-                };
-                loaded.fault_at(&path, format!("{path} {why}{way_out}"))
-            },
-        );
-        Faults(faults.collect())
-            .into_result()
-            .map_err(Failure::Refused)
+            .partition(|objection| objection.is_host_access);
+        let fault = |Objection { path, why, .. }: &Objection| {
+            loaded.fault_at(path, format!("{path} {why}"))
+        };
+        let mut faults = Faults(others.iter().map(fault).collect());
+        if let Some(first) = for_host.first()
+            && !self.has_host_access
+        {
+            let way_out = match StackKind::of(&self.order.stack, &self.order.commit.repository) {
+                (_, StackKind::Preview) => {
+                    "previews get no access to a host, and this one needs it".to_owned()
+                }
+                (name, _) => format!(
+                    "the stack needs access to its host, which an admin can allow with `wharfie git set {name} --allow-host-access`"
+                ),
+            };
+            let needs = Vec::from_iter(
+                for_host
+                    .iter()
+                    .map(|Objection { path, why, .. }| format!("{path} {why}")),
+            );
+            faults.push(loaded.fault_at(&first.path, format!("{way_out}: {}", needs.join("; "))));
+        }
+        faults.into_result().map_err(Failure::Refused)
     }
 }

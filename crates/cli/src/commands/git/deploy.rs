@@ -4,17 +4,21 @@ use std::path::Path;
 use std::sync::Arc;
 
 use clap::Args;
+use wharfie_api::routes;
 use wharfie_client::failure::Failure;
 use wharfie_compose::{FileSystem, LoadOptions, Loaded, resolve_within};
-use wharfie_core::git::DeployOrder;
+use wharfie_core::git::{DeployOrder, Directories, FormerData};
+use wharfie_core::labels;
 use wharfie_core::reconcile::UpOptions;
 
 use super::confine::{self, Confinement};
+use super::files::{COMMIT_VARIABLE, CommitFiles};
 use crate::carried_files;
 use crate::commands::up::act_on_completed;
+use crate::commands::{pick, plan};
 use crate::context::{Context, load_with};
 use crate::control::{Control, Execution};
-use crate::output::warn;
+use crate::output::{Listing, say, warn};
 
 /// Time for the migrations and rollouts of a commit, and for its services to become healthy.
 const WAIT_SECONDS: u32 = 3_600;
@@ -29,23 +33,34 @@ impl GitDeploy {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let order: DeployOrder = serde_json::from_reader(std::io::stdin().lock())
             .map_err(|e| Failure::usage(format!("the order is not valid: {e}")))?;
-        let deployed = deploy(&context.through(&order.socket), &order).await;
-        if let Err(failure) = &deployed {
-            let checkout = format!("{}/", order.checkout.display());
-            std::fs::write(&order.failure_file, failure.text().replace(&checkout, ""))?;
-        }
+        let files = Arc::new(CommitFiles::new(&order));
+        let deployed = deploy(&context.through(&order.socket), &order, &files).await;
+        write_report(&order, &files, deployed.as_ref().err())?;
         deployed
     }
 }
 
+fn write_report(
+    order: &DeployOrder,
+    files: &CommitFiles,
+    failure: Option<&Failure>,
+) -> std::io::Result<()> {
+    let report = files.report(failure.map(Failure::text).as_deref());
+    std::fs::write(order.report_file(), serde_json::to_vec(&report)?)
+}
+
 /// Loads the project. It gets no variable of this host, and no file outside of the checkout.
-fn load(order: &DeployOrder, files: &FileSystem) -> Result<Loaded, Failure> {
+fn load(
+    order: &DeployOrder,
+    files: &Arc<CommitFiles>,
+    services: &[String],
+) -> Result<Loaded, Failure> {
     let settings = &order.settings;
     let dir = resolve_within(&order.checkout, &order.checkout.join(&settings.path));
     let dir = dir
         .map_err(|e| Failure::usage(format!("directory {} cannot be used: {e}", settings.path)))?;
     let mut environment = order.variables.clone();
-    environment.insert("WHARFIE_GIT_COMMIT".to_owned(), order.commit.id.clone());
+    environment.insert(COMMIT_VARIABLE.to_owned(), order.commit.id.clone());
     environment.extend(
         order
             .preview
@@ -58,7 +73,7 @@ fn load(order: &DeployOrder, files: &FileSystem) -> Result<Loaded, Failure> {
         profiles: settings.profiles.clone(),
         working_dir: dir.clone(),
         environment,
-        file_system: files.clone(),
+        file_system: FileSystem::Custom(files.clone()),
         ..LoadOptions::default()
     };
     let missing = || {
@@ -66,10 +81,13 @@ fn load(order: &DeployOrder, files: &FileSystem) -> Result<Loaded, Failure> {
             .filter(|path| !path.is_empty())
             .unwrap_or("its top directory");
         Failure::usage(format!("the commit has no compose file in {place}"))
-            .help("`wharfie git add` takes --path and -f")
+            .help(format!("`{}` takes --path and -f. For a project in each folder, `wharfie git add` takes --folders", files.git_set()))
     };
-    match load_with(&options, &[]) {
-        Err(failure) if crate::commands::pick::lacks_files(&failure) => Err(missing()),
+    match load_with(&options, services) {
+        Err(failure) if pick::lacks_files(&failure) => Err(missing()),
+        Err(failure) => Err(files
+            .advice_for(&failure.text())
+            .map_or(failure, Failure::usage)),
         // The loader also looks in the directories above, and would find another project there.
         Ok(loaded)
             if loaded
@@ -84,22 +102,52 @@ fn load(order: &DeployOrder, files: &FileSystem) -> Result<Loaded, Failure> {
     }
 }
 
-async fn deploy(context: &Context, order: &DeployOrder) -> Result<(), Failure> {
-    let files = FileSystem::Confined(order.checkout.clone());
-    let mut loaded = load(order, &files)?;
-    match &order.preview {
-        Some(preview) => preview
-            .isolate(&mut loaded.project, &order.settings.previews.volumes)
-            .iter()
-            .for_each(|text| warn(text)),
-        None => loaded.project.source = loaded.source(&files).map(Arc::new),
-    }
-    let confinement = Confinement::of(order);
-    confinement.refuse(&loaded, confine::paths(&loaded.project, order))?;
-    context.fill_in(&mut loaded)?;
-    carried_files::include(&mut loaded.project);
+/// Where a stack has its data before this commit.
+async fn former_data(control: &Control, stack: &str) -> Result<FormerData, Failure> {
+    Ok(
+        match control
+            .agent()
+            .call_if_found(routes::STACK_DEFINITION.at([stack]))
+            .await?
+        {
+            Some(deployed) => FormerData::of_project(&deployed.project),
+            None => FormerData::of_containers(&control.containers(stack).await?),
+        },
+    )
+}
 
-    let control = Control::acting_for(context, &order.stack, None).await?;
+/// Makes a loaded project one that needs no checkout, and refuses what a repository may not do.
+async fn complete(
+    context: &Context,
+    control: &Control,
+    order: &DeployOrder,
+    files: &Arc<CommitFiles>,
+    loaded: &mut Loaded,
+) -> Result<(), Failure> {
+    let confinement = Confinement::of(order);
+    let mut objections = files.provide_for_services(&loaded.project);
+    objections.extend(files.provide_secrets(&mut loaded.project));
+    let directories = Directories {
+        order,
+        former: &former_data(control, &order.stack).await?,
+        committed: &|path| files.committed(path),
+    };
+    let unplaced = directories.relocate(&mut loaded.project);
+    let mut of_paths = confine::paths(&loaded.project, order);
+    of_paths.retain(|objection| unplaced.iter().all(|known| known.path != objection.path));
+    // One message lists all that needs access to the host.
+    let (mut for_host, others): (Vec<_>, Vec<_>) = of_paths
+        .into_iter()
+        .partition(|objection| objection.is_host_access);
+    objections.extend(unplaced.into_iter().chain(others));
+    confinement.refuse(loaded, objections)?;
+    for volume in loaded.project.volumes.values() {
+        if let Some(directory) = volume.labels.get(labels::DIRECTORY) {
+            say(&format!("{directory} is kept in volume {}", volume.name));
+        }
+    }
+    context.fill_in(loaded)?;
+    carried_files::include(&mut loaded.project);
     if !control.agent().is_admin().await? {
         // They may have passwords.
         loaded.project.proxies.clear();
@@ -117,33 +165,77 @@ async fn deploy(context: &Context, order: &DeployOrder) -> Result<(), Failure> {
         // Files from elsewhere in the repository travel too.
         loaded.project.working_dir.clone_from(&order.checkout);
     }
-    let travel = control.attach_bundles(&mut loaded.project, true).await?;
+    let travel = control
+        .attach_bundles(&mut loaded.project, order.plan.is_none())
+        .await?;
     loaded.project.working_dir = dir;
-    confinement.refuse(
-        &loaded,
-        confinement.attributes(&loaded.project, &travel.staying),
-    )?;
-    control.protect(&mut loaded).await?;
+    for_host.extend(confinement.attributes(&loaded.project, &travel.staying));
+    confinement.refuse(loaded, for_host)?;
+    control.protect(loaded).await?;
     // Only now is it known which secret each name stands for.
     confinement.refuse(
-        &loaded,
+        loaded,
         confinement.attributes(&loaded.project, &travel.staying),
-    )?;
+    )
+}
 
+async fn deploy(
+    context: &Context,
+    order: &DeployOrder,
+    files: &Arc<CommitFiles>,
+) -> Result<(), Failure> {
+    files.supply()?;
+    let mut options = order
+        .plan
+        .as_ref()
+        .map(|plan| plan.options.clone())
+        .unwrap_or_default();
+    let mut loaded = load(order, files, &options.services)?;
+    let unset = loaded
+        .warnings
+        .iter()
+        .filter(|text| text.contains("variable is not set"));
+    unset.for_each(|text| files.remember(text));
+    match &order.preview {
+        Some(preview) => preview
+            .isolate(&mut loaded.project, &order.settings.previews.volumes)
+            .iter()
+            .for_each(|text| warn(text)),
+        None => {
+            loaded.project.source = loaded
+                .source(&FileSystem::Custom(files.clone()))
+                .map(Arc::new)
+        }
+    }
+    let control = Control::acting_for(context, &order.stack, order.home.as_deref()).await?;
+    complete(context, &control, order, files, &mut loaded).await?;
+    write_report(order, files, None)?;
+
+    options.remove_orphans |= order.settings.prune || order.preview.is_some();
+    options.commit = Some(Box::new(order.commit.clone()));
+    options.now = wharfie_time::now_seconds();
+    if let Some(asked) = &order.plan {
+        let format = if asked.is_json {
+            Listing::Json
+        } else {
+            Listing::Table
+        };
+        return plan::print(&control, &loaded, &options, format).await;
+    }
     let options = UpOptions {
         build: true,
         wait: true,
-        remove_orphans: order.settings.prune || order.preview.is_some(),
-        commit: Some(Box::new(order.commit.clone())),
-        now: wharfie_time::now_seconds(),
-        ..UpOptions::default()
+        pull: order.pulls.then(|| "always".to_owned()),
+        ..options
     };
+    let mut execution = Execution::default();
+    execution.build.pull = order.pulls;
     act_on_completed(
         context,
         &control,
         &loaded,
         &options,
-        &Execution::default(),
+        &execution,
         Some(WAIT_SECONDS),
     )
     .await

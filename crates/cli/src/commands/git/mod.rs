@@ -3,24 +3,22 @@
 mod add;
 mod confine;
 mod deploy;
-
-use std::time::Duration;
+mod files;
+mod options;
+mod sops;
+mod sync;
+pub(super) mod without_clone;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
-use wharfie_api::git::{FollowedStack, GitChange, GitState};
+use wharfie_api::git::{FollowedStack, GitChange};
 use wharfie_api::routes;
-use wharfie_client::Client;
-use wharfie_client::failure::{Failure, Message};
+use wharfie_client::failure::Failure;
 
 use crate::context::Context;
 use crate::output::table::Table;
 use crate::output::{self, Listing, say};
-use crate::signals::Interrupts;
 pub(crate) use deploy::GitDeploy;
-
-/// Interval at which a command asks how a deployment is going.
-const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Deploys each new commit of a repository.
 #[derive(Debug, Args)]
@@ -35,7 +33,8 @@ pub(crate) struct Git {
 #[derive(Debug, Subcommand)]
 enum What {
     Add(Box<add::Add>),
-    /// Lists the stacks that follow a repository, and their previews
+    Set(Box<add::Set>),
+    /// Lists the stacks that follow a repository, with previews and folders
     #[command(after_help = "Example:\n  wharfie git ls --format json")]
     Ls {
         /// Output format
@@ -50,10 +49,19 @@ enum What {
         /// Deploy the head even if it was deployed, has failed or was undone
         #[arg(long)]
         force: bool,
+        /// Also pull the images, and those that builds start from; implies --force
+        #[arg(long)]
+        pull: bool,
     },
-    /// Shows the output of a stack's last deployment
+    /// Shows the output of a stack's last deployment, and follows one that is running
     #[command(after_help = "Example:\n  wharfie git logs shop")]
-    Logs(Named),
+    Logs {
+        #[command(flatten)]
+        stack: Named,
+        /// Return at once with the output so far
+        #[arg(long)]
+        no_follow: bool,
+    },
     /// Stops polling a repository; a deployment that has begun goes on
     #[command(after_help = "Example:\n  wharfie git pause shop")]
     Pause(Named),
@@ -74,33 +82,50 @@ struct Named {
 
 impl Git {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
-        if context.dry_run() && !matches!(self.what, What::Ls { .. } | What::Logs(_)) {
+        if context.dry_run() && !matches!(self.what, What::Ls { .. } | What::Logs { .. }) {
             return Err(Failure::usage("`wharfie git` does not support --dry-run")
-                .help("`wharfie plan` in a clone shows what a commit would change"));
+                .help("`wharfie -p NAME plan` shows what the head of the branch would change"));
         }
         let agent = context.agent();
         let change =
             async |name: &str, change| agent.send(routes::GIT_CHANGE.at([name]), &change).await;
         match &self.what {
             What::Add(add) => add.run(context).await,
+            What::Set(set) => set.run(context).await,
             What::Ls { format } => list(&agent.call(routes::GIT_LS).await?, *format),
             What::Sync {
                 stack: Named { name },
                 force,
+                pull,
             } => {
-                if *force {
-                    change(name, GitChange::Redeploy).await?;
+                if *pull || *force {
+                    change(
+                        name,
+                        if *pull {
+                            GitChange::Pull
+                        } else {
+                            GitChange::Redeploy
+                        },
+                    )
+                    .await?;
                 }
-                sync(&agent, name).await
+                sync::sync(&agent, name).await
             }
-            What::Logs(Named { name }) => {
-                let log = agent.call(routes::GIT_LOGS.at([name])).await?;
-                Ok(output::lines(log.lines().map(output::visible))?)
-            }
+            What::Logs { stack, no_follow } => sync::logs(&agent, &stack.name, !no_follow).await,
             What::Pause(Named { name }) => change(name, GitChange::Pause).await,
             What::Resume(Named { name }) => change(name, GitChange::Resume).await,
             What::Rm(Named { name }) => {
+                let all = agent.call(routes::GIT_LS).await?;
                 agent.call(routes::GIT_RM.at([name])).await?;
+                if all
+                    .iter()
+                    .any(|stack| stack.name == *name && stack.has_folders())
+                {
+                    say(&format!(
+                        "The stacks of {name} no longer follow their folders, and stay as they are"
+                    ));
+                    return Ok(());
+                }
                 say(&format!(
                     "Stack {name} no longer follows its repository, and stays as it is"
                 ));
@@ -132,7 +157,7 @@ fn list(all: &[FollowedStack], format: Listing) -> Result<(), Failure> {
     for stack in all {
         table.row([
             stack.name.clone(),
-            stack.branch.clone(),
+            stack.branch.trim_start_matches("refs/").to_owned(),
             stack.describe(),
             stack
                 .last
@@ -142,62 +167,10 @@ fn list(all: &[FollowedStack], format: Listing) -> Result<(), Failure> {
             stack.since.map(wharfie_api::time::show).unwrap_or_default(),
             stack.node.clone(),
             stack.hosts.join(", "),
-            stack.url.clone(),
+            format!("{} {}", stack.url, stack.path)
+                .trim_end()
+                .to_owned(),
         ]);
     }
     Ok(output::print(&table.render())?)
-}
-
-/// Polls, and waits for the outcome of the head's deployment.
-async fn sync(agent: &Client, name: &str) -> Result<(), Failure> {
-    let mut interrupts = Interrupts::listen()?;
-    let stack = tokio::select! {
-        stack = await_head(agent, name) => stack?,
-        () = interrupts.next() => return Err(Failure::Interrupted(Message::new("interrupted; the deployment goes on"))),
-    };
-    let commit = stack.last.unwrap_or_default();
-    match stack.state {
-        GitState::Failed => Err(Failure::failed(format!("commit {commit} has failed: {}", stack.error.unwrap_or_default()))
-            .help(format!("`wharfie git logs {name}` shows the output. Push a fix, or try again with `wharfie git sync --force {name}`"))),
-        GitState::Deployed => output::line(&format!("Stack {name} runs commit {commit}")),
-        _ => output::line(&format!("Stack {name} stays as it is: commit {commit} was deployed before, and `wharfie git resume {name}` deploys it again")),
-    }
-}
-
-async fn await_head(agent: &Client, name: &str) -> Result<FollowedStack, Failure> {
-    let mut told = None;
-    loop {
-        let head = agent.send(routes::GIT_SYNC.at([name]), &()).await?;
-        let stack = loop {
-            let found = agent
-                .call(routes::GIT_LS)
-                .await?
-                .into_iter()
-                .find(|stack| stack.name == name);
-            let stack = found.ok_or_else(|| {
-                Failure::failed(format!("stack {name} no longer follows a repository"))
-            })?;
-            if stack.state != GitState::Deploying || stack.is_paused || stack.poll_error.is_some() {
-                break stack;
-            }
-            let line = stack.last.as_ref().map(|commit| {
-                format!(
-                    "{} is deploying commit {}",
-                    stack.node,
-                    wharfie_core::origin::short_id(&commit.id)
-                )
-            });
-            if let Some(line) = line.filter(|line| told.as_ref() != Some(line)) {
-                say(told.insert(line));
-            }
-            tokio::time::sleep(WATCH_INTERVAL).await;
-        };
-        // An earlier commit may have been in progress, or a later one was pushed.
-        if stack.state != GitState::Deploying
-            && stack.last.as_ref().is_some_and(|commit| commit.id == head)
-        {
-            return Ok(stack);
-        }
-        tokio::time::sleep(WATCH_INTERVAL).await;
-    }
 }

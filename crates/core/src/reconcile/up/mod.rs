@@ -155,7 +155,7 @@ impl<'a> Planner<'a> {
         if !self.options.remove_orphans {
             let names: Vec<&str> = orphans.iter().map(|c| c.name.as_str()).collect();
             self.plan.notices.push(if self.options.commit.is_some() {
-                format!("the commit has no service for these containers: {}; `wharfie git add --prune` removes them", names.join(", "))
+                format!("the commit has no service for these containers: {}; `wharfie git set --prune` removes them", names.join(", "))
             } else {
                 orphan_notice(&names)
             });

@@ -1,0 +1,172 @@
+//! The stacks of a repository that has a project in each folder.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use wharfie_compose::printable;
+use wharfie_core::git::{Folder, StackKind, find_folders, name_stacks};
+
+use super::poll::{Found, Polled, Target};
+use super::{GitManager, lock};
+use crate::error::AgentError;
+use crate::kinds::DEPLOYMENT;
+
+impl GitManager {
+    /// The folders at the head of the branch.
+    async fn folders(&self, polled: &Polled) -> Result<Vec<Folder>, AgentError> {
+        let settings = &polled.repository.settings;
+        let known = lock(&self.examined)
+            .get(&polled.name)
+            .and_then(|examined| examined.folders.clone());
+        if let Some((_, _, folders)) =
+            known.filter(|(id, chosen_by, _)| *id == polled.head && chosen_by == settings)
+        {
+            return Ok(folders);
+        }
+        let fetched = polled.fetch(&polled.branch, &polled.head).await?;
+        let mut folders = find_folders(settings, &fetched.listing)?;
+        let existing = self.existing_folders(&polled.name);
+        for folder in folders
+            .iter_mut()
+            .filter(|folder| !existing.values().any(|path| *path == folder.path))
+        {
+            // Its deployment reports a file that cannot be read.
+            let text = fetched.read(&folder.file).await.unwrap_or_default();
+            let line = text
+                .lines()
+                .find(|line| line.trim_start_matches('\u{feff}').starts_with("name:"));
+            let file = wharfie_compose::read_yaml(line.unwrap_or_default()).unwrap_or_default();
+            folder.name = file["name"]
+                .as_str()
+                .filter(|name| !name.contains('$'))
+                .map(str::to_owned);
+        }
+        let read = (polled.head.clone(), settings.clone(), folders.clone());
+        lock(&self.examined)
+            .entry(polled.name.clone())
+            .or_default()
+            .folders = Some(read);
+        Ok(folders)
+    }
+
+    /// The folders that have a stack, by stack. After a restore only the stacks themselves tell.
+    fn existing_folders(&self, name: &str) -> BTreeMap<String, String> {
+        let stacks = self.context.cache.stacks();
+        let origins = stacks.iter().filter_map(|(stack, entry)| {
+            Some((
+                stack.clone(),
+                entry.stack.origin.as_ref()?.latest.repository.clone(),
+            ))
+        });
+        let deployed = self
+            .deployments_of(name)
+            .into_iter()
+            .map(|(stack, last)| (stack, last.commit.repository));
+        let folders = origins.chain(deployed).filter_map(|(stack, source)| {
+            match StackKind::of(&stack, &source) {
+                (repository, StackKind::Folder(folder)) if repository == name => {
+                    Some((stack, folder.to_owned()))
+                }
+                _ => None,
+            }
+        });
+        folders.collect()
+    }
+
+    /// Why a folder may not have a stack, if there is a reason. `was_own` says that an earlier commit has deployed it.
+    async fn why_taken(
+        &self,
+        polled: &Polled,
+        stack: &str,
+        was_own: bool,
+    ) -> Result<Option<String>, AgentError> {
+        let name = &polled.name;
+        let holder = self
+            .deployment(stack)
+            .map(|last| StackKind::of(stack, &last.commit.repository).0.to_owned());
+        if holder.as_ref() == Some(name) {
+            return Ok(None);
+        }
+        if holder.is_some() || self.repository(stack).is_ok() {
+            return Ok(Some(format!("stack {stack} follows another repository")));
+        }
+        let owners = self.context.access.owners();
+        let (own, of_repository) = (owners.0.get(stack), owners.0.get(name));
+        if own.is_some_and(|own| Some(&own.owner) != of_repository.map(|other| &other.owner)) {
+            return Ok(Some(format!("stack {stack} has another owner")));
+        }
+        let may_adopt = own.is_some() || self.caller(name)?.principal.is_admin();
+        let adopts = polled
+            .repository
+            .settings
+            .adopted
+            .iter()
+            .any(|adopted| adopted == "*" || adopted == stack);
+        if may_adopt && (was_own || adopts) {
+            return Ok(None);
+        }
+        Ok(match self.context.is_name_used(stack).await {
+            Ok(false) => None,
+            Ok(true) if may_adopt => Some(format!(
+                "the name {stack} is in use: `wharfie git set {name} --adopt {stack}` takes that stack over"
+            )),
+            Ok(true) => Some(format!("the name {stack} is in use")),
+            Err(failure) => Some(format!(
+                "it is not known whether the name {stack} is free: {}",
+                failure.what
+            )),
+        })
+    }
+
+    /// Makes a stack follow each folder. That of a folder which is gone stays as it is.
+    pub(super) async fn follow_folders(
+        self: &Arc<Self>,
+        polled: &Arc<Polled>,
+        found: &mut Found,
+    ) -> Result<(), AgentError> {
+        let (name, folders) = (&polled.name, self.folders(polled).await?);
+        let existing = self.existing_folders(name);
+        let (stacks, notes) = name_stacks(name, &folders, &existing);
+        found.notes = notes;
+        let deployed = self.deployments_of(name);
+        for (stack, folder) in existing
+            .iter()
+            .filter(|(stack, _)| !stacks.contains_key(*stack))
+        {
+            if deployed.contains_key(stack) && !self.is_busy(stack) {
+                self.context
+                    .put_everywhere(DEPLOYMENT.delete(stack), "git")
+                    .await?;
+            }
+            if self.context.cache.stack(stack).is_some()
+                && !polled.repository.settings.skips_folder(folder)
+            {
+                found.notes.push(format!(
+                    "folder {} is gone, and its stack keeps running: `wharfie -p {stack} down` removes it",
+                    printable(folder)
+                ));
+            }
+        }
+        for (stack, folder) in &stacks {
+            if let Some(why) = self
+                .why_taken(polled, stack, existing.contains_key(stack))
+                .await?
+            {
+                found.notes.push(format!(
+                    "folder {} has no stack, because {why}",
+                    printable(folder)
+                ));
+                continue;
+            }
+            let target = Target {
+                stack,
+                source: &format!("{name}/{folder}"),
+                branch: &polled.branch,
+                head: &polled.head,
+                preview: None,
+            };
+            self.advance(polled, target, found).await?;
+        }
+        Ok(())
+    }
+}

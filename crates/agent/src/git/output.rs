@@ -1,0 +1,80 @@
+//! The output of deployments, while they run and afterwards.
+
+use std::sync::{Mutex, OnceLock};
+
+use tokio::io::{AsyncRead, AsyncReadExt};
+use wharfie_api::git::GitOutput;
+use wharfie_core::git::{Deployment, Inputs, Phase};
+
+use super::{GitManager, lock};
+use crate::error::AgentError;
+
+/// Bytes of output that are kept. Every node stores them.
+const MAX_LOG_BYTES: usize = 32 << 10;
+
+/// What is known of an attempt before it has ended.
+#[derive(Default)]
+pub(super) struct Running {
+    /// The end of the output, and the number of lines before it.
+    tail: Mutex<(Vec<u8>, usize)>,
+    /// The first line of the commit's message.
+    pub(super) subject: OnceLock<String>,
+    pub(super) inputs: OnceLock<Inputs>,
+}
+
+impl Running {
+    /// Reads a command's output to its end.
+    pub(super) async fn collect(&self, mut output: impl AsyncRead + Unpin) {
+        let mut buffer = vec![0; MAX_LOG_BYTES];
+        while let Ok(count @ 1..) = output.read(&mut buffer).await {
+            let (kept, skipped_lines) = &mut *lock(&self.tail);
+            kept.extend_from_slice(&buffer[..count]);
+            if let Some(excess @ 1..) = kept.len().checked_sub(MAX_LOG_BYTES) {
+                let rest_of_line = kept[excess..]
+                    .iter()
+                    .position(|byte| *byte == b'\n')
+                    .map_or(0, |at| at + 1);
+                *skipped_lines += kept
+                    .drain(..excess + rest_of_line)
+                    .filter(|byte| *byte == b'\n')
+                    .count();
+            }
+        }
+    }
+
+    /// The whole lines so far, and the number of those before them.
+    pub(super) fn log(&self) -> (String, usize) {
+        let (kept, skipped_lines) = &*lock(&self.tail);
+        let end = kept
+            .iter()
+            .rposition(|byte| *byte == b'\n')
+            .map_or(0, |at| at + 1);
+        (
+            String::from_utf8_lossy(&kept[..end]).into_owned(),
+            *skipped_lines,
+        )
+    }
+}
+
+impl GitManager {
+    pub(super) fn output(&self, stack: &str) -> Result<GitOutput, AgentError> {
+        // In this order: an attempt stores its end before it leaves.
+        let running = lock(&self.running).get(stack).cloned();
+        let last: Deployment = self.deployment(stack).ok_or_else(|| {
+            AgentError::failed(format!("no commit was deployed to stack {stack}"))
+                .help("`wharfie git ls` lists the followed stacks")
+        })?;
+        let is_running = last.phase == Phase::Deploying;
+        let (text, skipped_lines) = match running {
+            Some(running) if is_running => running.log(),
+            _ if last.log.is_empty() && !is_running => (last.error, 0),
+            _ => (last.log, last.skipped_lines),
+        };
+        Ok(GitOutput {
+            attempt: format!("{}-{}", last.commit.seen, last.attempts),
+            text,
+            skipped_lines,
+            is_running,
+        })
+    }
+}

@@ -1,0 +1,225 @@
+//! `wharfie git sync` and `wharfie git logs`: follow a deployment to its end.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use wharfie_api::git::{FollowedStack, GitChange, GitState};
+use wharfie_api::{counted, routes};
+use wharfie_client::Client;
+use wharfie_client::failure::{Failure, Message};
+use wharfie_core::origin::short_id;
+
+use crate::output::{self, say, warn};
+use crate::signals::Interrupts;
+
+/// Interval at which a command asks how a deployment is going.
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+
+async fn until_interrupted(work: impl Future<Output = Result<(), Failure>>) -> Result<(), Failure> {
+    let mut interrupts = Interrupts::listen()?;
+    tokio::select! {
+        done = work => done,
+        () = interrupts.next() => Err(Failure::Interrupted(Message::new("interrupted; the deployment goes on"))),
+    }
+}
+
+/// A stack, and its folders if it stands for some.
+async fn look_up(
+    agent: &Client,
+    name: &str,
+) -> Result<(FollowedStack, Vec<FollowedStack>), Failure> {
+    let mut all = agent.call(routes::GIT_LS).await?;
+    let stack = all.iter().find(|stack| stack.name == name).cloned();
+    let missing = || {
+        Failure::failed(format!("stack {name} follows no repository"))
+            .help("`wharfie git ls` lists those that do")
+    };
+    all.retain(|folder| folder.is_folder && folder.repository == name);
+    Ok((stack.ok_or_else(missing)?, all))
+}
+
+/// Polls, and waits for the outcome of the head's deployment.
+pub(super) async fn sync(agent: &Client, name: &str) -> Result<(), Failure> {
+    let (stack, folders) = look_up(agent, name).await?;
+    if folders
+        .iter()
+        .chain([&stack])
+        .any(|stack| stack.retry.is_some())
+    {
+        agent
+            .send(routes::GIT_CHANGE.at([name]), &GitChange::Retry)
+            .await?;
+    }
+    if stack.has_folders() {
+        return until_interrupted(sync_folders(agent, name)).await;
+    }
+    until_interrupted(sync_stack(agent, name)).await
+}
+
+fn is_going_on(stack: &FollowedStack) -> bool {
+    stack.state == GitState::Deploying && !stack.is_paused && stack.poll_error.is_none()
+}
+
+async fn sync_stack(agent: &Client, name: &str) -> Result<(), Failure> {
+    let mut told = None;
+    let stack = 'polls: loop {
+        let head = agent.send(routes::GIT_SYNC.at([name]), &()).await?;
+        loop {
+            let (stack, _) = look_up(agent, name).await?;
+            // An earlier commit may have been in progress, or a later one was pushed.
+            if stack.state != GitState::Deploying
+                && stack.last.as_ref().is_some_and(|commit| commit.id == head)
+            {
+                break 'polls stack;
+            }
+            let line = stack.last.as_ref().map(|commit| {
+                format!(
+                    "{} is deploying commit {}",
+                    stack.node,
+                    short_id(&commit.id)
+                )
+            });
+            if let Some(line) =
+                line.filter(|line| is_going_on(&stack) && told.as_ref() != Some(line))
+            {
+                say(told.insert(line));
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            if !is_going_on(&stack) {
+                break;
+            }
+        }
+    };
+    stack.notes.iter().for_each(|note| warn(note));
+    let commit = stack.last.unwrap_or_default();
+    let way_out = match stack.retry {
+        Some(_) => "It is tried again, since the cause may pass".to_owned(),
+        None => format!("Push a fix, or try again with `wharfie git sync --force {name}`"),
+    };
+    match stack.state {
+        GitState::Failed => Err(Failure::failed(format!(
+            "commit {commit} has failed: {}",
+            stack.error.unwrap_or_default()
+        ))
+        .help(format!(
+            "`wharfie git logs {name}` shows the output. {way_out}"
+        ))),
+        GitState::Deployed => output::line(&format!("Stack {name} runs commit {commit}")),
+        _ => output::line(&format!(
+            "Stack {name} stays as it is: commit {commit} was deployed before, and `wharfie git resume {name}` deploys it again"
+        )),
+    }
+}
+
+async fn sync_folders(agent: &Client, name: &str) -> Result<(), Failure> {
+    let mut states = BTreeMap::from_iter(
+        look_up(agent, name)
+            .await?
+            .1
+            .into_iter()
+            .map(|folder| (folder.name, folder.state)),
+    );
+    let (whole, folders) = loop {
+        agent.send(routes::GIT_SYNC.at([name]), &()).await?;
+        let (mut has_waited, mut has_deployed) = (false, false);
+        let (whole, folders) = loop {
+            let (whole, folders) = look_up(agent, name).await?;
+            for folder in &folders {
+                if states.insert(folder.name.clone(), folder.state) != Some(folder.state)
+                    && folder.state == GitState::Deployed
+                {
+                    say(&format!(
+                        "Stack {} runs commit {}",
+                        folder.name,
+                        folder.last.clone().unwrap_or_default()
+                    ));
+                    has_deployed = true;
+                }
+            }
+            if !folders.iter().any(is_going_on) || whole.poll_error.is_some() {
+                break (whole, folders);
+            }
+            has_waited = true;
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        };
+        let waits = folders.iter().any(|folder| folder.retry.is_some());
+        if waits && has_deployed {
+            // One folder may have created the network that another one lacks.
+            agent
+                .send(routes::GIT_CHANGE.at([name]), &GitChange::Retry)
+                .await?;
+        } else if waits || !has_waited {
+            break (whole, folders);
+        }
+    };
+    whole.notes.iter().for_each(|note| warn(note));
+    let mut failures = Vec::new();
+    for folder in &folders {
+        folder
+            .notes
+            .iter()
+            .for_each(|note| warn(&format!("stack {}: {note}", folder.name)));
+        if let (GitState::Failed, Some(why)) = (folder.state, &folder.error) {
+            let again = if folder.retry.is_some() {
+                ", and is tried again"
+            } else {
+                ""
+            };
+            failures.push(Failure::failed(format!(
+                "stack {} has failed{again}: {why}",
+                folder.name
+            )));
+        }
+    }
+    let current = folders
+        .iter()
+        .filter(|folder| folder.state == GitState::Deployed && !folder.is_paused)
+        .count();
+    output::line(&format!(
+        "Up to date: {current} of {}",
+        counted(folders.len(), "stack")
+    ))?;
+    if whole
+        .notes
+        .iter()
+        .any(|note| note.contains(" has no stack"))
+    {
+        failures.push(
+            Failure::failed("some folders have no stack").help("--skip-folder leaves out a folder"),
+        );
+    }
+    if failures.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::all(failures))
+}
+
+/// Prints the output of a stack's last deployment. If it `follows`, it waits for the rest of one that is running.
+pub(super) async fn logs(agent: &Client, name: &str, follows: bool) -> Result<(), Failure> {
+    let Some(mut part) = agent.call_if_found(routes::GIT_OUTPUT.at([name])).await? else {
+        let log = agent.call(routes::GIT_LOGS.at([name])).await?;
+        return Ok(output::lines(log.lines().map(output::visible))?);
+    };
+    until_interrupted(async {
+        let (mut attempt, mut printed) = (part.attempt.clone(), 0_usize);
+        loop {
+            if part.attempt != attempt {
+                say("Another deployment has begun");
+                (attempt, printed) = (part.attempt.clone(), 0);
+            }
+            output::lines(
+                part.text
+                    .lines()
+                    .skip(printed.saturating_sub(part.skipped_lines))
+                    .map(output::visible),
+            )?;
+            printed = printed.max(part.skipped_lines + part.text.lines().count());
+            if !part.is_running || !follows {
+                return Ok(());
+            }
+            tokio::time::sleep(WATCH_INTERVAL).await;
+            part = agent.call(routes::GIT_OUTPUT.at([name])).await?;
+        }
+    })
+    .await
+}

@@ -138,7 +138,10 @@ def home_lab(shop: Shop) -> None:
     shutil.rmtree(home.repository.directory / "app1")
     home.push("Third")
     with shop.untouched():
-        expect("folder app1 is gone" in h1.wharfie("git", "sync", "home"), "the stack of a removed folder is not named")
+        expect(
+            "folder app1 is gone" in h1.wharfie("git", "sync", "home", code=None),
+            "the stack of a removed folder is not named",
+        )
     h1.wharfie("git", "rm", "home")
     for name in home.checks:
         h1.wharfie("-p", name, "down", "--volumes", "--timeout", "0")

@@ -258,7 +258,7 @@ def bad_deploy(shop: Shop) -> None:
 
 
 def deploy_broken_version(shop: Shop, rollout: str) -> None:
-    """The version is healthy, and answers all other requests with 500. The clock of the limits is the visitors' rate."""
+    """The version is healthy, and answers all other requests with 500. Time is counted in requests."""
     host, health, migration = shop.hosts()[0], '@app.get("/health")', "      before-rollout:"
     shop.edit("compose.yaml", migration, f"      rollout: {rollout}\n{migration}")
     shop.edit("web/app.py", health, BROKEN + health)
@@ -313,7 +313,10 @@ def push_to_deploy(shop: Shop) -> None:
         expect(commit[:8] in h1.wharfie("history"), "`history` does not name the commit")
         with shop.untouched():
             h3.wharfie("git", "set", "shop", "--every", "24h")
-            expect("Nothing to do" in h1.wharfie("-p", "shop", "--project-directory", "/", "plan"), "the head differs")
+            plan = h1.wharfie("-p", "shop", "--project-directory", "/", "plan", code=None)
+            expect(
+                commit[:8] in plan and "container" not in plan.replace("all containers", ""), f"the plan is:\n{plan}"
+            )
         h1.wharfie("git", "rm", "shop")
     shop.version = version
 

@@ -118,7 +118,10 @@ impl Shop {
 
 #[test]
 fn a_hundred_good_versions_with_one_percent_of_errors_are_not_rolled_back() {
-    for settings in [json!({"check": "traffic"}), json!({"canary": "10%"})] {
+    for settings in [
+        json!({"check": "traffic"}),
+        json!({"canary": "10%", "canary-for": "10s"}),
+    ] {
         let mut shop = Shop::new(&settings, 10, 50);
         for number in 1..=100 {
             assert_eq!(

@@ -54,7 +54,8 @@ fn commits_and_updates_keep_their_promises() {
         |seed| wharfie_sim::delivery::git::run(seed, None),
         |seed| wharfie_sim::delivery::updates::run(seed, None),
     ] {
-        for seed in 0..12 {
+        // In 28 an agent dies between the record of a rollback and its request.
+        for seed in (0..12).chain([28]) {
             run(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         }
     }

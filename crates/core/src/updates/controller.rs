@@ -21,6 +21,9 @@ use crate::snapshot::StackEntry;
 /// Time in which a change of the stack reaches the node that has asked for it.
 const REPLICATION_GRACE_MS: Millis = 10_000;
 
+/// Number of requests after which a service counts as one that cannot be rolled back.
+const MAX_REVERSALS: u32 = 5;
+
 /// What a run is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Purpose {
@@ -308,7 +311,12 @@ impl UpdateController {
                 None
             }
             Event::Changed(result) => {
-                self.settles_at = if result.is_ok() {
+                // A rollback that was refused is repeated after the same pause.
+                let is_rollback = turn
+                    .members()
+                    .iter()
+                    .any(|(_, progress)| progress.abort.is_some());
+                self.settles_at = if result.is_ok() || is_rollback {
                     turn.now + REPLICATION_GRACE_MS
                 } else {
                     0
@@ -584,9 +592,9 @@ impl UpdateController {
         let runs = |(service, progress): &(String, Progress)| progress.runs(entry, service);
         let may_lag = |member: &(String, Progress)| match runs(member) {
             Runs::Former => {
-                member.1.was_requested && !member.1.was_reverted && member.1.abort.is_none()
+                member.1.was_requested && member.1.reversals == 0 && member.1.abort.is_none()
             }
-            Runs::New => member.1.was_reverted,
+            Runs::New => member.1.reversals > 0,
             Runs::Other => false,
         };
         if turn.now < self.settles_at && members.iter().any(may_lag) {
@@ -621,7 +629,7 @@ impl UpdateController {
             None => members.iter().find(|member| runs(member) == Runs::Former),
             Some(_) => members
                 .iter()
-                .rfind(|member| runs(member) == Runs::New && !member.1.was_reverted),
+                .rfind(|member| runs(member) == Runs::New && member.1.reversals < MAX_REVERSALS),
         };
         let Some((service, progress)) = next else {
             turn.finish(&members, abort.as_ref());
@@ -629,7 +637,7 @@ impl UpdateController {
         };
         self.changing.0.clone_from(service);
         Some(if abort.is_some() {
-            turn.amend(service, |progress| progress.was_reverted = true);
+            turn.amend(service, |progress| progress.reversals += 1);
             Action::Change {
                 intent: Box::new(reversal(&entry.stack, service, &progress.former)),
                 image: None,

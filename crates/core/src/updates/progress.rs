@@ -27,8 +27,8 @@ pub struct Progress {
     pub snapshots: Vec<String>,
     /// Whether the new image was requested.
     pub was_requested: bool,
-    /// Whether the former one was requested again.
-    pub was_reverted: bool,
+    /// How often the former one was requested again. A request can be lost with its node.
+    pub reversals: u32,
     /// Set if the update has failed at this service.
     pub abort: Option<Abort>,
 }

@@ -152,12 +152,17 @@ pub(crate) async fn untie_removed(
         for volume in volumes {
             let name = &volume.name;
             if is_of_stack(name, volume.labels.get(labels::PROJECT), stack, project) {
-                warnings.push(match ties.get(name).is_some_and(is_tied) && ties.remove(name).is_some() {
-                    true => format!("volume {name} stays on {at}, since the stack has not created it"),
-                    false => format!(
+                let was_used = ties.get(name).is_some_and(is_tied) && ties.remove(name).is_some();
+                if !was_used {
+                    warnings.push(format!(
                         "volume {name} stays on {at}, where the stack has not used it. The next `up` would: `wharfie volume rm --node {at} {name}` removes it"
-                    ),
-                });
+                    ));
+                } else if !volume.labels.contains_key(labels::DIRECTORY) {
+                    // The plan names those that stand for a directory.
+                    warnings.push(format!(
+                        "volume {name} stays on {at}, since the stack has not created it"
+                    ));
+                }
             }
         }
     }

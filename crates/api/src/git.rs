@@ -135,6 +135,8 @@ pub struct AddedRepository {
     pub url: String,
     /// Whether each folder is a stack.
     pub has_folders: bool,
+    /// Effects of the request that its user may not expect.
+    pub warnings: Vec<String>,
 }
 
 /// `POST /v1/git/{name}`.

@@ -47,7 +47,7 @@ pub const REVISION: &str = "io.wharfie.revision";
 pub const FINGERPRINT: &str = "io.wharfie.image";
 /// On a volume: the directory of a followed repository that it stands for, such as `./data`.
 pub const DIRECTORY: &str = "io.wharfie.directory";
-/// Name of a container's image. The Engine lists an id instead, once that name means another build.
+/// On containers of tasks: the name of the image. The Engine lists an id instead, once that name means another build.
 pub const IMAGE_NAME: &str = "io.wharfie.image-name";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated
 /// by spaces.
@@ -95,7 +95,6 @@ pub fn container(
             (REVISION, crate::shared::revision(project, service)),
             (CONFIG_HASH, hash.to_owned()),
             (IMAGE, image.id.clone()),
-            (IMAGE_NAME, crate::names::image(project, service)),
             (DEPENDS_ON, depends_on.join(",")),
             (CONFIG_FILES, config_files(project)),
             (WORKING_DIR, project.working_dir.display().to_string()),
@@ -103,6 +102,9 @@ pub fn container(
         ]
         .map(|(k, v)| (k.to_owned(), v)),
     );
+    if number.is_some() {
+        labels.insert(IMAGE_NAME.to_owned(), crate::names::image(project, service));
+    }
     // On a node of another platform, the image stands in for the build.
     let of_build = project.builds.get(&service.name).map(|b| &b.fingerprint);
     let mut fingerprints = of_build.into_iter().chain([&image.fingerprint]);

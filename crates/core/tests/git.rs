@@ -229,7 +229,11 @@ fn written_directories_last_and_never_change_their_place() {
     );
     assert_eq!(relocated(&mounts, "", &had_volumes).unwrap().0, in_volumes);
     assert_eq!(relocated(&mounts, "/srv", &had_paths).unwrap().0, on_host);
+    let mut renamed = with_volumes.clone();
+    renamed.services.get_mut("app").unwrap().volumes[0].target = "/db".to_owned();
+    let had_other_name = FormerData::of_project(&renamed);
     for (mounts, data_dir, former, expected) in [
+        (&["db"][..], "", &had_other_name, "has its data in ./data"),
         (
             &mounts[..],
             "/srv",
@@ -243,6 +247,7 @@ fn written_directories_last_and_never_change_their_place() {
             &had_paths,
             "has its data in /srv/app/data",
         ),
+        (&mounts, "/", &had_paths, "has its data in /srv/app/data"),
         (&["data/db"], "", &had_volumes, "overlaps with ./data"),
         (&["acme.json"], "", &none, "is a file that is not committed"),
     ] {

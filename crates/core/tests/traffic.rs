@@ -6,8 +6,8 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::{Value, json};
 use wharfie_core::Stack;
-use wharfie_core::rollout::{Phase, judged_rollout, split};
-use wharfie_core::traffic::{TaskRequests, Traffic, TrafficCheck, TrafficWindow};
+use wharfie_core::rollout::{Phase, judged_rollout, split, traffic_check};
+use wharfie_core::traffic::{TaskRequests, Traffic, TrafficWindow};
 
 use crate::rollout_model::{SECOND, TestCluster, config, revision, stack};
 
@@ -60,8 +60,8 @@ impl Shop {
                 .iter()
                 .filter(|(number, _)| cluster.serves(**number)),
         );
-        let check = TrafficCheck::of(&cluster.stack.project.services["web"]).unwrap();
-        if let Some(split) = split(check, cluster.assignment()) {
+        let check = traffic_check(&cluster.stack, "web", Some(cluster.assignment()));
+        if let Some(split) = check.and_then(|check| split(check, cluster.assignment())) {
             let is_for_split = self.random.next_u32() % 100 < split.percent.into();
             let is_chosen = |revision: &String| (*revision == split.revision) == is_for_split;
             if tasks
@@ -139,7 +139,8 @@ fn a_version_that_fails_its_requests_is_rolled_back_each_time() {
         (json!({"check": "traffic"}), 50),
         (json!({"canary": "10%"}), 20),
     ] {
-        let mut shop = Shop::new(&settings, 0, 50);
+        // The version before it lacks the setting.
+        let mut shop = Shop::new(&json!({}), 0, 50);
         for _ in 0..3 {
             let (phase, seconds) = shop.deploy(version(1, &settings), 1_000);
             assert!(

@@ -16,7 +16,7 @@ use wharfie_spawn::try_join_all;
 use super::Context;
 use super::audit::AuditLog;
 use crate::error::AgentError;
-use crate::kinds::{ACCESS, STACK};
+use crate::kinds::{ACCESS, DEPLOYMENT, REPOSITORY, STACK};
 
 /// Users, owners and the audit trail.
 pub(crate) struct Access {
@@ -214,6 +214,8 @@ impl Context {
             .into_iter()
             .filter_map(|node| self.nodes.report_of(&node));
         if self.replica.get(STACK.name, stack)?.is_some()
+            || self.cache.objects.of(&REPOSITORY).contains_key(stack)
+            || self.cache.objects.of(&DEPLOYMENT).contains_key(stack)
             || self.replica.keys().iter().any(is_secret)
             || reports.any(|report| report.containers.iter().any(|c| c.project == stack))
         {

@@ -15,7 +15,7 @@ pub(super) fn paused(name: &str) -> AgentError {
 
 impl GitManager {
     /// Whether a user has replaced the last commit of a stack, or has taken it down.
-    fn is_held(&self, stack: &str) -> bool {
+    pub(super) fn is_held(&self, stack: &str) -> bool {
         match self.context.cache.stack(stack) {
             Some(entry) => entry
                 .stack

@@ -84,16 +84,21 @@ impl GitManager {
         let holder = self
             .deployment(stack)
             .map(|last| StackKind::of(stack, &last.commit.repository).0.to_owned());
-        if holder.as_ref() == Some(name) {
-            return Ok(None);
-        }
-        if holder.is_some() || self.repository(stack).is_ok() {
+        let (owners, is_followed) = (self.context.access.owners(), holder.as_ref() == Some(name));
+        let (own, of_repository) = (owners.0.get(stack), owners.0.get(name));
+        if !is_followed && (holder.is_some() || self.repository(stack).is_ok()) {
             return Ok(Some(format!("stack {stack} follows another repository")));
         }
-        let owners = self.context.access.owners();
-        let (own, of_repository) = (owners.0.get(stack), owners.0.get(name));
-        if own.is_some_and(|own| Some(&own.owner) != of_repository.map(|other| &other.owner)) {
-            return Ok(Some(format!("stack {stack} has another owner")));
+        match (own, of_repository) {
+            (Some(own), Some(other)) if own.owner != other.owner => {
+                return Ok(Some(format!(
+                    "stack {stack} has another owner: `wharfie owner set {stack} --to {}` changes that",
+                    other.owner
+                )));
+            }
+            _ if is_followed => return Ok(None),
+            (Some(_), None) => return Ok(Some(format!("stack {stack} has another owner"))),
+            _ => {}
         }
         let may_adopt = own.is_some() || self.caller(name)?.principal.is_admin();
         let adopts = polled
@@ -118,6 +123,20 @@ impl GitManager {
         })
     }
 
+    /// Ends the following of one folder, once no node deploys it.
+    async fn forget_folder(&self, name: &str, stack: &str) -> Result<(), AgentError> {
+        if self
+            .folder_of(stack)
+            .is_some_and(|(repository, _)| repository == name)
+            && !self.is_busy(stack)
+        {
+            self.context
+                .put_everywhere(DEPLOYMENT.delete(stack), "git")
+                .await?;
+        }
+        Ok(())
+    }
+
     /// Makes a stack follow each folder. That of a folder which is gone stays as it is.
     pub(super) async fn follow_folders(
         self: &Arc<Self>,
@@ -128,21 +147,19 @@ impl GitManager {
         let existing = self.existing_folders(name);
         let (stacks, notes) = name_stacks(name, &folders, &existing);
         found.notes = notes;
-        let deployed = self.deployments_of(name);
         for (stack, folder) in existing
             .iter()
             .filter(|(stack, _)| !stacks.contains_key(*stack))
         {
-            if deployed.contains_key(stack) && !self.is_busy(stack) {
-                self.context
-                    .put_everywhere(DEPLOYMENT.delete(stack), "git")
-                    .await?;
+            // A paused one stays in the list, so that a user can resume it.
+            if !polled.repository.pauses(stack) {
+                self.forget_folder(name, stack).await?;
             }
             if self.context.cache.stack(stack).is_some()
                 && !polled.repository.settings.skips_folder(folder)
             {
                 found.notes.push(format!(
-                    "folder {} is gone, and its stack keeps running: `wharfie -p {stack} down` removes it",
+                    "folder {} is gone, and its stack keeps running with its data: `wharfie -p {stack} down` removes it",
                     printable(folder)
                 ));
             }
@@ -156,6 +173,7 @@ impl GitManager {
                     "folder {} has no stack, because {why}",
                     printable(folder)
                 ));
+                self.forget_folder(name, stack).await?;
                 continue;
             }
             let target = Target {

@@ -47,7 +47,10 @@ fn check_rights(
         ),
         (
             "raise --max-size",
-            settings.max_bytes > Some(DEFAULT_MAX_BYTES),
+            settings.max_bytes
+                > before
+                    .and_then(|old| old.settings.max_bytes)
+                    .max(Some(DEFAULT_MAX_BYTES)),
         ),
         // Its token could be used for another repository on the same server.
         (
@@ -262,7 +265,9 @@ impl GitManager {
         {
             repository.preview_generation = generation;
         }
-        if changes_all || (&is.variables, &is.sops_key) != (&was.variables, &was.sops_key) {
+        let changes_stacks =
+            changes_all || (&is.variables, &is.sops_key) != (&was.variables, &was.sops_key);
+        if changes_stacks && repository.settings.folders().is_none() {
             repository.generation = generation;
         }
         let paths = is.supplied.keys().chain(was.supplied.keys());
@@ -289,7 +294,13 @@ impl GitManager {
                         .as_ref()
                         .is_none_or(|inputs| inputs.covers(file))
             };
-            if files.iter().any(uses)
+            // A folder that a user has taken down or has undone gets the settings when it is resumed.
+            let is_folder = matches!(kind, StackKind::Folder(_));
+            if is_folder && last.phase == Phase::Deployed && self.is_held(&stack) {
+                continue;
+            }
+            if is_folder && changes_stacks
+                || files.iter().any(uses)
                 || may_help && last.phase == Phase::Failed && last.inputs.is_none()
             {
                 match kind {
@@ -354,6 +365,7 @@ impl GitManager {
             has_folders: settings.folders().is_some(),
             deploy_key: is_ssh.then(|| repository.deploy_key.clone()),
             awaits_key,
+            warnings: Vec::new(),
             is_paused: repository.is_paused,
             host_keys: fingerprints,
             webhook_secret: settings.webhook.then(|| credentials.webhook_secret.clone()),
@@ -403,13 +415,14 @@ impl GitManager {
             &repository,
             before.as_ref(),
         )?;
+        let replaces_variables = changes.extras.variables.is_some();
         let mut new = Setup {
             credentials: credentials_for(&repository.settings, &url, &old, changes)?,
             repository,
         };
         let is_same_server =
             GitUrl::parse(&old.repository.settings.url).is_ok_and(|old| old.has_same_server(&url));
-        let added = self
+        let mut added = self
             .meet_server(
                 name,
                 url,
@@ -425,6 +438,24 @@ impl GitManager {
             .help("run this one again"));
         }
         self.advance_generations(name, &old, &mut new);
+        let dropped = old
+            .credentials
+            .variables
+            .keys()
+            .filter(|name| !new.credentials.variables.contains_key(*name));
+        let dropped = Vec::from_iter(dropped.map(String::as_str));
+        if replaces_variables && !dropped.is_empty() {
+            added.warnings.push(format!(
+                "these variables are no longer set: {}",
+                dropped.join(", ")
+            ));
+        }
+        if added.has_folders && before.is_some() && new.repository.home != old.repository.home {
+            added.warnings.push(
+                "--on applies to stacks that are new or down; the others stay where they are"
+                    .to_owned(),
+            );
+        }
         if before.is_none() || new.credentials != old.credentials {
             self.store_credentials(name, Some(&new.credentials)).await?;
         }

@@ -6,7 +6,6 @@ use std::net::SocketAddr;
 use wharfie_compose::model::Service;
 use wharfie_core::ingress::{FRONT_DOOR_LEVEL, Target};
 use wharfie_core::network::{NetworkSnapshot, reachable_tasks, task_paths};
-use wharfie_core::traffic::TrafficCheck;
 use wharfie_core::{Stack, pod, rollout};
 use wharfie_proxy::{JudgedTarget, JudgedTask, RelayedTask};
 
@@ -151,9 +150,9 @@ impl IngressManager {
     fn judged_target(&self, stack: &Stack, service: &Service) -> Option<JudgedTarget> {
         let project = &stack.project;
         let owner = pod::owner(project, &service.name);
-        let check = TrafficCheck::of(project.any_service(owner)?)?;
         let entry = self.context.cache.stack(&project.name)?;
         let assignment = entry.assignments.get(owner);
+        let check = rollout::traffic_check(stack, owner, assignment)?;
         Some(JudgedTarget {
             service: format!("{}/{owner}", project.name),
             tasks: Vec::new(),

@@ -146,7 +146,9 @@ impl Update {
             return Err(Failure::all(failures));
         }
         if updated == 0 {
-            say("The images are up to date");
+            say(
+                "Nothing was updated: `wharfie image outdated` lists the images that have failed, if any",
+            );
         }
         Ok(())
     }

@@ -40,6 +40,8 @@ pub struct FormerData {
     host_paths: BTreeMap<(String, String), String>,
     /// The directories that are volumes, as `./data`, with the name of each.
     volumes: BTreeMap<String, String>,
+    /// Those of them that services mount, by service and target.
+    mounted: BTreeMap<(String, String), String>,
 }
 
 impl FormerData {
@@ -64,9 +66,23 @@ impl FormerData {
                 volume.name.clone(),
             ))
         });
+        let mounted = project.services.values().flat_map(|service| {
+            service.volumes.iter().filter_map(|mount| {
+                let directory = project
+                    .volumes
+                    .get(&mount.source)?
+                    .labels
+                    .get(labels::DIRECTORY)?;
+                Some((
+                    (service.name.clone(), mount.target.clone()),
+                    directory.clone(),
+                ))
+            })
+        });
         Self {
             host_paths: mounts.collect(),
             volumes: volumes.collect(),
+            mounted: mounted.collect(),
         }
     }
 
@@ -84,7 +100,14 @@ impl FormerData {
         });
         Self {
             host_paths: mounts.collect(),
-            volumes: BTreeMap::new(),
+            ..Self::default()
+        }
+    }
+
+    /// Adds a volume that a node has, if it stands for a directory.
+    pub fn add_volume(&mut self, name: &str, labels: &BTreeMap<String, String>) {
+        if let Some(directory) = labels.get(labels::DIRECTORY) {
+            self.volumes.insert(directory.clone(), name.to_owned());
         }
     }
 }
@@ -175,18 +198,18 @@ impl Directories<'_> {
                 if !is_data {
                     continue;
                 }
-                let placed = self
-                    .check(name, mount, &files)
-                    .and_then(|()| match self.data_dir() {
-                        Some(data_dir) => self.on_host(mount, data_dir, dir),
-                        None => self.in_volume(
-                            mount,
-                            dir,
-                            outer,
-                            &mut project.volumes,
-                            files.is_empty(),
-                        ),
-                    });
+                let placed =
+                    self.check(name, mount, &files, dir)
+                        .and_then(|()| match self.data_dir() {
+                            Some(data_dir) => self.on_host(mount, data_dir, dir),
+                            None => self.in_volume(
+                                mount,
+                                dir,
+                                outer,
+                                &mut project.volumes,
+                                files.is_empty(),
+                            ),
+                        });
                 let lasting = match placed {
                     Ok(lasting) => lasting,
                     Err(why) => {
@@ -236,7 +259,13 @@ impl Directories<'_> {
         )
     }
 
-    fn check(&self, service: &str, mount: &Mount, files: &[PathBuf]) -> Result<(), String> {
+    fn check(
+        &self,
+        service: &str,
+        mount: &Mount,
+        files: &[PathBuf],
+        project_dir: &Path,
+    ) -> Result<(), String> {
         if files.len() > MAX_COMMITTED_FILES {
             return Err(format!(
                 "writes to a directory with more than {MAX_COMMITTED_FILES} committed files: add `:ro`"
@@ -245,18 +274,24 @@ impl Directories<'_> {
         if mount.read_only && !files.is_empty() {
             return Err("is read-only here and written elsewhere, and has committed files: move them, or remove `:ro`".to_owned());
         }
-        let former = self
-            .former
-            .host_paths
-            .get(&(service.to_owned(), mount.target.clone()));
+        let key = (service.to_owned(), mount.target.clone());
+        if let Some(before) = self.former.mounted.get(&key)
+            && project_dir.join(before) != Path::new(&mount.source)
+        {
+            return Err(format!(
+                "has its data in {before}, and would start without it: keep that name, or run `wharfie -p {} down` to start empty",
+                self.order.stack
+            ));
+        }
+        let former = self.former.host_paths.get(&key);
         match former.filter(|path| {
             self.data_dir()
-                .is_none_or(|dir| !Path::new(path).starts_with(dir))
+                .is_none_or(|dir| Path::new(path) != dir.join(self.in_repository(mount)))
         }) {
             Some(path) => {
                 let top = path.strip_suffix(&format!("/{}", self.in_repository(mount).display()));
                 Err(format!(
-                    "has its data in {path}, and would start without: {} keeps it there, and after `wharfie -p {} down` it starts empty",
+                    "has its data in {path}, and would start without it: {} keeps it there. Or run `wharfie -p {} down`, and move the data or do without it",
                     self.use_data_dir(top.unwrap_or("DIR")),
                     self.order.stack
                 ))
@@ -273,7 +308,7 @@ impl Directories<'_> {
             .and_then(|path| self.former.volumes.get(&format!("./{}", path.display())))
         {
             return Err(format!(
-                "has its data in volume {volume}: run `wharfie -p {} down`, copy the data to {}, and deploy again",
+                "has its data in volume {volume}: run `wharfie -p {} down`, copy the volume's files to {}, and remove it with `wharfie volume rm {volume}`",
                 self.order.stack,
                 source.display()
             ));

@@ -29,7 +29,7 @@ pub use status::{
     Refused, Status, USER_PAUSE, USER_REQUEST, automatic_rollbacks, pause, resume, status, undo,
 };
 pub use step::{Step, step};
-pub use trial::{Split, judged_rollout, split};
+pub use trial::{Split, judged_rollout, split, traffic_check};
 
 use wharfie_time::Millis;
 

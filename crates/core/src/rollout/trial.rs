@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::assignment::Assignment;
+use crate::desired::Stack;
 use crate::rollout_state::{Phase, Rollout, Trial};
 use crate::traffic::{RolloutId, TrafficCheck};
 
@@ -22,6 +23,23 @@ pub fn judged_rollout(assignment: &Assignment) -> Option<RolloutId> {
     (!rollout.is_over() && rollout.back.is_none()).then(|| RolloutId {
         began: rollout.began,
         revision: rollout.revision.clone(),
+    })
+}
+
+/// The settings of a service whose requests are checked. During a rollback those of the failed version still apply.
+#[must_use]
+pub fn traffic_check(
+    stack: &Stack,
+    service: &str,
+    assignment: Option<&Assignment>,
+) -> Option<TrafficCheck> {
+    let of = |stack: &Stack| TrafficCheck::of(stack.project.any_service(service)?);
+    of(stack).or_else(|| {
+        let rollback = assignment?
+            .rollout
+            .as_ref()
+            .filter(|rollout| rollout.back.is_some())?;
+        of(&rollback.before.last()?.stack)
     })
 }
 

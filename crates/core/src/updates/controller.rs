@@ -365,11 +365,16 @@ impl UpdateController {
                 state.is_acknowledged |= state.failure.is_some();
             }
             // The user means the image that was reported.
-            if is_applied
-                && group
-                    .iter()
-                    .all(|service| turn.open_offer(service).is_some())
-            {
+            // A user may have pulled a later one since.
+            let is_reported = |service: &String| {
+                let is_recent = |state: &UpdateState| {
+                    state.error.is_none()
+                        && turn.image(service).build.since * 1_000 <= state.checked
+                };
+                turn.open_offer(service).is_some()
+                    && turn.states.get(service).is_some_and(is_recent)
+            };
+            if is_applied && group.iter().all(is_reported) {
                 match self.prepare(&group, turn) {
                     Some(action) => return action,
                     None => continue,
@@ -491,6 +496,14 @@ impl UpdateController {
             offer: turn.open_offer(first)?.clone(),
             fingerprint: String::new(),
         };
+        if let Some(service) = outdated.iter().find(|service| is_undecided(entry, service)) {
+            let why = format!(
+                "a rollout of {service} has not ended: `wharfie -p {} rollout status` shows it",
+                entry.stack.project.name
+            );
+            turn.refuse(&self.preparing, &why);
+            return None;
+        }
         let mut protected = outdated
             .iter()
             .filter(|service| policy(service).takes_snapshot);
@@ -536,6 +549,7 @@ impl UpdateController {
             turn.policies.contains_key(service.as_str())
                 && turn.image(service) == *former
                 && !is_stopped(facts.entry, service)
+                && !is_undecided(facts.entry, service)
         };
         if !turn.members().is_empty() {
             return;

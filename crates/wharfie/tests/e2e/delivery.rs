@@ -355,6 +355,24 @@ fn only_commits_that_change_a_stack_reach_it() {
         "changed kept data\n"
     );
 
+    // The variables stand in for no file of the node.
+    let checkout = h1.ok("-p wiki ls --format json").stdout;
+    let checkout = checkout
+        .split('"')
+        .find_map(|text| text.strip_suffix("/compose.yaml"))
+        .unwrap();
+    let outside = format!(
+        "{checkout}/new{}{}",
+        "/..".repeat(30),
+        h1.path(".env").display()
+    );
+    repository.commit(
+        "outside",
+        &[("wiki/compose.yaml", &HOME_LAB.replace("./page", &outside))],
+    );
+    h1.fails(1, "git sync wiki").says(["--allow-host-access"]);
+    assert!(!h1.path(".env").exists());
+
     // The image arrives after the commit.
     let late = HOME_LAB.replace("busybox", "127.0.0.1:1/late");
     repository.commit("early", &[("wiki/compose.yaml", &late)]);
@@ -478,6 +496,18 @@ fn an_operator_brings_files_from_a_laptop() {
     h1.ok("backup saved")
         .says(["the backup lacks project files of stack", "at most 6 MiB"]);
     ada.run("down").has_code(0);
+
+    // The name of a repository is in use, although no stack has it.
+    let repository = Repository::serve(h1);
+    repository.commit("first", &[("wiki/compose.yaml", "services: []")]);
+    h1.fails(1, ["git", "add", "home", Repository::URL, "--folders"])
+        .says(["stack wiki has failed"]);
+    h1.write("page", "sent");
+    for name in ["home", "wiki"] {
+        ada.run(["-p", name, "up", "-d"])
+            .has_code(4)
+            .says(["is or was in use"]);
+    }
 }
 
 #[test]

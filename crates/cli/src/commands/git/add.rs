@@ -269,6 +269,7 @@ async fn finish(
     added: &AddedRepository,
     options: &Options,
 ) -> Result<(), Failure> {
+    added.warnings.iter().for_each(|text| warn(text));
     if added.awaits_key {
         say(&format!(
             "The server refuses this key so far. Add it there, then run `wharfie git sync {name}`"

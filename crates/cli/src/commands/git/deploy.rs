@@ -6,7 +6,7 @@ use std::sync::Arc;
 use clap::Args;
 use wharfie_api::routes;
 use wharfie_client::failure::Failure;
-use wharfie_compose::{FileSystem, LoadOptions, Loaded, resolve_within};
+use wharfie_compose::{FileSystem, LoadOptions, Loaded, clean_path, resolve_within};
 use wharfie_core::git::{DeployOrder, Directories, FormerData};
 use wharfie_core::labels;
 use wharfie_core::reconcile::UpOptions;
@@ -103,17 +103,23 @@ fn load(
 }
 
 /// Where a stack has its data before this commit.
-async fn former_data(control: &Control, stack: &str) -> Result<FormerData, Failure> {
-    Ok(
-        match control
-            .agent()
-            .call_if_found(routes::STACK_DEFINITION.at([stack]))
-            .await?
-        {
-            Some(deployed) => FormerData::of_project(&deployed.project),
-            None => FormerData::of_containers(&control.containers(stack).await?),
-        },
-    )
+async fn former_data(control: &Control, order: &DeployOrder) -> Result<FormerData, Failure> {
+    let stack = order.stack.as_str();
+    let mut former = match control
+        .agent()
+        .call_if_found(routes::STACK_DEFINITION.at([stack]))
+        .await?
+    {
+        Some(deployed) => FormerData::of_project(&deployed.project),
+        None => FormerData::of_containers(&control.containers(stack).await?),
+    };
+    if !order.settings.data_dir.is_empty() {
+        let listed = control.everywhere(|engine| async move { engine.volume_details(stack).await });
+        for volume in listed.await?.into_iter().flat_map(|(_, volumes)| volumes) {
+            former.add_volume(&volume.name, &volume.labels);
+        }
+    }
+    Ok(former)
 }
 
 /// Makes a loaded project one that needs no checkout, and refuses what a repository may not do.
@@ -125,11 +131,22 @@ async fn complete(
     loaded: &mut Loaded,
 ) -> Result<(), Failure> {
     let confinement = Confinement::of(order);
+    let project = &mut loaded.project;
+    let services = project
+        .services
+        .values_mut()
+        .chain(project.disabled_services.values_mut());
+    for mount in services.flat_map(|service| &mut service.volumes) {
+        // The loader leaves `..` in absolute paths.
+        if Path::new(&mount.source).starts_with(&order.checkouts) {
+            mount.source = clean_path(Path::new(&mount.source)).display().to_string();
+        }
+    }
     let mut objections = files.provide_for_services(&loaded.project);
     objections.extend(files.provide_secrets(&mut loaded.project));
     let directories = Directories {
         order,
-        former: &former_data(control, &order.stack).await?,
+        former: &former_data(control, order).await?,
         committed: &|path| files.committed(path),
     };
     let unplaced = directories.relocate(&mut loaded.project);
@@ -169,6 +186,7 @@ async fn complete(
         .attach_bundles(&mut loaded.project, order.plan.is_none())
         .await?;
     loaded.project.working_dir = dir;
+    files.restore_mounted()?;
     for_host.extend(confinement.attributes(&loaded.project, &travel.staying));
     confinement.refuse(loaded, for_host)?;
     control.protect(loaded).await?;

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, Permissions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::PermissionsExt;
-use std::path::{Path, PathBuf};
+use std::path::{Component, Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use wharfie_compose::model::{MountKind, Project};
@@ -29,6 +29,9 @@ const MAX_LINKS: usize = 40;
 const MAX_FILE_BYTES: usize = input::MAX_TEXT_BYTES;
 const MAX_POINTER_BYTES: u64 = 1_024;
 
+/// The kind of the error for an encrypted file in a stack without a key.
+const NO_KEY: ErrorKind = ErrorKind::Unsupported;
+
 const IS_POINTER: &str = "is only a pointer to Git LFS, which is not supported";
 
 #[derive(Debug, Default)]
@@ -41,6 +44,8 @@ struct Findings {
     warnings: Vec<String>,
     /// The files that the loader could not read.
     missing: Vec<PathBuf>,
+    /// The paths that have plaintext for a mount, with what the commit has there.
+    replaced: Vec<(PathBuf, Option<Vec<u8>>)>,
 }
 
 #[derive(Debug)]
@@ -66,6 +71,14 @@ struct Content {
 
 /// Replaces a file, and creates its directories. It follows no link.
 fn write_below(top: &Path, path: &Path, content: &[u8]) -> io::Result<()> {
+    let is_below = path.strip_prefix(top).is_ok_and(|inner| {
+        inner
+            .components()
+            .all(|part| matches!(part, Component::Normal(_)))
+    });
+    if !is_below {
+        return Err(io::Error::other("it is outside of the repository"));
+    }
     let above = Vec::from_iter(path.ancestors().skip(1).take_while(|dir| *dir != top));
     for dir in above.into_iter().rev() {
         match dir.symlink_metadata() {
@@ -218,7 +231,7 @@ impl CommitFiles {
     }
 
     fn locate(&self, path: &Path) -> io::Result<Source> {
-        let order = &self.order;
+        let (order, path) = (&self.order, &clean_path(path));
         self.depend_on(path);
         let missing = match resolve_within(&order.checkout, path) {
             Err(error) if error.kind() == ErrorKind::NotFound => error,
@@ -261,10 +274,13 @@ impl CommitFiles {
             } else {
                 "--sops-key-file"
             };
-            return Err(io::Error::other(format!(
-                "it is encrypted with SOPS: pass its age key with `{} {option} FILE`",
-                self.git_set()
-            )));
+            return Err(io::Error::new(
+                NO_KEY,
+                format!(
+                    "it is encrypted with SOPS: pass its age key with `{} {option} FILE`",
+                    self.git_set()
+                ),
+            ));
         }
         if let Some(known) = self.findings().decrypted.get(file) {
             return Ok(Some(known.clone()));
@@ -329,6 +345,14 @@ impl CommitFiles {
                         ),
                     },
                     Err(error) if error.kind() == ErrorKind::FileTooLarge => continue,
+                    // The service may decrypt it.
+                    Err(error) if error.kind() == NO_KEY => {
+                        self.warn(&format!(
+                            "{} {key} is ciphertext, since {error}",
+                            kind.word()
+                        ));
+                        continue;
+                    }
                     // A missing file would be looked for on the nodes.
                     Err(error) if error.kind() == ErrorKind::NotFound => format!(
                         "cannot be used: it is not committed; {}",
@@ -346,8 +370,16 @@ impl CommitFiles {
         objections
     }
 
-    /// The advice for the file that a failure of the loader reports as missing.
+    /// Explains a failure of the loader that is about a missing file or variable.
     pub(super) fn advice_for(&self, failure: &str) -> Option<String> {
+        if failure.contains("required variable") && self.order.preview.is_none() {
+            let file = Path::new(&self.order.settings.path).join(".env");
+            return Some(format!(
+                "{failure}; `{}` takes --env NAME=VALUE, or --supply {}",
+                self.git_set(),
+                file.display()
+            ));
+        }
         let missing = self.findings().missing.clone();
         let path = missing
             .iter()
@@ -371,11 +403,28 @@ impl CommitFiles {
         }
     }
 
+    fn replace(&self, path: &Path, plain: &[u8], committed: Option<Vec<u8>>) -> io::Result<()> {
+        write_below(&self.order.checkout, path, plain)?;
+        self.findings().replaced.push((path.to_owned(), committed));
+        Ok(())
+    }
+
+    /// Takes the plaintext of mounts out of the checkout, so that no build gets it.
+    pub(super) fn restore_mounted(&self) -> io::Result<()> {
+        let replaced = std::mem::take(&mut self.findings().replaced);
+        replaced
+            .into_iter()
+            .try_for_each(|(path, committed)| match committed {
+                Some(bytes) => write_below(&self.order.checkout, &path, &bytes),
+                None => fs::remove_file(path),
+            })
+    }
+
     /// Decrypts the files at and below a mounted path.
     fn provide_mounted(&self, path: &Path) -> io::Result<()> {
         let top = match self.locate(path) {
             Ok(Source::File(real)) if path.exists() => real,
-            Ok(_) => return write_below(&self.order.checkout, path, &self.read(path)?.bytes),
+            Ok(_) => return self.replace(path, &self.read(path)?.bytes, None),
             // Later checks report it.
             Err(_) => return Ok(()),
         };
@@ -392,9 +441,9 @@ impl CommitFiles {
             }
             match self.decrypt(&file, &bytes) {
                 Ok(None) => {}
-                Ok(Some(plain)) => write_below(&self.order.checkout, &file, &plain)?,
+                Ok(Some(plain)) => self.replace(&file, &plain, Some(bytes))?,
                 // The service may decrypt it.
-                Err(error) if self.order.sops_key.is_empty() => {
+                Err(error) if error.kind() == NO_KEY => {
                     self.warn(&format!("{name} is mounted as ciphertext, since {error}"))
                 }
                 Err(error) => return Err(io::Error::other(format!("{name}: {error}"))),

@@ -29,7 +29,12 @@ async fn look_up(
     name: &str,
 ) -> Result<(FollowedStack, Vec<FollowedStack>), Failure> {
     let mut all = agent.call(routes::GIT_LS).await?;
-    let stack = all.iter().find(|stack| stack.name == name).cloned();
+    let find = |name: &str| all.iter().find(|stack| stack.name == name).cloned();
+    // The polls are those of its repository.
+    let stack = find(name).map(|stack| FollowedStack {
+        poll_error: find(&stack.repository).and_then(|whole| whole.poll_error),
+        ..stack
+    });
     let missing = || {
         Failure::failed(format!("stack {name} follows no repository"))
             .help("`wharfie git ls` lists those that do")
@@ -159,14 +164,20 @@ async fn sync_folders(agent: &Client, name: &str) -> Result<(), Failure> {
             .notes
             .iter()
             .for_each(|note| warn(&format!("stack {}: {note}", folder.name)));
+        if folder.is_paused || matches!(folder.state, GitState::Held | GitState::Down) {
+            say(&format!(
+                "Stack {0} stays as it is ({1}) until `wharfie git resume {0}`",
+                folder.name,
+                folder.describe()
+            ));
+        }
         if let (GitState::Failed, Some(why)) = (folder.state, &folder.error) {
-            let again = if folder.retry.is_some() {
-                ", and is tried again"
-            } else {
-                ""
+            let again = match folder.retry {
+                Some(_) => "It is tried again".to_owned(),
+                None => format!("`wharfie git sync --force {}` tries again", folder.name),
             };
             failures.push(Failure::failed(format!(
-                "stack {} has failed{again}: {why}",
+                "stack {} has failed: {why}. {again}",
                 folder.name
             )));
         }

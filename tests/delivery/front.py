@@ -1,22 +1,28 @@
-"""front.py REGISTRY MODE_FILE: stands before a registry on 127.0.0.1:5000, where an Engine needs no TLS.
+"""front.py REGISTRY MODE_FILE [PEM LOGIN]: stands before a registry on 127.0.0.1:5000, where an Engine needs no TLS.
 
-The file says how it answers a HEAD for a tag: `429`, `lie`, or else as the registry does. Each one adds a line to
+The file says how it answers a request for a tag: `429`, `lie`, or else as the registry does. Each one adds a line to
 MODE_FILE.log.
+
+With a certificate it listens on port 5002 instead, speaks only TLS, takes only an identity token, and sends no digests.
+It passes LOGIN on to the registry.
 """
 
+import base64
 import http.client
 import http.server
 import socket
+import ssl
 import sys
 from pathlib import Path
 
 REGISTRY, MODE = sys.argv[1], Path(sys.argv[2])
+IS_UNUSUAL = len(sys.argv) > 3
 
 
 class Front(http.server.BaseHTTPRequestHandler):
     def handle(self) -> None:
         # As a server in Go answers TLS. Clients then try again without.
-        if self.connection.recv(1, socket.MSG_PEEK) == b"\x16":
+        if not IS_UNUSUAL and self.connection.recv(1, socket.MSG_PEEK) == b"\x16":
             self.connection.recv(65536)
             self.wfile.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
         else:
@@ -39,8 +45,17 @@ class Front(http.server.BaseHTTPRequestHandler):
         self.rfile.readline()
         return body
 
+    def ask_for_login(self) -> None:
+        if self.path == "/token" and b"refresh_token=identity" in self.body():
+            return self.answer(200, {"Content-Type": "application/json"}, b'{"access_token": "access"}')
+        return self.answer(401, {"WWW-Authenticate": 'Bearer realm="https://127.0.0.1:5002/token",service="lab"'})
+
     def forward(self) -> None:
-        is_check = self.command == "HEAD" and "wharfie" in self.headers["User-Agent"]
+        if IS_UNUSUAL:
+            if self.headers["Authorization"] != "Bearer access":
+                return self.ask_for_login()
+            self.headers.replace_header("Authorization", "Basic " + base64.b64encode(sys.argv[4].encode()).decode())
+        is_check = self.command != "PUT" and "/manifests/" in self.path and "sha256:" not in self.path
         mode = MODE.read_text() if is_check else ""
         if is_check:
             with MODE.with_suffix(".log").open("a") as log:
@@ -52,7 +67,10 @@ class Front(http.server.BaseHTTPRequestHandler):
         registry.request(self.command, self.path, self.body(), headers)
         response = registry.getresponse()
         lie = {"Docker-Content-Digest": "sha256:" + "ab" * 32} if mode == "lie" else {}
-        return self.answer(response.status, dict(response.getheaders()) | lie, response.read())
+        answered = dict(response.getheaders()) | lie
+        if IS_UNUSUAL:
+            answered.pop("Docker-Content-Digest", None)
+        return self.answer(response.status, answered, response.read())
 
     def __getattr__(self, name: str) -> object:
         if name.startswith("do_"):
@@ -60,4 +78,9 @@ class Front(http.server.BaseHTTPRequestHandler):
         raise AttributeError(name)
 
 
-http.server.ThreadingHTTPServer(("127.0.0.1", 5000), Front).serve_forever()
+server = http.server.ThreadingHTTPServer(("127.0.0.1", 5002 if IS_UNUSUAL else 5000), Front)
+if IS_UNUSUAL:
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(sys.argv[3])
+    server.socket = tls.wrap_socket(server.socket, server_side=True)
+server.serve_forever()

@@ -50,9 +50,9 @@ def publish(host: LabHost, tag: str, version: str) -> None:
     docker(host, "rmi", f"{NAME}:{tag}")
 
 
-def deploy(host: LabHost, **updates: str) -> None:
+def deploy(host: LabHost, name: str = NAME, **updates: str) -> None:
     service = {
-        "image": f"{NAME}:1.0.0",
+        "image": f"{name}:1.0.0",
         "init": True,
         "command": "sleep 100000",
         "volumes": ["data:/data"],
@@ -84,6 +84,24 @@ def wait_for_version(host: LabHost, version: str) -> None:
         expect(running == version, f"the service runs {running}")
 
     eventually(check)
+
+
+def unusual_registry(h1: LabHost) -> None:
+    """It has a certificate that nobody has signed, takes only an identity token, and sends no digests."""
+    lab, pem, mode = h1.lab, h1.lab.directory / "registry.pem", h1.lab.directory / "unusual"
+    run(["openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=lab", "-keyout", pem, "-out", pem])
+    mode.write_text("")
+    front = (str(Path(__file__).with_name("front.py")), f"{forge_of(lab).address}:5001", str(mode), str(pem))
+    serve(lab, h1.name, 5002, sys.executable, *front, f"ann:{PASSWORD}")
+    logins = json.loads(h1.run("cat", "/root/.docker/config.json"))
+    logins["auths"]["127.0.0.1:5002"] = {"identitytoken": "identity"}
+    h1.run("tee", "/root/.docker/config.json", stdin=json.dumps(logins))
+    docker(h1, "pull", "127.0.0.1:5002/app:1.0.0")
+    deploy(h1, "127.0.0.1:5002/app", mode="notify", versions="2.x")
+    wait_for(h1, "available", ":2.0.0@")
+    h1.wharfie("image", "update", "app")
+    wait_for_version(h1, "major")
+    h1.wharfie("-p", "app", "down", "--volumes", "--timeout", "0")
 
 
 def image_updates(shop: Shop) -> None:
@@ -129,6 +147,7 @@ def image_updates(shop: Shop) -> None:
         expect(mode.with_suffix(".log").read_text() == asked, "the registry was asked during its pause")
     expect(forge.notified("update-failed", "1.2.0") == 1, f"the notifications are {forge.notices.read_text()}")
     h1.wharfie("-p", "app", "down", "--volumes", "--timeout", "0")
+    unusual_registry(h1)
 
 
 UPDATE_STEPS: list[Step] = [image_updates]

@@ -58,7 +58,7 @@ class ReleaseCheck(unittest.TestCase):
 
     def test_it_builds_once_goes_on_after_a_failure_and_repeats_only_that(self) -> None:
         self.write("target/broken", "")
-        simulations = [f"sim {name} 10000" for name in ("stacks", "jobs", "failover")]
+        simulations = [f"sim {name} 10000" for name in ("stacks", "jobs", "failover", "git", "updates")]
         other = f"other {self.repository}/target/release"
         self.assertEqual(self.check(code=1), ["build", "test", other, *simulations, "fuzz --seconds 60 git", "soak"])
         self.assertEqual([name for name, result in self.results().items() if result != "passed"], ["test"])
@@ -66,12 +66,12 @@ class ReleaseCheck(unittest.TestCase):
             (self.repository / file).unlink()
         self.assertEqual(self.check(), ["build", "test"])
         self.assertEqual(self.check(), [])
-        self.assertIn("7 of 7 suites have passed", self.output)
+        self.assertIn("9 of 9 suites have passed", self.output)
 
     def test_another_machine_resumes_from_the_committed_table(self) -> None:
         self.check("test", "sim", "fuzz-git", "test-other")
         self.assertEqual(self.results()["soak"], "not run")
-        self.assertIn("6 of 7 suites have passed", self.output)
+        self.assertIn("8 of 9 suites have passed", self.output)
         self.commit()
         subprocess.run([*GIT, "clone", "--quiet", self.repository, self.root / "second"], check=True)
         self.repository = self.root / "second"

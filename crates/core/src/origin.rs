@@ -48,7 +48,7 @@ pub fn short_id(id: &str) -> &str {
 #[must_use]
 pub fn how_to_redeploy(follows_repository: bool) -> &'static str {
     if follows_repository {
-        "run `wharfie git sync --force` for the stack"
+        "push a commit"
     } else {
         "run `wharfie up -d`"
     }

@@ -1049,6 +1049,7 @@ fn labels_are_those_of_docker_compose() {
         "com.docker.compose.project.working_dir",
         "com.docker.compose.service",
         "com.docker.compose.version",
+        "io.wharfie.image-name",
         "io.wharfie.revision",
         "io.wharfie.task",
     ];

@@ -213,8 +213,17 @@ impl Registry {
         let response = tokio::time::timeout(REQUEST_TIMEOUT, exchange)
             .await
             .unwrap_or_else(|late| Err(late.into()));
-        let response = response
-            .map_err(|why| format!("registry {} cannot be reached: {why}", self.access.server))?;
+        let response = response.map_err(|why| {
+            let server = &self.access.server;
+            let mut text = format!("registry {server} cannot be reached: {why}");
+            if text.contains("invalid peer certificate") {
+                text += &format!(
+                    "; put that of its authority into {}/{server}/ca.crt",
+                    tls::CERTIFICATES_DIR
+                );
+            }
+            text
+        })?;
         let asked_for = http_client::retry_at(response.headers(), now());
         if response.status() == StatusCode::TOO_MANY_REQUESTS
             || response.status().is_server_error() && asked_for.is_some()

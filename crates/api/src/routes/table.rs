@@ -298,7 +298,7 @@ routes! {
         /// The end of the output of a stack's last deployment
         GIT_LOGS: Get "/v1/git/{name}/log" -> json(String) = "git logs" .needs(Change);
         /// The same with its position, to follow a deployment
-        GIT_OUTPUT: Get "/v1/git/{name}/output" -> json(GitOutput) = "git logs" .needs(Change);
+        GIT_OUTPUT: Get "/v1/git/{name}/output" -> json(GitOutput) = "git output" .needs(Change);
         /// What the head of the branch would change
         GIT_PLAN: Post "/v1/git/{name}/plan" (PlanOrder as Map<String, Value>) -> json(GitPlan) = "git plan" .needs(Change).read_only();
         /// Triggers a poll; takes the signed webhooks of GitHub, GitLab and Gitea

@@ -23,9 +23,8 @@ impl Heads {
     pub fn parse(output: &str) -> Self {
         let mut heads = Self::default();
         for (target, name) in output.lines().filter_map(|line| line.split_once('\t')) {
-            if let Some(tag) = name
-                .strip_prefix("refs/tags/")
-                .filter(|_| is_object_id(target))
+            if let Some(tag) = name.strip_prefix("refs/tags/")
+                && is_object_id(target)
             {
                 // The line with the commit of an annotated tag follows that of the tag itself.
                 heads

@@ -183,10 +183,10 @@ impl Turn<'_> {
     /// The registry's image for a service, unless the service runs it.
     fn open_offer(&self, service: &str) -> Option<&Offer> {
         let (state, running) = (self.states.get(service)?, self.image(service));
-        let offer = state
-            .offer
-            .as_ref()
-            .filter(|_| state.image == running.image)?;
+        if state.image != running.image {
+            return None;
+        }
+        let offer = state.offer.as_ref()?;
         (offer.image != running.image || offer.digest != digest_of(&running.build.repo_digest))
             .then_some(offer)
     }
@@ -239,8 +239,10 @@ impl Turn<'_> {
                     if runs == Runs::New {
                         why += &format!("; {service} could not be rolled back");
                     }
-                    for id in progress.snapshots.iter().filter(|_| progress.was_requested) {
-                        why += &format!("; snapshot {id} has the data from before the update");
+                    if progress.was_requested {
+                        for id in &progress.snapshots {
+                            why += &format!("; snapshot {id} has the data from before the update");
+                        }
                     }
                     self.tell(
                         service,
@@ -360,9 +362,11 @@ impl UpdateController {
                 continue;
             }
             self.handled.extend(group.iter().cloned());
-            for service in group.iter().filter(|_| self.purpose == Purpose::Check) {
-                let state = turn.state(service);
-                state.is_acknowledged |= state.failure.is_some();
+            if self.purpose == Purpose::Check {
+                for service in &group {
+                    let state = turn.state(service);
+                    state.is_acknowledged |= state.failure.is_some();
+                }
             }
             // The user means the image that was reported.
             // A user may have pulled a later one since.
@@ -471,12 +475,14 @@ impl UpdateController {
             .filter(|service| turn.open_offer(service).is_some());
         let (stopped, outdated): (Vec<&String>, Vec<&String>) =
             outdated.partition(|service| is_stopped(entry, service));
-        for service in stopped.into_iter().filter(|_| is_applied) {
-            let why = format!(
-                "it is stopped: run `wharfie -p {} start {service}` first",
-                entry.stack.project.name
-            );
-            turn.tell(service, NewsKind::Refused, why);
+        if is_applied {
+            for service in stopped {
+                let why = format!(
+                    "it is stopped: run `wharfie -p {} start {service}` first",
+                    entry.stack.project.name
+                );
+                turn.tell(service, NewsKind::Refused, why);
+            }
         }
         let policy = |service: &String| &turn.policies[service.as_str()];
         let is_due = |service: &&String| {

@@ -149,7 +149,10 @@ impl World {
                     .try_for_each(|stack| self.work(node, stack))?;
             }
         }
-        for stack in STACKS.into_iter().filter(|_| !self.cluster.has_faults) {
+        if self.cluster.has_faults {
+            return Ok(());
+        }
+        for stack in STACKS {
             let head = self.head(stack);
             let is_stored = self.stacks[stack]
                 .rollout

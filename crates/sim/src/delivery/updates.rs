@@ -196,13 +196,12 @@ impl World {
             event: Event::Tick,
         });
         let mut states = self.store.on(node);
-        for state in states
-            .values_mut()
-            .filter(|_| self.mutation == Some(Mutation::NoProgress))
-        {
-            state
-                .progress
-                .take_if(|progress| progress.node != node.to_string());
+        if self.mutation == Some(Mutation::NoProgress) {
+            for state in states.values_mut() {
+                state
+                    .progress
+                    .take_if(|progress| progress.node != node.to_string());
+            }
         }
         let facts = UpdateFacts {
             entry: &self.entry,

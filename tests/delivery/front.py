@@ -4,7 +4,7 @@ The file says how it answers a request for a tag: `429`, `lie`, or else as the r
 MODE_FILE.log.
 
 With a certificate it listens on port 5002 instead, speaks only TLS, takes only an identity token, and sends no digests.
-It passes LOGIN on to the registry.
+It passes LOGIN on to the registry. The front on port 5000 is its token server.
 """
 
 import base64
@@ -48,12 +48,12 @@ class Front(http.server.BaseHTTPRequestHandler):
     def ask_for_login(self) -> None:
         if self.path == "/token" and b"refresh_token=identity" in self.body():
             return self.answer(200, {"Content-Type": "application/json"}, b'{"access_token": "access"}')
-        return self.answer(401, {"WWW-Authenticate": 'Bearer realm="https://127.0.0.1:5002/token",service="lab"'})
+        return self.answer(401, {"WWW-Authenticate": 'Bearer realm="http://127.0.0.1:5000/token",service="lab"'})
 
     def forward(self) -> None:
+        if self.path == "/token" or (IS_UNUSUAL and self.headers["Authorization"] != "Bearer access"):
+            return self.ask_for_login()
         if IS_UNUSUAL:
-            if self.headers["Authorization"] != "Bearer access":
-                return self.ask_for_login()
             self.headers.replace_header("Authorization", "Basic " + base64.b64encode(sys.argv[4].encode()).decode())
         is_check = self.command != "PUT" and "/manifests/" in self.path and "sha256:" not in self.path
         mode = MODE.read_text() if is_check else ""

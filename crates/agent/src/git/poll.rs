@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use tokio::sync::OnceCell;
 use tracing::warn;
@@ -19,6 +20,10 @@ use super::program::Git;
 use super::{GitManager, lock};
 use crate::error::{AgentError, ErrorKind};
 use crate::kinds::POLL;
+
+/// How long a poll waits for the end of an attempt that it has replaced, and how often it looks.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
+const LEAVE_INTERVAL: Duration = Duration::from_millis(50);
 
 type Fetch = OnceCell<Result<Arc<Fetched>, AgentError>>;
 
@@ -270,11 +275,26 @@ impl GitManager {
             id: target.head,
             same_as: same_as.as_deref(),
         };
-        let actions = if self.is_current(polled) {
-            self.step(Event::Found(head))
-        } else {
-            Vec::new()
+        let step = || {
+            if self.is_current(polled) {
+                self.step(Event::Found(head))
+            } else {
+                Vec::new()
+            }
         };
+        let mut actions = step();
+        // The head replaces a running attempt. The next poll would have to fetch it again.
+        let supersedes = |action: &mut Action| matches!(action, Action::Store { ended, .. } if ended.phase == Phase::Interrupted);
+        if let Some(end) = actions.pop_if(supersedes) {
+            self.perform(end).await;
+            let left = async {
+                while lock(&self.running).contains_key(target.stack) {
+                    tokio::time::sleep(LEAVE_INTERVAL).await;
+                }
+            };
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, left).await;
+            actions = step();
+        }
         for action in actions {
             match action {
                 Action::Begin {

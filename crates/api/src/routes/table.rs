@@ -310,7 +310,7 @@ routes! {
         /// Deploys the available updates of a stack now, with their snapshots
         UPDATE_APPLY: Post "/v1/stacks/{name}/updates/apply" (ApplyUpdates) -> json(Vec<UpdateOutcome>) = "image update" .needs(Change);
         /// The updated images that services had when they were taken down
-        UPDATE_KEPT: Get "/v1/stacks/{name}/updates/kept" -> json(KeptImages as Map<String, Value>) = "image outdated" .needs(See);
+        UPDATE_KEPT: Get "/v1/stacks/{name}/updates/kept" -> json(KeptImages as Map<String, Value>) = "image kept" .needs(See);
     }
     "Secrets, images and volumes" {
         /// Names of all objects of the kind `secret` or `config`

@@ -30,7 +30,8 @@ class Front(http.server.BaseHTTPRequestHandler):
 
     def answer(self, status: int, headers: dict[str, str], body: bytes = b"") -> None:
         self.send_response_only(status)
-        for name, value in headers.items():
+        # Python ends TLS without notice, so only the length shows that a body is complete.
+        for name, value in ({"Content-Length": str(len(body))} | headers).items():
             if name.lower() not in ("transfer-encoding", "connection"):
                 self.send_header(name, value)
         self.end_headers()

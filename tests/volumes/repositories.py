@@ -180,6 +180,28 @@ def password_outlives_host(hosts: list[LabHost]) -> None:
     expect(shell(h2, "cat /data/first") == first, "the data is not back")
 
 
+def directory_of_one_host(hosts: list[LabHost]) -> None:
+    """A volume leaves the only host that has its repository."""
+    h1 = hosts[0]
+    make_secrets(h1, "left")
+    write_stack(h1, "left", {"db": sleeper("data:/data")}, {"data": {"backup": {"to": "/srv/backups"}}})
+    h1.wharfie("up", "-d")
+    wait_until_well(h1)
+    (old,) = (host for host in hosts if host.containers())
+    new = next(host for host in hosts if host is not old)
+    h1.wharfie("volume", "backup", "data")
+    h1.wharfie("volume", "move", "left_data", new.name)
+
+    def is_reported() -> None:
+        status = " ".join(h1.wharfie("status", code=1).split())
+        expect(f"mount or copy /srv/backups to {new.name}" in status, status)
+
+    eventually(is_reported)
+    shutil.copytree(old.srv / "backups", new.srv / "backups", dirs_exist_ok=True)
+    h1.wharfie("volume", "backup", "data")
+    wait_until_well(h1)
+
+
 def older_backup(hosts: list[LabHost]) -> None:
     """A file comes back from the latest backup. Then an empty host restores the one before, and takes over."""
     h1 = hosts[0]
@@ -209,4 +231,4 @@ def older_backup(hosts: list[LabHost]) -> None:
     expect(len(json.loads(restic(repository, "snapshots", "--no-lock", "--json"))) == 4, "the backups do not go on")
 
 
-REPOSITORIES = [shared_repositories, useless_key, locks, distant_storage, password_outlives_host, older_backup]
+REPOSITORIES = [shared_repositories, useless_key, locks, distant_storage, password_outlives_host, directory_of_one_host, older_backup]

@@ -154,9 +154,14 @@ impl SetupBackups {
             key = Some(created.key);
         }
         output::lines(restore_sheet(stack, &repositories, &made, key.as_deref()))?;
-        output::say(
-            "The backups are set up. `wharfie up` applies the settings of the compose file.",
-        );
+        let exception = if made.warnings.is_empty() {
+            ""
+        } else {
+            ", but only for data on the nodes without a warning"
+        };
+        output::say(&format!(
+            "The backups are set up{exception}. `wharfie up` applies the settings of the compose file."
+        ));
         Ok(())
     }
 }

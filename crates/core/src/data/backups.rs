@@ -48,6 +48,8 @@ pub struct BackupState {
     pub may_be_empty: bool,
     /// Whether the keys of the repository have been examined.
     pub are_keys_checked: bool,
+    /// Id of the node that last tried to open the repository. Released versions leave it out.
+    pub node: String,
 }
 
 /// The latest backup of a history.
@@ -85,6 +87,12 @@ impl BackupState {
             }
             () => scheduled,
         }
+    }
+
+    /// Whether the node that has the data has yet to show that it reaches the backups, as after a move or a failover.
+    #[must_use]
+    pub fn needs_opening(&self, node: &str) -> bool {
+        self.succeeded.is_some() && self.node != node
     }
 
     /// Whether the repository should be checked after a backup.

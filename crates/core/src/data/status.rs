@@ -59,7 +59,7 @@ pub fn failover_condition(
     );
     let subject = Subject::Volume(stack.clone(), name.to_owned());
     let text = format!(
-        "stack {stack}: {name} has failed over from {from} to {to}. Writes after {} are lost: up to {}. When {from} is back, it keeps them in snapshot {}",
+        "stack {stack}: {name} has failed over from {from} to {to}. Writes after {} are lost: up to {}. If {from} returns, it keeps them in snapshot {}",
         format_instant(taken - taken.rem_euclid(1_000)),
         describe_age(now - taken + 999),
         former.former_data_id()

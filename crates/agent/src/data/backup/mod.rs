@@ -132,10 +132,38 @@ impl DataManager {
         set: &DataSet,
         backup: &Backup,
     ) -> Result<Vec<Stored>, AgentError> {
-        match self.backup_state(set, backup).succeeded {
-            Some(_) => Ok(restic.list().await?),
-            None => self.list_or_create(restic).await,
+        if self.backup_state(set, backup).succeeded.is_none() {
+            return self.list_or_create(restic).await;
         }
+        restic.list().await.map_err(|failure| {
+            let (mut error, node) = (failure.error, self.context.nodes.me().name);
+            let directory = backup.repository.trim_start_matches("local:");
+            if failure.cause == Cause::Other && directory.starts_with('/') {
+                error.what = format!("node {node} does not find the backups: {}", error.what);
+                error.help = Some(format!(
+                    "mount or copy {directory} to {node}, or name a repository that all nodes reach"
+                ));
+            }
+            error
+        })
+    }
+
+    /// Records whether this node opens the repository of a set that has come from another node.
+    async fn open_after_move(&self, set: &DataSet, backup: &Backup) -> Result<(), AgentError> {
+        let _alone = self.backing_up.lock().await;
+        let opened = self.has_backup(set, backup, &set.members[0]).await;
+        if !self.is_own(set) {
+            return Ok(());
+        }
+        let mut state = self.backup_state(set, backup);
+        state.node = self.context.nodes.id();
+        match opened {
+            Ok(true) if state.error.is_empty() => {}
+            // The repository lacks the backups, or the last node's error may not apply here.
+            Ok(_) => state.attempted = 0,
+            Err(e) => (state.error, state.fix) = (e.what, e.help.unwrap_or_default()),
+        }
+        self.write_backup_state(set, &state).await
     }
 
     /// Whether the repository of a set has a backup of a member.
@@ -201,6 +229,15 @@ impl DataManager {
     pub(super) fn due_backup(self: &Arc<Self>, set: &DataSet) -> Option<BoxFuture<'static, ()>> {
         let backup = set.protection.backup()?;
         let state = self.backup_state(set, &backup);
+        if state.needs_opening(&self.context.nodes.id()) {
+            return self.scheduled("backup", set, |manager, set| {
+                Box::pin(async move {
+                    if let Err(e) = manager.open_after_move(&set, &backup).await {
+                        warn!(data = set.name(), "{}", e.text());
+                    }
+                })
+            });
+        }
         // A database that is starting may not take the command before the snapshot yet.
         if state.next(&backup, now()) > now() || state.attempted == 0 && self.is_starting(set) {
             return None;
@@ -235,6 +272,7 @@ impl DataManager {
             return Ok(None);
         }
         state.attempted = now();
+        state.node = self.context.nodes.id();
         self.write_backup_state(set, &state).await?;
         state.is_foreign = false;
         let made = self

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 use tracing::warn;
 use wharfie_core::data::controller::{Event, Role};
 use wharfie_core::data::{self, DataSet, PromotionError, Term};
+use wharfie_core::desired::task;
 use wharfie_mirror::Cursor;
 use wharfie_spawn::join_all;
 use wharfie_time::Millis;
@@ -190,7 +191,7 @@ impl DataManager {
         drop((copies, driver));
         if taken.is_some() {
             progress.note(format!(
-                "when {} is back, it keeps the later writes in snapshot {}",
+                "if {} returns, it keeps the later writes in snapshot {}",
                 self.context.name_of(&term.node),
                 term.former_data_id()
             ));
@@ -204,7 +205,10 @@ impl DataManager {
     /// Waits until a task uses a promoted set, so that the user's next command finds it.
     async fn wait_for_first_task(&self, set: &DataSet, progress: &Progress) {
         let stack = self.context.cache.desired(&set.stack);
-        if !stack.halted.is_empty() || set.services.is_disjoint(&stack.active) {
+        let starts = |service: &String| {
+            (1..=stack.count(service)).any(|number| !stack.halted.contains(&task(service, number)))
+        };
+        if !set.services.intersection(&stack.active).any(starts) {
             return;
         }
         progress.at("starting the tasks");

@@ -36,6 +36,12 @@ impl Context {
 
     /// Refuses a project with a setting that a node would ignore.
     pub(crate) fn check_requirements(&self, project: &Project) -> Result<(), AgentError> {
+        let levels = self.levels();
+        let is_current =
+            |(_, level): &(String, Option<u32>)| *level >= Some(Release::CURRENT.level);
+        if project.unknown_requirements.is_empty() && levels.iter().all(is_current) {
+            return Ok(());
+        }
         let stacks = self.cache.stacks();
         let needs = |project: &Project| {
             let stored = stacks.values().map(|entry| &entry.stack.project);
@@ -45,7 +51,6 @@ impl Context {
             return Ok(());
         };
         let met = needs(&self.cache.desired(&project.name).project);
-        let levels = self.levels();
         let nodes = levels.iter().map(|(name, level)| (name.as_str(), *level));
         requirements::check(&needed, met.map_or(0, |met| met.level), nodes)
             .map_err(|conflict| AgentError::from(conflict).help(HOW_TO_UPGRADE))

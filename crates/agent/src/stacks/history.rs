@@ -96,6 +96,10 @@ impl StackManager {
             )))
         };
         let history = self.versions(name).await.map_err(Fault::from)?;
+        if history.is_empty() {
+            let missing = AgentError::invalid(format!("there is no stack {name}"));
+            return Err(missing.help("`wharfie ls` lists the stacks").into());
+        }
         let version = match &revision {
             Some(revision) => history.into_iter().find(|(v, _)| v.id() == *revision),
             None => last_good(history),

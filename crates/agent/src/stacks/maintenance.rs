@@ -151,6 +151,13 @@ impl StackManager {
         sets.filter_map(with_target).collect()
     }
 
+    /// A stack gets the networks of the cluster as soon as its only host is drained.
+    fn is_spread_by_drain(&self, stack: &Stack, id: &str) -> bool {
+        stack.home == id
+            && self.networks.is_of_one_host(stack)
+            && self.networks.allocate_networks(stack).is_ok()
+    }
+
     /// The decisions about a drained node's tasks, by stack, after some data sets have left it.
     fn decide_drain(
         &self,
@@ -166,9 +173,7 @@ impl StackManager {
                 .extend(ties.map(|tie| (tie, to.clone())));
         }
         wharfie_core::drain::plan(snapshot, id, |snapshot, stack| {
-            // A stack gets the networks of the cluster as soon as its only host is drained.
-            let spreads = || stack.home == id && self.networks.allocate_networks(stack).is_ok();
-            if self.networks.is_of_one_host(stack) && !spreads() {
+            if self.networks.is_of_one_host(stack) && !self.is_spread_by_drain(stack, id) {
                 self.networks.close_other_hosts(snapshot, stack);
             }
         })
@@ -191,7 +196,13 @@ impl StackManager {
         }
         let mut all = Vec::new();
         for (stack, decisions) in self.decide_drain(snapshot, id, &switchovers) {
+            let desired = self.context.cache.desired(&stack);
+            let spreads = self.is_spread_by_drain(&desired, id);
             for decision in decisions {
+                let service = desired.project.any_service(&decision.service);
+                let is_recreated = spreads
+                    && service.is_some_and(|service| !service.networks.is_empty())
+                    && !matches!(decision.verdict, Verdict::Moved { .. });
                 let mut sets = switchovers.iter().map(|(set, _)| set);
                 let set =
                     sets.find(|set| set.stack == stack && set.services.contains(&decision.service));
@@ -199,6 +210,7 @@ impl StackManager {
                     stack: stack.clone(),
                     volumes: set.map(|set| set.members.clone()).unwrap_or_default(),
                     placement: describe_decision(decision, &names),
+                    is_recreated,
                 });
             }
         }

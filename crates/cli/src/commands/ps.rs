@@ -199,6 +199,9 @@ impl Ps {
         titles.extend((!owners.is_empty()).then_some("POD"));
         let titles = titles.into_iter().map(str::to_owned).collect();
         let mut table = Table::with(10, titles);
+        if !self.no_trunc {
+            table = table.with_minor(&["COMMAND", "CREATED", "SERVICE"]);
+        }
         let now = wharfie_time::now_seconds();
         for c in containers {
             let mut cells = vec![

@@ -19,6 +19,8 @@ pub(crate) struct Table {
     min_width: usize,
     /// Number of spaces between columns.
     gap: usize,
+    /// Headers of the columns that a narrow terminal does without, the least useful first.
+    minor: &'static [&'static str],
 }
 
 impl Table {
@@ -33,6 +35,7 @@ impl Table {
             rows: vec![headers],
             min_width,
             gap: 3,
+            minor: &[],
         }
     }
 
@@ -42,7 +45,13 @@ impl Table {
             rows: vec![headers],
             min_width: 0,
             gap: NARROW_GAP,
+            minor: &[],
         }
+    }
+
+    /// Names the columns to leave out, in this order, while the table is too wide for its terminal.
+    pub(crate) fn with_minor(self, minor: &'static [&'static str]) -> Self {
+        Self { minor, ..self }
     }
 
     /// Adds a row.
@@ -62,10 +71,41 @@ impl Table {
             Some((room, _))
                 if !cfg!(test) && text.lines().any(|line| width(line) > room.into()) =>
             {
-                self.render_within(room.into())
+                self.reduced_to(room.into()).render_within(room.into())
             }
             _ => text,
         }
+    }
+
+    /// The table without as many of its empty and minor columns as a width requires.
+    fn reduced_to(&self, room: usize) -> Self {
+        let mut table = Self {
+            rows: self.rows.clone(),
+            ..Self::narrow(Vec::new())
+        };
+        while table
+            .render_unwrapped()
+            .lines()
+            .any(|line| width(line) > room)
+        {
+            let Some((headers, rows @ [_, ..])) = table.rows.split_first() else {
+                break;
+            };
+            let is_empty = |index: &usize| {
+                rows.iter()
+                    .filter_map(|row| row.get(*index))
+                    .all(String::is_empty)
+            };
+            let position = |name: &&str| headers.iter().position(|header| header == name);
+            let empty = (0..headers.len()).find(is_empty);
+            let Some(index) = empty.or_else(|| self.minor.iter().find_map(position)) else {
+                break;
+            };
+            for row in table.rows.iter_mut().filter(|row| index < row.len()) {
+                row.remove(index);
+            }
+        }
+        table
     }
 
     /// Groups the columns into lines of a width. Cells wrap between words, and columns that still do not fit begin a new line.
@@ -227,6 +267,18 @@ mod tests {
                 "shop-db-1   Exited (0)",
             ]
         );
+    }
+
+    #[test]
+    fn empty_and_minor_columns_give_way_before_a_row_is_folded() {
+        let mut table =
+            Table::new(0, ["NAME", "ID", "CPUS", "SITE", "STATE"]).with_minor(&["ID", "CPUS"]);
+        table.row(["h1", "0123456789", "2", "", "up"].map(String::from));
+        let within = |room| table.reduced_to(room).render_within(room);
+        assert!(within(35).starts_with("NAME  ID          CPUS  SITE  STATE\n"));
+        assert!(within(34).starts_with("NAME  ID          CPUS  STATE\n"));
+        assert_eq!(within(28), "NAME  CPUS  STATE\nh1    2     up\n");
+        assert_eq!(within(10), "NAME\n    STATE\nh1\n    up\n");
     }
 
     #[test]

@@ -48,9 +48,15 @@ pub fn changes(before: Option<&Stack>, after: Option<&Stack>) -> Vec<String> {
     }
     for name in new.active.intersection(&old.active) {
         if revision(old, name) != revision(new, name) {
-            let what = describe_image_change(old, new, name);
-            let what = what.unwrap_or_else(|| changed(&attributes(old, new, name)));
-            changes.push(format!("{name} {what}"));
+            let image = describe_image_change(old, new, name);
+            let mut others = attributes(old, new, name);
+            if let Some(image) = &image {
+                changes.push(format!("{name} {image}"));
+                others.retain(|attribute| attribute != "image");
+            }
+            if image.is_none() || !others.is_empty() {
+                changes.push(format!("{name} {}", changed(&others)));
+            }
         }
         let (from, to) = (old.count(name), new.count(name));
         if from != to {
@@ -279,5 +285,34 @@ fn verb(old: &Value, new: &Value) -> &'static str {
         (Value::Null, _) => "added",
         (_, Value::Null) => "removed",
         _ => "changed",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use wharfie_compose::model::Service;
+
+    use super::*;
+
+    #[test]
+    fn a_new_image_hides_no_other_change() {
+        let stack = |image: &str, user: &str| {
+            let service = Service {
+                name: "web".to_owned(),
+                image: image.to_owned(),
+                user: user.to_owned(),
+                ..Service::default()
+            };
+            let mut stack = Stack::default();
+            stack.active.insert(service.name.clone());
+            stack.project.services.insert(service.name.clone(), service);
+            stack
+        };
+        let since_first = |new| changes(Some(&stack("a", "root")), Some(&new));
+        assert_eq!(since_first(stack("b", "root")), ["web image a → b"]);
+        assert_eq!(
+            since_first(stack("b", "www")),
+            ["web image a → b", "web changed (user)"]
+        );
     }
 }

@@ -60,11 +60,12 @@ fn list(heading: &str, tasks: &[&DrainedTask]) -> Markup {
         @if !tasks.is_empty() {
             h3 { (heading) }
             ol.steps tabindex="0" aria-label=(heading) {
-                @for DrainedTask { stack, placement, volumes } in tasks {
+                @for DrainedTask { stack, placement, volumes, is_recreated } in tasks {
                     li {
                         span {
                             (text(&format!("{stack}/{}", placement.task)))
                             @if !placement.moves { small { (sentence(&placement.why)) } }
+                            @if *is_recreated { small { "Its container is replaced, because the stack's networks are extended to the other nodes." } }
                             @if !volumes.is_empty() { small { "With " (text(&volumes.join(" and "))) ", to the standby. It stops for the last changes, and loses none." } }
                         }
                         @if let Some(node) = placement.node.as_ref().filter(|_| placement.moves) { (badge(Tone::Good, &format!("to {node}"))) }

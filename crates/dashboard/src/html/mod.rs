@@ -35,6 +35,11 @@ pub(crate) fn text(text: &str) -> Markup {
     html! { (plain(text)) }
 }
 
+/// An address or a path, which wraps after its slashes.
+pub(crate) fn location(text: &str) -> Markup {
+    html! { span.location { @for part in plain(text).split_inclusive('/') { (part) wbr; } } }
+}
+
 pub(crate) fn code(text: &str) -> Markup {
     html! { @if !text.is_empty() { code { (plain(text)) } } }
 }

@@ -11,8 +11,8 @@ use super::Rendered;
 use crate::html::layout::Page;
 use crate::html::table::{paged, table};
 use crate::html::{
-    Tone, badge, button, code, external_link, facts, form, input, link, section, sentence, text,
-    time, variables_input,
+    Tone, badge, button, code, external_link, facts, form, input, link, location, section,
+    sentence, text, time, variables_input,
 };
 use crate::params::{Scope, href};
 use crate::view::View;
@@ -74,7 +74,7 @@ pub(super) fn origin(view: &View, status: &Status, name: &str) -> Markup {
     let facts = facts([
         (
             "Branch",
-            html! { (code(&stack.branch)) " of " (text(&stack.url)) },
+            html! { (code(&stack.branch)) " of " (location(&stack.url)) },
         ),
         (
             "Commit",
@@ -129,7 +129,7 @@ pub(super) async fn git(view: &View, status: &Status) -> Rendered {
     let rows = shown.iter().map(|stack| {
         [
             html! { @if stack.has_folders() { (text(&stack.name)) } @else { (link(&Scope::of_stack(&stack.name).href("stack"), &stack.name)) } (sites(status, &stack.name)) },
-            html! { (code(&stack.branch)) small { (text(&stack.url)) " " (text(&stack.path)) } },
+            html! { (code(&stack.branch)) small { (location(&stack.url)) " " (text(&stack.path)) } },
             state(stack),
             html! { @if let Some(commit) = &stack.last { (text(&commit.to_string())) } @if let Some(since) = stack.since { small { (time(since)) } } },
             actions(view, stack),

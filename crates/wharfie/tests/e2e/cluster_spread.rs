@@ -197,6 +197,11 @@ fn tasks_are_spread_and_move_only_when_they_must() {
     let dry_run = h2.ok("--dry-run rebalance");
     assert_eq!(dry_run.lines().len(), 2, "{dry_run}");
     h2.ok("rebalance spread");
+    let running = h2.ok("ps app").stdout;
+    for node in [" h1 ", " h2 ", " h3 "] {
+        assert_eq!(running.matches(node).count(), 2, "{running}");
+    }
+    h2.fails(2, "undo abc").says(["there is no stack abc"]);
     wait_until(|| {
         let places = tasks_by_node(&cluster, "spread", &whole)?;
         let counts = tasks_per_node(&places, "app");

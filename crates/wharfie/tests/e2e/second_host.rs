@@ -119,7 +119,8 @@ fn services_stay_with_what_they_need_of_their_host() {
     assert_eq!(h1.ids(), before);
 
     h1.ok("node drain --volumes h1")
-        .says(["tied_data stays with local"]);
+        .says(["tied_data stays with local", "local/1 gets a new container"])
+        .never_says("web/1 gets a new container");
     wait_for_status(
         h1,
         &[

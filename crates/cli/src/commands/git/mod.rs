@@ -153,7 +153,8 @@ fn list(all: &[FollowedStack], format: Listing) -> Result<(), Failure> {
             "HOSTS",
             "REPOSITORY",
         ],
-    );
+    )
+    .with_minor(&["NODE", "SINCE", "REPOSITORY"]);
     for stack in all {
         table.row([
             stack.name.clone(),

@@ -187,6 +187,16 @@ async fn set_drained(
     let found = names.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
     let found = found.collect::<Result<Vec<_>, _>>()?;
     for node in &found {
+        if drained {
+            // The first release has no such plan.
+            let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await;
+            for task in plan.iter().flatten().filter(|task| task.is_recreated) {
+                output::warn(&format!(
+                    "{}: {} gets a new container, because the stack's networks are extended to the other nodes",
+                    task.stack, task.placement.task
+                ));
+            }
+        }
         let route = routes::NODE_DRAIN.at([&node.id]);
         agent.send(route, &wharfie_api::Drain { drained }).await?;
         output::say(&match drained {
@@ -228,7 +238,7 @@ impl Ls {
             "PATH",
             "LABELS",
         ];
-        let mut table = Table::new(0, headers);
+        let mut table = Table::new(0, headers).with_minor(&["ID", "ENGINE", "CPUS", "MEMORY"]);
         for node in &nodes {
             let report = node.report.clone().unwrap_or_default();
             let running = report.containers.iter().filter(|c| c.is_running()).count();

@@ -50,6 +50,7 @@ pub(super) async fn staying_tasks(
             stack,
             mut placement,
             volumes,
+            ..
         } = task;
         if !volumes.is_empty() {
             placement.why = format!("needs volume {}", volumes.join(" and "));

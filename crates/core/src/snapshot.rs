@@ -56,7 +56,7 @@ impl NodeSnapshot {
     }
 
     /// Whether its report lists its containers. That of a starting agent does not, until the Engine has answered.
-    fn has_reported(&self) -> bool {
+    pub(crate) fn has_reported(&self) -> bool {
         self.report.as_ref().is_some_and(|r| !r.engine.is_empty())
     }
 
@@ -201,10 +201,7 @@ impl ClusterSnapshot {
     }
 
     /// The same for several stacks, in one pass over the reports.
-    pub(crate) fn running_by_stack(
-        &self,
-        is_wanted: impl Fn(&str) -> bool,
-    ) -> BTreeMap<String, Tasks> {
+    pub fn running_by_stack(&self, is_wanted: impl Fn(&str) -> bool) -> BTreeMap<String, Tasks> {
         let mut running: BTreeMap<String, Tasks> = BTreeMap::new();
         for node in &self.nodes {
             let Some(report) = &node.report else { continue };
@@ -412,6 +409,7 @@ fn place(member: &Member<'_>, readiness: Readiness, stored: &StoredState) -> sch
         name: member.name.to_owned(),
         labels: member.labels.clone(),
         readiness,
+        is_unreported: member.report.is_none_or(|report| report.engine.is_empty()),
         ..schedule::Node::default()
     };
     let Some(report) = member.report else {

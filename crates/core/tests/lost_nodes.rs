@@ -11,6 +11,7 @@ use wharfie_core::heal::Millis;
 use wharfie_core::jobs::alarm::{self, Notice};
 use wharfie_core::presence::{Liveness, Member, Presence, Times};
 use wharfie_core::report::{Report, ReportedContainer};
+use wharfie_core::site::SITE_LABEL;
 use wharfie_core::snapshot::{StackEntry, StoredState};
 use wharfie_core::{ClusterSnapshot, Health, Stack, State, shared};
 
@@ -302,4 +303,35 @@ fn an_all_clear_means_that_the_service_runs() {
     assert_eq!(service(&mut scenario), Some("service-recovered"));
     scenario.stack.halted.insert("web/1".to_owned());
     assert_eq!(service(&mut scenario), Some("service-stopped"));
+}
+
+#[test]
+fn a_node_that_has_not_reported_yet_keeps_the_tasks_that_depend_on_its_report() {
+    let constraint = |text: &str| json!({"placement": {"constraints": [text]}});
+    let gpu = json!({"discrete_resource_spec": {"kind": "gpu", "value": 1}});
+    for deploy in [
+        constraint("node.platform.os == linux"),
+        constraint("node.platform.arch == arm64"),
+        constraint("engine.labels.disk == ssd"),
+        constraint(&format!("node.labels.{SITE_LABEL} == home")),
+        json!({"resources": {"reservations": {"generic_resources": [gpu]}}}),
+    ] {
+        let mut scenario = Scenario::new(&["c"], json!({}));
+        scenario.c = (Liveness::Up, 0);
+        let web = scenario.stack.project.services.get_mut("web").unwrap();
+        web.deploy = serde_json::from_value(deploy.clone()).unwrap();
+        let fitting = scenario.reports.get_mut("a").unwrap();
+        fitting.os = "linux".to_owned();
+        fitting.arch = "arm64".to_owned();
+        fitting.site.name = "home".to_owned();
+        fitting
+            .engine_labels
+            .insert("disk".to_owned(), "ssd".to_owned());
+        fitting.generic.insert("gpu".to_owned(), 1);
+
+        let unfitting = scenario.reports.insert("c", Report::default()).unwrap();
+        assert_eq!(scenario.place(0), "c", "{deploy}");
+        scenario.reports.insert("c", unfitting);
+        assert_eq!(scenario.place(0), "a", "{deploy}");
+    }
 }

@@ -175,14 +175,14 @@ impl<'p> Capacity<'p> {
             .or_else(|| self.find_shortage(node, spec, own))
     }
 
-    /// The first constraint of a service that a node violates.
+    /// The first constraint of a service that a node is known to violate.
     pub(super) fn violated_constraint<'i>(
         &self,
         node: u32,
         spec: &'i ServiceSpec<'_>,
     ) -> Option<&'i str> {
         let has = self.cluster.node(node);
-        let violated = spec.constraints.iter().find(|r| !r.is_met_by(has));
+        let violated = spec.constraints.iter().find(|r| r.is_violated_by(has));
         violated.map(|r| r.text.as_str())
     }
 
@@ -226,7 +226,7 @@ impl<'p> Capacity<'p> {
         if needs.ports.iter().any(lost) {
             return false;
         }
-        if !needs.reserves() {
+        if !needs.reserves() || has.is_unreported {
             return true;
         }
         let declared = &self.cluster.declared;

@@ -3,6 +3,7 @@
 use wharfie_compose::Invalid;
 
 use super::Node;
+use crate::site::SITE_LABEL;
 
 /// Node attribute that a constraint or preference refers to.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -102,6 +103,19 @@ impl Constraint {
             value: platform.to_owned(),
             text: format!("platform {platform}"),
         }
+    }
+
+    /// Whether the node is known not to meet the constraint.
+    pub(super) fn is_violated_by(&self, node: &Node) -> bool {
+        let is_from_report = || match &self.attribute {
+            NodeAttribute::Os | NodeAttribute::Arch | NodeAttribute::EngineLabel(_) => true,
+            NodeAttribute::Label(key) => key == SITE_LABEL && !node.labels.contains_key(key),
+            NodeAttribute::Id
+            | NodeAttribute::Name
+            | NodeAttribute::Role
+            | NodeAttribute::Platform => false,
+        };
+        !(self.is_met_by(node) || node.is_unreported && is_from_report())
     }
 
     pub(super) fn is_met_by(&self, node: &Node) -> bool {

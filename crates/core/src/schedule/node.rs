@@ -14,6 +14,9 @@ pub struct Node {
     pub name: String,
     /// Labels given to the node (`node.labels.…`).
     pub labels: BTreeMap<String, String>,
+    /// Whether its report is missing, so that its platform, its site and what its Engine declares are unknown. Such a node
+    /// gets no tasks, and loses none for lack of these.
+    pub is_unreported: bool,
     /// Labels of its Engine (`engine.labels.…`).
     pub engine_labels: BTreeMap<String, String>,
     /// Operating system, such as `linux`; empty if unknown.

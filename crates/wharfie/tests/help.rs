@@ -92,3 +92,12 @@ fn every_command_has_its_help() {
         std::fs::remove_file(file.path()).expect("a file can be removed");
     }
 }
+
+#[test]
+fn the_bare_command_prints_the_overview_also_with_a_socket_in_the_environment() {
+    let mut wharfie = Command::new(env!("CARGO_BIN_EXE_wharfie"));
+    let plain = wharfie.env_clear().output().expect("the binary runs");
+    assert!(plain.stderr.starts_with(b"Runs applications"), "{plain:?}");
+    let with_socket = wharfie.env("WHARFIE_SOCKET", "/nonexistent").output();
+    assert_eq!(with_socket.expect("the binary runs"), plain);
+}

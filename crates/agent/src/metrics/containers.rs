@@ -43,8 +43,8 @@ pub(super) struct ContainerReader {
 struct Cache {
     collector: Collector,
     used: Instant,
-    /// Whether the log says already that containers are missing.
-    has_warned: bool,
+    /// Number of the latest readings that have missed a container.
+    incomplete_readings: u32,
 }
 
 /// A reading, and whether it has all running containers.
@@ -61,7 +61,7 @@ impl Cache {
         Self {
             collector: Collector::new("/".into(), max_open, now()),
             used: Instant::now(),
-            has_warned: false,
+            incomplete_readings: 0,
         }
     }
 
@@ -76,13 +76,14 @@ impl Cache {
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {
         let added = new.into_iter().map(|one| self.collector.add(one));
         let errors: Vec<_> = added.filter_map(Result::err).collect();
-        if let Some(why) = errors.first().filter(|_| !self.has_warned) {
+        self.incomplete_readings = if errors.is_empty() { 0 } else { self.incomplete_readings.saturating_add(1) };
+        // A container that is just stopping is missing only once.
+        if let (Some(why), 2) = (errors.first(), self.incomplete_readings) {
             warn!(
                 "containers are missing from the metrics: {why}; an agent in a container needs --pid host and \
                  --cgroupns host"
             );
         }
-        self.has_warned = !errors.is_empty();
         self.used = Instant::now();
         NodeReading {
             reading: self.collector.read(now()),

@@ -176,21 +176,25 @@ where
         .port_u16()
         .unwrap_or(if tls.is_some() { 443 } else { 80 });
     let reach = request.extensions().get().copied().unwrap_or_default();
-    let stream: BoxedStream =
-        match proxy_for(&uri, &host, request.extensions().get()).filter(|_| tls.is_some()) {
-            Some(proxy) => {
-                // The proxy may know names that this host does not.
-                if reach == Reach::Remote
-                    && let Err(refusal) = resolve(&host, port, reach).await
-                    && refusal.kind() == io::ErrorKind::PermissionDenied
-                {
-                    return Err(refusal.into());
-                }
-                let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
-                opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
+    let proxy = if tls.is_some() {
+        proxy_for(&uri, &host, request.extensions().get())
+    } else {
+        None
+    };
+    let stream: BoxedStream = match proxy {
+        Some(proxy) => {
+            // The proxy may know names that this host does not.
+            if reach == Reach::Remote
+                && let Err(refusal) = resolve(&host, port, reach).await
+                && refusal.kind() == io::ErrorKind::PermissionDenied
+            {
+                return Err(refusal.into());
             }
-            None => Box::new(connect(&host, port, reach).await?),
-        };
+            let opened = tunnel(&proxy, &format!("{}:{port}", authority.host())).await;
+            opened.map_err(|why| format!("the proxy in HTTPS_PROXY fails: {why}"))?
+        }
+        None => Box::new(connect(&host, port, reach).await?),
+    };
     let stream: BoxedStream = match tls {
         Some(tls) => {
             let connected = tls.connect(ServerName::try_from(host)?, stream).await;

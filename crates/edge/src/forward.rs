@@ -105,9 +105,9 @@ impl Targets {
     /// The targets in the order in which to try them for a client. `turn` counts the clients.
     fn order(&self, client: IpAddr, turn: usize) -> Vec<Destination> {
         let mut all = self.all.clone();
-        match self.affinity {
+        if self.affinity {
             // Rendezvous hashing: if a target disappears, only its own clients move to another one.
-            true => all.sort_by_cached_key(|target| {
+            all.sort_by_cached_key(|target| {
                 let mut hasher = DefaultHasher::new();
                 client.to_canonical().hash(&mut hasher);
                 match target {
@@ -115,11 +115,10 @@ impl Targets {
                     Destination::Relay(relay) => relay.hash(&mut hasher),
                 }
                 hasher.finish()
-            }),
-            false => {
-                let first = turn % all.len().max(1);
-                all.rotate_left(first);
-            }
+            });
+        } else {
+            let first = turn % all.len().max(1);
+            all.rotate_left(first);
         }
         all.extend_from_slice(&self.backup);
         let mut known = HashSet::new();

@@ -55,10 +55,8 @@ fn refused(name: &str, refusal: &Refusal) -> AgentError {
 /// Refuses what is wrong in any state of the cluster, and what is for admins.
 fn check_request(who: &Principal, name: &str, request: &AddReceiver) -> Result<(), AgentError> {
     let is_filtered = request.filter != Filter::default();
-    if let Some(why) = request
-        .filter
-        .contradiction()
-        .filter(|_| !request.filter.codes.contains(&Code::Unknown))
+    if let Some(why) = request.filter.contradiction()
+        && !request.filter.codes.contains(&Code::Unknown)
     {
         return Err(AgentError::invalid(why));
     }

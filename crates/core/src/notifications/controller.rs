@@ -535,7 +535,11 @@ fn compose(
             Change::Unchanged if mode != Mode::Alerts => return None,
             change => change,
         };
-        let latest = current.get(key).filter(|_| alert.ended.is_none());
+        let latest = if alert.ended.is_none() {
+            current.get(key)
+        } else {
+            None
+        };
         let condition = latest.map_or(&alert.condition, |latest| latest).clone();
         Some(Item {
             change,

@@ -310,7 +310,7 @@ impl Parts {
 
     fn telegram(&mut self) -> Result<Endpoint, Invalid> {
         let chats = self.take_list(&["chats", "channels"]);
-        let Some(secret) = self.password.clone().filter(|_| !chats.is_empty()) else {
+        let (Some(secret), [_, ..]) = (self.password.clone(), chats.as_slice()) else {
             return invalid("write telegram://BOT-ID:SECRET@telegram?chats=CHAT");
         };
         let server = self.public_server("https://api.telegram.org");

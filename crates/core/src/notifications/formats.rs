@@ -84,10 +84,10 @@ fn alert(item: &Item, now: Millis) -> Value {
         labels["stack"] = stack.into();
     }
     // Alertmanager passes on no alert that has never been active.
-    let ends = item
-        .ended
-        .filter(|_| item.is_resolved() || item.change == Change::Ended);
-    let ends = ends.unwrap_or(now + ALERT_LIFETIME_MS);
+    let ends = match item.ended {
+        Some(ended) if item.is_resolved() || item.change == Change::Ended => ended,
+        _ => now + ALERT_LIFETIME_MS,
+    };
     json!({
         "labels": labels,
         "annotations": {"summary": condition.text, "description": condition.fix},

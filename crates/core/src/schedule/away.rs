@@ -19,7 +19,7 @@ pub fn services_away(
     redeploy: &str,
 ) -> Vec<Condition> {
     // The home of a stack that follows a repository is whichever node has polled it.
-    let Some(home) = name_of(&stack.home).filter(|_| stack.origin.is_none()) else {
+    let (Some(home), None) = (name_of(&stack.home), &stack.origin) else {
         return Vec::new();
     };
     let name = &stack.project.name;

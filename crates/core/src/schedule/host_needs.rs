@@ -92,7 +92,8 @@ impl Placer<'_> {
         addresses.find_map(|address| {
             let nodes = 0..self.cluster.nodes.len() as u32;
             let mut owners = nodes.filter(|n| self.cluster.node(*n).addresses.contains(&address));
-            owners.next().filter(|_| owners.next().is_none())
+            let first = owners.next()?;
+            owners.next().is_none().then_some(first)
         })
     }
 

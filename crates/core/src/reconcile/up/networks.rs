@@ -76,9 +76,9 @@ impl<'a> Planner<'a> {
             // Without this node's part of a cluster network, only the definition in the file can be
             // compared.
             let local = network.labels.contains_key(labels::RESOLVER);
-            let hash = match existing.labels.get(labels::DEFINITION).filter(|_| !local) {
-                Some(hash) => Some(hash),
-                None => existing.labels.get(labels::CONFIG_HASH),
+            let hash = match existing.labels.get(labels::DEFINITION) {
+                Some(hash) if !local => Some(hash),
+                _ => existing.labels.get(labels::CONFIG_HASH),
             };
             let hash = self.options.adopt.hash_of(existing).or(hash);
             if self.options.no_recreate || hash.is_none_or(|h| *h == network_hash(network)) {

@@ -200,11 +200,23 @@ impl Engine {
     }
 
     async fn networks(&self, scope: Scope<'_>) -> Result<BTreeMap<String, Network>, Error> {
-        let list = self
-            .docker
-            .list_networks(None::<ListNetworksOptions>)
-            .await
-            .map_err(|e| Error::from_engine("cannot list networks", e))?;
+        let list_networks = |filters| async move {
+            let list = self
+                .docker
+                .list_networks(Some(ListNetworksOptions { filters }));
+            list.await
+                .map_err(|e| Error::from_engine("cannot list networks", e))
+        };
+        let of_project = filter("label", format!("{}={}", labels::PROJECT, scope.name()));
+        let mut list = list_networks(Some(of_project)).await?;
+        // A host may have hundreds, so all are listed only if one may exist without the project's label.
+        let mut used = scope
+            .project()
+            .into_iter()
+            .flat_map(|p| p.networks.values());
+        if used.any(|used| list.iter().all(|n| n.name.as_ref() != Some(&used.name))) {
+            list = list_networks(None).await?;
+        }
         let wanted = |name: &str| {
             scope
                 .project()

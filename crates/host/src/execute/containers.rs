@@ -64,6 +64,21 @@ impl Executor<'_> {
         Ok((name, image.unwrap_or_default()))
     }
 
+    /// The same, once for all new replicas of a service.
+    async fn find_image_once(
+        &self,
+        project: &Project,
+        service: &Service,
+    ) -> Result<(String, Image), Error> {
+        let mut found = self.found_images.lock().await;
+        if let Some(image) = found.get(&service.name) {
+            return Ok(image.clone());
+        }
+        let image = self.find_image(project, service).await?;
+        found.insert(service.name.clone(), image.clone());
+        Ok(image)
+    }
+
     /// Removes a new container again if a build or a pull has just moved the name of its image. `found` is the image
     /// that had the name.
     async fn verify_build(
@@ -177,7 +192,11 @@ impl Executor<'_> {
         let others = self.shareable_containers(project, (&service.name, number));
         let (replaces, inherited, (reference, image)) = match former {
             Some(former) => (Some(former.id), former.volumes, former.image),
-            None => (None, orphaned, self.find_image(project, service).await?),
+            None => (
+                None,
+                orphaned,
+                self.find_image_once(project, service).await?,
+            ),
         };
         let build = project.builds.get(&service.name).filter(|b| image.is(b));
         let spec = ContainerSpec {

@@ -104,6 +104,8 @@ struct Executor<'a> {
     replaced: BTreeSet<&'a str>,
     /// A step has failed: no new step starts, and waits end.
     failed: AtomicBool,
+    /// The image of each service that has got a new container, with its reference.
+    found_images: tokio::sync::Mutex<BTreeMap<String, (String, wharfie_core::observed::Image)>>,
     progress: &'a dyn Progress,
 }
 
@@ -138,6 +140,7 @@ impl Engine {
             step_slots: StepSlots::new(context.parallel),
             replaced: plan.steps.iter().filter_map(replaced).collect(),
             failed: AtomicBool::new(false),
+            found_images: tokio::sync::Mutex::default(),
             progress,
         };
         let result = executor.run(plan).await;

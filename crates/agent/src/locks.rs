@@ -1,7 +1,11 @@
-//! A lock for each name.
+//! Locks that outlast a panic, and a lock for each name.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 pub(crate) type Lock = Arc<tokio::sync::Mutex<()>>;
 
@@ -11,7 +15,7 @@ pub(crate) struct Locks(Mutex<BTreeMap<String, Lock>>);
 
 impl Locks {
     pub(crate) fn of(&self, name: &str) -> Lock {
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.0);
         all.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(all.entry(name.to_owned()).or_default())
     }

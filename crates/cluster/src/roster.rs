@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use serde::{Deserialize, Serialize};
@@ -85,6 +85,8 @@ impl Roster {
 pub struct Membership {
     roster: RwLock<Arc<Roster>>,
     joins_allowed: AtomicBool,
+    /// Counts the changes of the members, of their presence and of their clocks.
+    changes: AtomicU64,
 }
 
 impl Membership {
@@ -97,7 +99,18 @@ impl Membership {
 
     /// Replaces the list of members.
     pub fn set_roster(&self, roster: Arc<Roster>) {
-        *self.roster.write().unwrap_or_else(PoisonError::into_inner) = roster;
+        let mut current = self.roster.write().unwrap_or_else(PoisonError::into_inner);
+        *current = roster;
+        self.count_change();
+    }
+
+    /// The caller holds the lock of what it changes, so that no reader sees the change without the new count.
+    pub(crate) fn count_change(&self) {
+        self.changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
     }
 
     /// Sets whether nodes that are not members may connect to join. They may while a join token is

@@ -15,6 +15,7 @@ mod cidr;
 pub mod concerned;
 pub mod condition;
 pub mod controller;
+pub mod copy_on_write;
 pub mod crashes;
 pub mod data;
 pub mod desired;

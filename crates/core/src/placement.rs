@@ -86,6 +86,21 @@ impl ClusterSnapshot {
         services.collect()
     }
 
+    /// Whether this node has neither tasks nor containers of a stack. Unlike [`Self::local_tasks`], this reads no other node's
+    /// report, and says no if it would have to.
+    #[must_use]
+    pub fn is_bystander(&self, stack: &Stack, assignments: &Assignments) -> bool {
+        let Some(me) = self.nodes.iter().find(|n| n.me) else {
+            return false;
+        };
+        let mut assigned = assignments.values().flat_map(|a| a.tasks.values());
+        !self.is_alone()
+            && self.partition != Partition::Minority
+            && me.has_reported()
+            && assigned.all(|node| *node != me.id)
+            && me.containers(&stack.project.name).next().is_none()
+    }
+
     /// The tasks of a stack that this node runs or waits for.
     #[must_use]
     pub fn local_tasks(&self, stack: &Stack, assignments: &Assignments) -> LocalTasks {

@@ -410,8 +410,8 @@ fn a_node_reaches_remote_tasks_only_while_it_takes_part_in_their_network() {
         };
         let node = Node {
             live: true,
-            own: attached,
-            containers: has_container.then_some(container).into_iter().collect(),
+            own: attached.into(),
+            containers: Vec::from_iter(has_container.then_some(container)).into(),
             ..Node::default()
         };
         let snapshot = NetworkSnapshot {

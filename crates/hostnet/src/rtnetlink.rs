@@ -38,7 +38,8 @@ const LINK_HEADER_BYTES: usize = 16;
 /// `IFLA_MASTER`, `IFLA_LINKINFO`, `IFLA_IFALIAS`. We strip the others before the library parses a
 /// link: it prepares an error message for each attribute, counters above all, and that takes longer
 /// than everything else.
-const LINK_ATTRIBUTES: [u16; 7] = [1, 3, 4, 5, 10, 18, 20];
+const LINK_ATTRIBUTES: [u16; 7] = [1, 3, 4, 5, 10, IFLA_LINKINFO, 20];
+const IFLA_LINKINFO: u16 = 18;
 
 /// A change to an object, with the errors that do not count as failures.
 #[derive(Debug, Clone)]
@@ -355,7 +356,11 @@ fn strip_link_attributes(body: &[u8]) -> Vec<u8> {
         let kind = u16::from_ne_bytes([c, d]) & NLA_TYPE_MASK;
         let padded = length.next_multiple_of(4).clamp(4, rest.len());
         let (attribute, others) = rest.split_at(padded);
-        if LINK_ATTRIBUTES.contains(&kind) {
+        if kind == IFLA_LINKINFO && attribute.get(8..16) == Some(b"bridge\0\0") {
+            // The kind comes first. About fifty options of the bridge follow it.
+            stripped.extend_from_slice(&16_u16.to_ne_bytes());
+            stripped.extend_from_slice(&attribute[2..16]);
+        } else if LINK_ATTRIBUTES.contains(&kind) {
             stripped.extend_from_slice(attribute);
         }
         rest = others;

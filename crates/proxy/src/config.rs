@@ -126,7 +126,7 @@ pub struct Forward {
 }
 
 /// A certificate with its key.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Certificate {
     /// The certificate and those of its issuers, in PEM format.
     pub chain: String,

@@ -135,7 +135,7 @@ impl State {
             sends_proxy_headers: targets().any(|t| t.proxy_protocol.is_some()),
             checked,
             settings: config.settings.clone(),
-            certificates: Certificates::new(&config.certificates),
+            certificates: Certificates::new(&config.certificates, former.map(|f| &f.certificates)),
             by_name,
             counters,
             judged,

@@ -27,6 +27,8 @@ pub(crate) struct Certificates {
     by_name: Mutex<HashMap<String, Option<usize>>>,
     /// The certificates for [`CHALLENGE_PROTOCOL`].
     challenges: Vec<Arc<CertifiedKey>>,
+    /// All of them by their text. The next configuration mostly has the same ones, and checking a key is slow.
+    by_text: HashMap<Certificate, Arc<CertifiedKey>>,
 }
 
 /// Reads a certificate with its key.
@@ -64,17 +66,25 @@ fn is_challenge_for(certificate: &CertifiedKey, name: &str) -> bool {
 }
 
 impl Certificates {
-    pub(crate) fn new(certificates: &[Certificate]) -> Self {
+    pub(crate) fn new(certificates: &[Certificate], former: Option<&Self>) -> Self {
         let (mut all, mut challenges) = (Vec::new(), Vec::new());
+        let mut by_text = HashMap::new();
         for certificate in certificates {
-            match read(certificate) {
-                Ok(read) if certificate.challenge => challenges.push(Arc::new(read)),
-                Ok(read) => all.push(Arc::new(read)),
-                Err(error) => tracing::error!("{error}"),
+            let known = former.and_then(|former| former.by_text.get(certificate).cloned());
+            let key = known.map_or_else(|| read(certificate).map(Arc::new), Ok);
+            let Ok(key) = key.inspect_err(|error| tracing::error!("{error}")) else {
+                continue;
+            };
+            by_text.insert(certificate.clone(), Arc::clone(&key));
+            if certificate.challenge {
+                challenges.push(key);
+            } else {
+                all.push(key);
             }
         }
         Self {
             all,
+            by_text,
             by_name: Mutex::default(),
             challenges,
         }

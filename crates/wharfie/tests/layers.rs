@@ -20,7 +20,7 @@ const CORE: &str = "
     published_port labels needs outcome rollout_state versions desired requirements up_options origin adoption pre_start shared
     protection traffic firewall identity pod repair share unused_resources crashes extension job_task observed plan select
     attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal
-    service_address shared_list condition";
+    service_address shared_list copy_on_write condition";
 
 /// The modules of the agent's `network`, from the top to the bottom.
 const NETWORK: &str = "
@@ -28,7 +28,7 @@ const NETWORK: &str = "
     container_netns firewall_log ipam probes trace underlay sites
     allocate bridge_bypass bridges container_dns encryption faults firewalled_start overlays published_ports repair
     resolvers user_networks inspect state
-    cleanup firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached site_state timings";
+    cleanup converted firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached site_state timings";
 
 /// Modules that only tests use. They may use all others.
 const OF_TESTS: [&str; 2] = ["testing", "tests"];

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -21,6 +22,8 @@ use wharfie_core::snapshot::{StackEntry, StoredState};
 use super::objects::Snapshots;
 use super::{DirectorObjects, NetworkObjects, Puts, now};
 use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, TERM, VOLUME, VolumePlace};
+
+const NETWORKS_MAX_AGE: Duration = Duration::from_secs(60);
 
 /// The objects of the store, parsed.
 #[derive(Debug, Default)]
@@ -47,6 +50,8 @@ struct Parsed {
     volumes: Arc<BTreeMap<String, VolumePlace>>,
     terms: Arc<Terms>,
     networks: Arc<NetworkObjects>,
+    /// When all of them were last read.
+    networks_read: Option<Instant>,
     director: Arc<DirectorObjects>,
     ingress: Arc<IngressObjects>,
     presence: Presence,
@@ -213,7 +218,7 @@ impl StateCache {
         f(presence, drained)
     }
 
-    /// Parses again the objects of nodes, volumes, networks, the director and the proxy.
+    /// Parses again the objects of nodes, volumes, the director and the proxy.
     pub(super) fn reread(&self, replica: &Replica) -> Result<(), wharfie_cluster::Error> {
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
         self.objects.reread(replica, |_| true)?;
@@ -236,7 +241,6 @@ impl StateCache {
                 .map(|member| (tie_name(&term.stack, member), place.clone()));
             Arc::make_mut(&mut volumes).extend(ties);
         }
-        let networks = NetworkObjects::read(replica)?;
         let director = DirectorObjects::read(replica)?.after(&self.director());
         let ingress = IngressObjects::parse(&self.objects.of(&INGRESS));
         let mut parsed = self.lock();
@@ -250,13 +254,30 @@ impl StateCache {
             parsed.terms = Arc::new(terms);
             self.changes.send_replace(());
         }
-        if *parsed.networks != networks {
-            parsed.networks = Arc::new(networks);
-        }
         if *parsed.director != director {
             parsed.director = Arc::new(director);
         }
         Ok(())
+    }
+
+    /// Parses all objects of networks again. Every node has a slice of each routed network, so there may be very many.
+    pub(super) fn reread_all_networks(
+        &self,
+        replica: &Replica,
+    ) -> Result<(), wharfie_cluster::Error> {
+        let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let networks = NetworkObjects::read(replica)?;
+        let mut parsed = self.lock();
+        parsed.networks = Arc::new(networks);
+        parsed.networks_read = Some(Instant::now());
+        Ok(())
+    }
+
+    /// Whether that is due. It finds the writes of requests that were cancelled before they had updated the cache.
+    pub(super) fn are_networks_due(&self) -> bool {
+        self.lock()
+            .networks_read
+            .is_none_or(|at| at.elapsed() > NETWORKS_MAX_AGE)
     }
 
     /// Parses some objects of networks again.
@@ -265,6 +286,9 @@ impl StateCache {
         replica: &Replica,
         keys: &[Key],
     ) -> Result<(), wharfie_cluster::Error> {
+        if keys.is_empty() {
+            return Ok(());
+        }
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
         let mut changes = Puts::new();
         for key in keys {

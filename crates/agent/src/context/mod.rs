@@ -150,8 +150,28 @@ impl Context {
 
     /// Parses the objects of nodes, volumes, networks, users and the director again.
     pub(crate) fn reread(&self) -> Result<(), AgentError> {
+        self.reread_with(|| self.cache.reread_all_networks(&self.replica))
+    }
+
+    /// The same, but of the objects of networks mostly only those among `keys`.
+    pub(crate) fn reread_including(
+        &self,
+        keys: impl Iterator<Item = Key>,
+    ) -> Result<(), AgentError> {
+        if self.cache.are_networks_due() {
+            return self.reread();
+        }
+        let keys = Vec::from_iter(keys.filter(|key| rules_of(&key.kind).cache == Cache::Networks));
+        self.reread_with(|| self.cache.reread_networks(&self.replica, &keys))
+    }
+
+    fn reread_with(
+        &self,
+        read_networks: impl FnOnce() -> Result<(), wharfie_cluster::Error>,
+    ) -> Result<(), AgentError> {
         // First, since a revocation must take effect even if the store cannot be read.
         self.access.reread(&self.replica)?;
+        read_networks()?;
         self.cache.reread(&self.replica)?;
         self.nodes.hide(self.cache.director().given());
         self.notify.planes();
@@ -165,9 +185,22 @@ impl Context {
             .iter()
             .all(|key| rules_of(&key.kind).cache == Cache::Networks)
         {
-            return self.reread();
+            return self.reread_including(keys.iter().cloned());
         }
+        let me = self.nodes.id();
+        let are_foreign_slices = || {
+            let objects = self.cache.networks();
+            keys.iter().all(|key| objects.is_foreign_slice(key, &me))
+        };
+        let were_foreign_slices = are_foreign_slices();
         self.cache.reread_networks(&self.replica, keys)?;
+        if were_foreign_slices && are_foreign_slices() {
+            // Every node claims a slice of a routed network. That can only clash with the addresses of containers here.
+            let mut names = keys.iter().filter_map(networks::network_of);
+            self.notify
+                .planes_except_proxy(|interest| names.any(|name| interest.uses_network(&name)));
+            return Ok(());
+        }
         let objects = self.cache.networks();
         self.notify.planes_for(|interest| {
             let mut names = keys.iter().filter_map(networks::network_of);
@@ -234,7 +267,7 @@ impl Context {
     ) -> Result<Vec<Record>, AgentError> {
         let records = self.put_all(puts, note).await?;
         if !records.is_empty() {
-            self.reread()?;
+            self.reread_including(records.iter().map(Record::key))?;
         }
         Ok(records)
     }

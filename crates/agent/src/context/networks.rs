@@ -79,6 +79,13 @@ impl NetworkObjects {
         }
     }
 
+    /// Whether an object is a slice that a node does not have.
+    pub(super) fn is_foreign_slice(&self, key: &Key, node: &str) -> bool {
+        let claim = slice_of_name(&key.name)
+            .and_then(|(network, index)| self.slices.get(network)?.get(&index));
+        key.kind == SLICE.name && claim.is_none_or(|slice| slice.node != node)
+    }
+
     /// The addresses of a node on a network. `None` if the node has no slice of the network.
     pub(crate) fn own(
         &self,

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use wharfie_core::network::interest::Interest;
+use wharfie_core::network::interest::{Interest, ProxyInterest};
+use wharfie_core::report::Report;
 use wharfie_host::{Change, WatchEvent};
 
 /// Tells the parts of the agent that there may be something to do.
@@ -30,6 +31,8 @@ pub(crate) struct Notifications {
     pub(crate) zone: Notify,
     /// Routes, certificates or tasks behind the proxy may have changed.
     pub(crate) ingress: Notify,
+    /// The reports for which the proxy's loop is woken.
+    pub(crate) proxy_interest: watch::Sender<ProxyInterest>,
     /// Jobs, their runs or their nodes may have changed.
     pub(crate) jobs: Notify,
     /// Jobs whose ledgers have changed in the store.
@@ -208,13 +211,26 @@ impl Notifications {
 
     /// The same, but wakes the networks only for a change that concerns this node.
     pub(crate) fn planes_for(&self, is_included: impl FnOnce(&Interest) -> bool) {
+        self.planes_except_proxy(is_included);
+        self.ingress.notify_one();
+    }
+
+    /// Wakes the parts that a node's new report concerns.
+    pub(crate) fn planes_for_report(&self, old: &Report, new: &Report) {
+        self.planes_except_proxy(|interest| interest.includes_report(old, new));
+        if self.proxy_interest.borrow().includes_report(old, new) {
+            self.ingress.notify_one();
+        }
+    }
+
+    /// Like [`Self::planes_for`], for a change that no route depends on.
+    pub(super) fn planes_except_proxy(&self, is_included: impl FnOnce(&Interest) -> bool) {
         if is_included(&self.network_interest.borrow()) {
             self.networks.notify_one();
         }
         self.jobs.notify_one();
         self.lan.notify_one();
         self.zone.notify_one();
-        self.ingress.notify_one();
     }
 }
 

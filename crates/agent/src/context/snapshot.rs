@@ -1,11 +1,12 @@
 //! Takes snapshots of the cluster for decisions.
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tracing::info;
 use wharfie_api::{Node, NodeState};
+use wharfie_cluster::mesh::Revision;
 use wharfie_core::ClusterSnapshot;
 use wharfie_core::director::Confidence;
 use wharfie_core::heal::Millis;
@@ -15,6 +16,7 @@ use wharfie_core::schedule;
 use wharfie_spawn::join_all;
 
 use super::{Context, now};
+use crate::locks::lock;
 
 /// Number of nodes that are probed before tasks are moved away from a node that is down.
 const PROBED_NODES: usize = 9;
@@ -28,14 +30,25 @@ type Reported = (Node, Option<Arc<Report>>);
 
 /// The last snapshot, with what it was taken from.
 #[derive(Default)]
-pub(super) struct LastSnapshot(Mutex<Option<(Sources, Arc<ClusterSnapshot>)>>);
+pub(super) struct LastSnapshot {
+    snapshot: Mutex<Option<(Sources, Arc<ClusterSnapshot>)>>,
+    nodes: Mutex<Option<ReportedNodes>>,
+}
 
 /// The inputs of a snapshot.
 struct Sources {
     time: Millis,
     generation: u64,
     expelled: bool,
-    nodes: Vec<Reported>,
+    nodes: Arc<[Reported]>,
+}
+
+/// The remaining nodes with their reports, and what the list was made from.
+struct ReportedNodes {
+    revision: Revision,
+    members: Arc<[Node]>,
+    own: Arc<Report>,
+    nodes: Arc<[Reported]>,
 }
 
 impl Sources {
@@ -46,7 +59,8 @@ impl Sources {
         (self.time..snapshot.wake.unwrap_or(Millis::MAX)).contains(&later.time)
             && (self.generation, self.expelled) == (later.generation, later.expelled)
             && self.nodes.len() == later.nodes.len()
-            && self.nodes.iter().zip(&later.nodes).all(is_same)
+            && (Arc::ptr_eq(&self.nodes, &later.nodes)
+                || self.nodes.iter().zip(&*later.nodes).all(is_same))
     }
 }
 
@@ -57,10 +71,9 @@ impl Context {
             time: now(),
             generation: self.cache.generation(),
             expelled: self.nodes.is_expelled(),
-            nodes: self.with_reports(self.nodes.remaining()),
+            nodes: self.remaining_with_reports(),
         };
-        let last = self.last_snapshot.0.lock();
-        let mut last = last.unwrap_or_else(PoisonError::into_inner);
+        let mut last = lock(&self.last_snapshot.snapshot);
         match &*last {
             Some((taken, snapshot)) if taken.holds_for(snapshot, &sources) => Arc::clone(snapshot),
             _ => {
@@ -73,8 +86,7 @@ impl Context {
 
     /// Drops the shared snapshot. While it refers to the cached stacks, a change of one copies all of them.
     pub(crate) fn release_snapshot(&self) {
-        let last = self.last_snapshot.0.lock();
-        last.unwrap_or_else(PoisonError::into_inner).take();
+        lock(&self.last_snapshot.snapshot).take();
     }
 
     fn take_snapshot(&self, sources: &Sources) -> ClusterSnapshot {
@@ -104,7 +116,7 @@ impl Context {
 
     /// How sure this node can be that the addresses it holds were not taken over by another node.
     pub(crate) fn confidence(&self) -> Confidence {
-        let nodes = self.with_reports(self.nodes.remaining());
+        let nodes = self.remaining_with_reports();
         self.with_members(&nodes, Presence::confidence)
     }
 
@@ -115,6 +127,28 @@ impl Context {
             let able = presence::coordinators(members).into_iter();
             schedule::coordinator(stack, able).map(str::to_owned)
         })
+    }
+
+    /// Every stack asks for this list whenever it wakes, so it is made only after a change.
+    fn remaining_with_reports(&self) -> Arc<[Reported]> {
+        let revision = self.nodes.revision();
+        let members = self.nodes.shared();
+        let own = Arc::clone(&self.nodes.report().borrow());
+        if let Some(last) = &*lock(&self.last_snapshot.nodes)
+            && Some(last.revision) == revision
+            && Arc::ptr_eq(&last.members, &members)
+            && Arc::ptr_eq(&last.own, &own)
+        {
+            return Arc::clone(&last.nodes);
+        }
+        let nodes: Arc<[Reported]> = self.with_reports(self.nodes.remaining()).into();
+        *lock(&self.last_snapshot.nodes) = revision.map(|revision| ReportedNodes {
+            revision,
+            members,
+            own,
+            nodes: Arc::clone(&nodes),
+        });
+        nodes
     }
 
     fn with_reports(&self, nodes: Vec<Node>) -> Vec<Reported> {

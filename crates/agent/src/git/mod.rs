@@ -21,7 +21,7 @@ mod webhook_host;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
@@ -40,6 +40,7 @@ use crate::context::{Context, now};
 use crate::error::AgentError;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
 use crate::locks::Locks;
+use crate::locks::lock;
 use crate::secrets::SecretManager;
 pub(crate) use list::followed_stacks;
 pub(crate) use routes::routes;
@@ -72,10 +73,6 @@ pub(crate) struct GitManager {
     changing: Locks,
     /// Held while a forge is told of a commit, by stack.
     telling: Locks,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl GitManager {

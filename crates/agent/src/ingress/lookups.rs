@@ -3,13 +3,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
 use wharfie_spawn::spawn;
 
 use super::Services;
+
+use crate::locks::lock;
 
 /// Pause between two look-ups of a name.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
@@ -37,10 +39,6 @@ impl Drop for Name {
 /// Asks the host's resolver for `host:port`.
 pub(super) async fn resolve(name: String) -> Option<Vec<SocketAddr>> {
     Some(tokio::net::lookup_host(name).await.ok()?.collect())
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Lookups {

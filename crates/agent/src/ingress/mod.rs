@@ -28,10 +28,12 @@ use tracing::warn;
 use wharfie_core::Stack;
 use wharfie_core::ingress::sleep::Phase;
 use wharfie_core::ingress::{self, Settings, Table};
+use wharfie_core::network::interest::ProxyInterest;
 use wharfie_proxy::Config;
 
 use crate::context::cache::IngressObjects;
 use crate::context::{Context, ServiceName};
+use crate::locks::lock;
 use crate::network::{HeldServices, NetworkManager, Reached, STARTUP_POLL_INTERVAL};
 use certificates::Wanted;
 use lookups::Lookups;
@@ -165,7 +167,10 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     let mut is_off = false;
     let mut inherited = manager.services_of_proxy().await;
     manager.lookups.assume(inherited.clone());
+    let interest = &manager.context.notify.proxy_interest;
     loop {
+        // A change during this run may concern routes that only this run finds.
+        interest.send_replace(ProxyInterest::default());
         let settings = manager.context.ingress_settings();
         if settings.is_none() && manager.networks.ambassadors.ports().is_empty() {
             if !is_off {
@@ -222,6 +227,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             }
         }
         manager.held.send_replace(Some(held));
+        interest.send_replace(manager.interest());
         tokio::select! {
             () = manager.context.notify.ingress.notified() => tokio::time::sleep(DEBOUNCE).await,
             () = tokio::time::sleep(pause) => {}
@@ -230,6 +236,17 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
 }
 
 impl IngressManager {
+    /// The stacks behind the routes, unless sleeping services or ambassadors depend on others too.
+    fn interest(&self) -> ProxyInterest {
+        if !self.networks.sleepers.is_empty() || !self.networks.ambassadors.all().is_empty() {
+            return ProxyInterest::default();
+        }
+        let reached = lock(&self.reached);
+        ProxyInterest(Some(
+            reached.keys().map(|(stack, _)| stack.clone()).collect(),
+        ))
+    }
+
     fn set_faults(&self, faults: Vec<String>) {
         self.networks.set_node_faults(FAULT_SOURCE, faults);
     }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use wharfie_compose::model::Service;
 use wharfie_core::ingress::{FRONT_DOOR_LEVEL, Target};
-use wharfie_core::network::{NetworkSnapshot, reachable_tasks, task_paths};
+use wharfie_core::network::TaskIndex;
 use wharfie_core::{Stack, pod, rollout};
 use wharfie_proxy::{JudgedTarget, JudgedTask, RelayedTask};
 
@@ -49,21 +49,26 @@ impl IngressManager {
     fn for_services<'t>(
         &self,
         targets: impl Iterator<Item = &'t Target>,
-        visit: &mut dyn FnMut(&NetworkSnapshot<'_>, String, Option<Definition<'_>>),
+        visit: &mut dyn FnMut(&TaskIndex<'_>, String, Option<Definition<'_>>),
     ) {
         let targets: BTreeMap<String, &Target> = targets.map(|t| (t.key(), t)).collect();
+        let services = targets
+            .values()
+            .filter_map(|t| Some((t, t.service.split_once('/')?)));
+        let services = Vec::from_iter(services);
+        if services.is_empty() {
+            return;
+        }
         self.networks.state().with_snapshot(|snapshot| {
-            for (target, (stack, service)) in targets
-                .values()
-                .filter_map(|t| Some((t, t.service.split_once('/')?)))
-            {
+            let index = TaskIndex::of(snapshot, services.iter().map(|(_, (stack, _))| *stack));
+            for (target, (stack, service)) in services {
                 let entry = self.context.cache.stack(stack);
                 let found = entry.as_ref().and_then(|entry| {
                     let service = entry.stack.project.any_service(service)?;
                     let exposed = || target.port_among(&self.exposed_ports(&entry.stack, service));
                     Some((&*entry.stack, service, target.port.unwrap_or_else(exposed)))
                 });
-                visit(snapshot, target.key(), found);
+                visit(&index, target.key(), found);
             }
         });
     }
@@ -71,9 +76,10 @@ impl IngressManager {
     /// The ready tasks that this node reaches without the help of another one.
     pub(super) fn services<'t>(&self, targets: impl Iterator<Item = &'t Target>) -> Services {
         let mut services = Services::new();
-        self.for_services(targets, &mut |snapshot, key, found| {
+        self.for_services(targets, &mut |index, key, found| {
             let tasks = found.into_iter().flat_map(|(stack, service, port)| {
-                reachable_tasks(snapshot, stack, service)
+                index
+                    .reachable(stack, service)
                     .into_iter()
                     .map(move |ip| SocketAddr::new(ip, port))
             });
@@ -110,13 +116,13 @@ impl IngressManager {
                 tasks.relayed.insert(target.key(), vec![task]);
             }
         }
-        self.for_services(targets.into_iter(), &mut |snapshot, key, found| {
+        self.for_services(targets.into_iter(), &mut |index, key, found| {
             let direct = tasks.direct.entry(key.clone()).or_default();
             let Some((stack, service, port)) = found else {
                 return;
             };
             let mut judged = self.judged_target(stack, service);
-            for path in task_paths(snapshot, stack, service) {
+            for path in index.paths(stack, service) {
                 let address = path.direct.map(|ip| SocketAddr::new(ip, port));
                 direct.extend(address);
                 let relayed = path.through.and_then(|(node, ip)| {
@@ -183,7 +189,7 @@ impl IngressManager {
             .iter()
             .filter(|p| matches!(p.protocol.as_str(), "" | "tcp"));
         let defined: BTreeSet<u16> = exposed.chain(published.map(|p| p.target)).collect();
-        let nodes = self.context.nodes.members();
+        let nodes = self.context.nodes.shared();
         let of_image = || {
             let reports = nodes.iter().filter_map(|n| self.context.nodes.report_of(n));
             let ports = reports.flat_map(|report| {

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tracing::warn;
 use wharfie_hostnet::{Conflicts, Error, Mac, Namespace};
+
+use crate::locks::lock;
 
 /// Timeout of one wait for packets. After it the thread checks whether to stop, and which addresses to watch.
 const WAIT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -21,10 +23,6 @@ pub(super) struct AddressClaim {
     pub(super) address: IpAddr,
     /// MAC address of the claimant.
     pub(super) mac: Mac,
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Claims that were received and not handled yet.

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +10,7 @@ use wharfie_hostnet::Mac;
 
 use super::rules::PreviousHolders;
 use crate::lan::LanManager;
+use crate::locks::lock;
 
 /// Time after which an address that another machine used is tried again.
 const TAKEN_TTL: Duration = Duration::from_secs(300);
@@ -50,10 +51,6 @@ pub(super) struct LanPeer {
     pub(super) name: String,
     /// Whether this node considers it live.
     pub(super) live: bool,
-}
-
-fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl LanState {

@@ -37,7 +37,11 @@ impl BridgeBypass {
     ) {
         let local = overlays.first().map(|overlay| overlay.local);
         let repair = std::mem::replace(&mut self.local, local) != local || repair;
-        let overlays = overlays.iter().filter(|o| allows_icc(state, &o.network));
+        let containers = state.this_node().into_iter().flat_map(|n| &n.containers);
+        let used: BTreeSet<&String> = containers.flat_map(|c| c.networks.keys()).collect();
+        let overlays = overlays
+            .iter()
+            .filter(|o| used.contains(&o.network) && allows_icc(state, &o.network));
         let overlays = overlays.map(|overlay| BypassedOverlay {
             vni: overlay.vni,
             bridge: overlay.bridge.clone(),

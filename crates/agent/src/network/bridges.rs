@@ -1,6 +1,7 @@
 //! Creates bridges for networks that this node needs although no container plan creates them: those of
 //! published ports, which every node answers, and networks of other stacks.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::{info, warn};
@@ -39,15 +40,13 @@ impl NetworkManager {
                 Err(failure) => failed.push(failure.text().to_owned()),
             }
         }
-        let is_known = |bridge: &str| {
-            let mut networks = state.objects.networks.values();
-            networks.any(|n| bridge_name(n.vni) == bridge)
-        };
+        let networks = state.objects.networks.values();
+        let known: BTreeSet<String> = networks.map(|n| bridge_name(n.vni)).collect();
         let ours = state
             .bridges
             .iter()
             .filter(|b| b.starts_with(BRIDGE_PREFIX));
-        let stale: Vec<&String> = ours.filter(|b| !is_known(b)).collect();
+        let stale: Vec<&String> = ours.filter(|b| !known.contains(*b)).collect();
         if !stale.is_empty() {
             changed |= self.remove_unused_bridges(state, &stale).await;
         }

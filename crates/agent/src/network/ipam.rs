@@ -11,9 +11,9 @@ use wharfie_core::LocalTasks;
 use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
 use wharfie_host::translate::NetworkAssignment;
 
+use super::converted::node_container;
 use super::firewalled_start::firewalled_services;
 use super::resolver;
-use super::state::node_container;
 use crate::context::{NetworkObjects, addressed, now};
 use crate::error::AgentError;
 use crate::kinds::SLICE;
@@ -103,8 +103,9 @@ impl NetworkManager {
             if network::node_addresses(object, claims, node, &fixed.on(name)).is_some() {
                 continue;
             }
-            let name_of = |id: &str| self.context.name_of(id);
-            if let Ok(index) = network::claim_slice(name, object, claims, node, name_of) {
+            if let Ok(index) =
+                network::claim_slice(name, object, claims, node, &self.member_names())
+            {
                 let slice = Slice {
                     node: node.to_owned(),
                     since: now(),
@@ -117,6 +118,12 @@ impl NetworkManager {
         } = &objects;
         network::localize(&mut project, networks, slices, node, &fixed);
         project
+    }
+
+    /// The names of the nodes by id.
+    fn member_names(&self) -> BTreeMap<String, String> {
+        let nodes = self.context.nodes.remaining().into_iter();
+        nodes.map(|node| (node.id, node.name)).collect()
     }
 
     /// Claims a slice of a network if this node has no free address there.
@@ -138,7 +145,7 @@ impl NetworkManager {
         if free.is_some() {
             return Ok(());
         }
-        let index = network::claim_slice(name, object, claims, &me, |id| self.context.name_of(id));
+        let index = network::claim_slice(name, object, claims, &me, &self.member_names());
         self.report_slice_fault(name, index.as_ref().err());
         let index = index.map_err(|e| AgentError::failed(e.to_string()))?;
         let slice = Slice {

@@ -7,6 +7,7 @@ mod bridges;
 mod cleanup;
 mod container_dns;
 mod container_netns;
+mod converted;
 mod encryption;
 mod faults;
 mod firewall;
@@ -53,6 +54,7 @@ use crate::context::{Context, ServiceName};
 use crate::error::AgentError;
 use crate::sleep::Sleepers;
 
+use converted::ConvertedContainers;
 use encryption::Keys;
 use faults::Faults;
 use firewall_log::FirewallLog;
@@ -98,6 +100,7 @@ pub(crate) struct NetworkManager {
     host_firewall: FirewallOpenings,
     /// The use of tasks that may sleep.
     meters: Meters,
+    converted: ConvertedContainers,
     /// The DNS server for containers, once the reconciler has started it.
     dns_server: OnceLock<Arc<dns::Server>>,
 }
@@ -118,6 +121,7 @@ impl NetworkManager {
             firewall_log: FirewallLog::default(),
             host_firewall: FirewallOpenings::default(),
             meters: Meters::default(),
+            converted: ConvertedContainers::default(),
             dns_server: OnceLock::new(),
             context,
         }))

@@ -9,7 +9,7 @@ use wharfie_core::extension::Affinity;
 use wharfie_core::ingress::forwarded::ForwardedPort;
 use wharfie_core::network::firewall::Protocol;
 use wharfie_core::network::publish::{PublishedPort, ingress_network, not_published, publish};
-use wharfie_core::network::{NodeContainer, bridge_name, reachable_tasks};
+use wharfie_core::network::{NodeContainer, TaskIndex, bridge_name};
 use wharfie_edge::forward::{Port, Targets};
 use wharfie_hostnet::{
     self as net, DockerUserRule, Error, Gateway, Mac, Namespace, Published, Publisher, Publishing,
@@ -54,7 +54,9 @@ fn kernel_targets(state: &NetworkState, forwarded: &ForwardedPort) -> Option<(u1
     };
     let stack = state.stacks().iter().find(|s| s.project.name == stack)?;
     let service = stack.project.any_service(service)?;
-    let tasks = state.with_snapshot(|snapshot| reachable_tasks(snapshot, stack, service));
+    let tasks = state.with_snapshot(|snapshot| {
+        TaskIndex::of(snapshot, [&*stack.project.name]).reachable(stack, service)
+    });
     // Packets from other hosts cannot reach a loopback address.
     let is_remote = tasks.iter().all(|task| !task.is_loopback());
     Some((target.port?, tasks)).filter(|_| is_remote)

@@ -12,7 +12,7 @@ use wharfie_core::State;
 use wharfie_core::director::{self, Redirect};
 use wharfie_core::network::balance::balance;
 use wharfie_core::network::encrypt::Plan;
-use wharfie_core::network::interest::Interest;
+use wharfie_core::network::interest::{Interest, REPAIR_INTERVAL, repair_interval};
 use wharfie_core::network::{self, Catalog, ForwardedDomains, bridge_name};
 use wharfie_core::report::NetworkFault;
 use wharfie_edge::dns;
@@ -46,8 +46,6 @@ use crate::network::NetworkManager;
 
 /// Debounce: a burst of changes is applied at once.
 const DEBOUNCE: Duration = Duration::from_millis(3);
-/// How often the kernel is checked for changes of other programs.
-const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
 /// Pause after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The source of the reconciler's faults.
@@ -130,7 +128,6 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
             manager.record_kernel_state().await;
             recorded = Some(true);
         }
-        let mut pause = REPAIR_INTERVAL;
         reconciler.timings.start();
         let mut state = manager.state();
         reconciler.timings.record("state");
@@ -186,7 +183,9 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         let peer_plans = manager.plan_peers(&state);
         let blocked = blocked_peers(&peer_plans, &state);
         let encryption_device = manager.encryption_device(&state);
-        pause = pause.min(manager.rotate_keys(&state, &peer_plans));
+        let interval =
+            state.with_snapshot(|snapshot| repair_interval(snapshot, !firewalls.is_empty()));
+        let mut pause = interval.min(manager.rotate_keys(&state, &peer_plans));
         // Blocked peers are no reason to retry soon.
         let has_failed = !failed.is_empty();
         failed.extend(blocked);
@@ -195,7 +194,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         reconciler.timings.record("plans");
         let repair = Instant::now() >= next_repair;
         if repair {
-            next_repair = Instant::now() + REPAIR_INTERVAL;
+            next_repair = Instant::now() + interval;
             manager.delete_stale_slices(&state).await;
         }
         if !state.is_cluster_known(started.elapsed()) {

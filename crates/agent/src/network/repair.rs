@@ -1,7 +1,7 @@
 //! Repairs the addresses of this node's containers after a partition: another node may have claimed the
 //! slices that they come from.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -31,10 +31,16 @@ impl NetworkManager {
         };
         let none = Claims::new();
         let static_addresses = state.static_addresses();
-        for (name, object) in &state.objects.networks {
-            let attached = this_node.containers.iter();
-            let attached = attached.filter_map(|c| Some((c, c.networks.get(name)?)));
-            let attached: Vec<_> = attached.collect();
+        let mut by_network: BTreeMap<&String, Vec<_>> = BTreeMap::new();
+        for container in &this_node.containers {
+            for (name, at) in &container.networks {
+                by_network.entry(name).or_default().push((container, at));
+            }
+        }
+        for (name, attached) in by_network {
+            let Some(object) = state.objects.networks.get(name) else {
+                continue;
+            };
             let holders = static_addresses.holders.get(name);
             let is_static = |c: &network::NodeContainer, a: &IpAddr| {
                 let holder = holders.and_then(|of| of.get(a));

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use wharfie_api::NodeState;
+use wharfie_core::copy_on_write::CopyOnWrite;
 use wharfie_core::director::Confidence;
 use wharfie_core::ingress::forwarded::ForwardedPort;
 use wharfie_core::ingress::is_routed;
@@ -15,9 +16,9 @@ use wharfie_core::network::interest::Interest;
 use wharfie_core::network::{
     self, DefaultGateways, NetworkSnapshot, Node, NodeContainer, StaticAddresses,
 };
-use wharfie_core::report::{Report, ReportedContainer};
+use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
-use wharfie_core::{Stack, State, site, transit};
+use wharfie_core::{Stack, State, site};
 use wharfie_edge::forward::Port;
 
 use super::site_state::SiteState;
@@ -80,9 +81,10 @@ impl NetworkState {
     /// of the previous agent.
     pub(super) fn is_cluster_known(&self, uptime: Duration) -> bool {
         let is_awaited = |node: &Node| {
-            let timeout = match node.live {
-                true => LIVE_REPORTS_STARTUP_TIMEOUT,
-                false => REPORTS_STARTUP_TIMEOUT,
+            let timeout = if node.live {
+                LIVE_REPORTS_STARTUP_TIMEOUT
+            } else {
+                REPORTS_STARTUP_TIMEOUT
             };
             !node.heard && uptime < timeout
         };
@@ -241,7 +243,8 @@ impl NetworkManager {
         let is_observed = self.is_observed();
         // The phases are read before the reports, so that a service that is awake again has its tasks.
         let sleepers = self.sleepers.all();
-        let members = self.context.nodes.members();
+        let members = self.context.nodes.shared();
+        self.converted.retain(&members);
         let entries = self.context.cache.stacks();
         let me = self.context.nodes.id();
         let director = self.context.cache.director();
@@ -320,24 +323,8 @@ impl NetworkManager {
     ) -> Node {
         // A node reports the address that it sends from, so the other nodes send to the same one.
         let underlay = report.and_then(|r| r.underlay);
-        let mut containers: Vec<_> = report
-            .iter()
-            .flat_map(|r| &r.containers)
-            .map(node_container)
-            .collect();
-        // Other nodes cannot reach the containers on a network that only has the name of the cluster's.
         let objects = self.context.cache.networks();
-        for name in report
-            .into_iter()
-            .flat_map(|r| network::former_networks(r, &objects.networks))
-        {
-            for container in &mut containers {
-                let at = container.networks.remove(name);
-                container
-                    .networks
-                    .extend(at.map(|at| (transit::former_name(name), at)));
-            }
-        }
+        let containers = report.map(|r| self.converted.of(&node.id, r, &objects.networks));
         Node {
             id: node.id.clone(),
             name: node.name.clone(),
@@ -353,8 +340,10 @@ impl NetworkManager {
             // This node's own report is empty until the Engine has answered.
             heard: report.is_some_and(|r| !node.me || !r.engine.is_empty()),
             drained: self.context.cache.is_drained(&node.id),
-            own: report.map(|r| (*r.own).clone()).unwrap_or_default(),
-            containers,
+            own: report
+                .map(|r| CopyOnWrite(Arc::clone(&r.own)))
+                .unwrap_or_default(),
+            containers: containers.unwrap_or_default(),
         }
     }
 }
@@ -370,24 +359,6 @@ fn fallback_address(node: &wharfie_api::Node, lan_addresses: &BTreeSet<IpAddr>) 
     let all: Vec<IpAddr> = all.filter(|ip| !lan_addresses.contains(ip)).collect();
     let v4 = all.iter().find(|a| a.is_ipv4());
     v4.or(all.first()).copied()
-}
-
-/// Converts a reported container.
-pub(super) fn node_container(c: &ReportedContainer) -> NodeContainer {
-    NodeContainer {
-        id: c.id.clone(),
-        name: c.name.clone(),
-        stack: c.project.clone(),
-        service: c.service.clone(),
-        number: c.number,
-        revision: c.revision.clone(),
-        oneoff: c.oneoff,
-        state: c.state,
-        health: c.health,
-        dying: c.dying,
-        joined: c.joined.clone(),
-        networks: c.attachments.iter().map(|(n, a)| (n.clone(), *a)).collect(),
-    }
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use wharfie_api::nodes::{AGENT, NODE_RESPONSE_TIMEOUT, find};
 use wharfie_api::{Node, NodeState};
+use wharfie_cluster::mesh::Revision;
 use wharfie_cluster::{Mesh, Place, Record};
 use wharfie_core::report::Report;
 use wharfie_host::BoxedStream;
@@ -22,6 +23,7 @@ use wharfie_spawn::spawn;
 use wharfie_time::now;
 
 use crate::error::AgentError;
+use crate::locks::lock;
 
 /// Buffer size of a connection within this process, in bytes.
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
@@ -149,6 +151,8 @@ pub(crate) struct Nodes {
     peers: Arc<dyn Peers>,
     report: watch::Receiver<Arc<Report>>,
     services: Mutex<BTreeMap<String, PrepareConnection>>,
+    /// The last list of all nodes.
+    listed: Mutex<Option<(Revision, Arc<[Node]>)>>,
 }
 
 impl Nodes {
@@ -158,6 +162,7 @@ impl Nodes {
             peers,
             report,
             services: Mutex::default(),
+            listed: Mutex::default(),
         }
     }
 
@@ -166,11 +171,32 @@ impl Nodes {
         self.report.clone()
     }
 
-    /// All nodes without their reports: first this one, then the others by name.
-    pub(crate) fn members(&self) -> Vec<Node> {
+    /// The revision of the nodes and their reports. None while this node is alone.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        self.mesh().map(|mesh| mesh.revision())
+    }
+
+    /// All nodes without their reports: first this one, then the others by name. Callers share the list until it changes.
+    pub(crate) fn shared(&self) -> Arc<[Node]> {
+        let revision = self.revision();
+        if let Some(((known, nodes), current)) = lock(&self.listed).as_ref().zip(revision)
+            && known.members == current.members
+        {
+            return Arc::clone(nodes);
+        }
         let mut nodes = self.peers.nodes();
         nodes.sort_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
+        let nodes: Arc<[Node]> = nodes.into();
+        // A node that was never heard is suspect at first, and then down without a new revision.
+        if nodes.iter().all(|node| node.state != NodeState::Suspect) {
+            *lock(&self.listed) = revision.map(|revision| (revision, Arc::clone(&nodes)));
+        }
         nodes
+    }
+
+    /// A copy of [`Self::shared`].
+    pub(crate) fn members(&self) -> Vec<Node> {
+        self.shared().to_vec()
     }
 
     /// All nodes except removed ones.
@@ -213,7 +239,7 @@ impl Nodes {
                 && (0..FIRST_REPORT_GRACE_MS).contains(&now().saturating_sub(node.since))
                 && self.report_of(node).is_none()
         };
-        while self.peers.nodes().iter().any(is_expected) {
+        while self.shared().iter().any(is_expected) {
             tokio::time::sleep(FIRST_REPORT_CHECK_INTERVAL).await;
         }
     }
@@ -238,21 +264,21 @@ impl Nodes {
 
     /// Number of nodes in the cluster, including this one.
     pub(crate) fn count(&self) -> usize {
-        let nodes = self.peers.nodes();
+        let nodes = self.shared();
         let member = |n: &&Node| n.me || n.state != NodeState::Removed;
         nodes.iter().filter(member).count()
     }
 
     /// Number of nodes that may answer, including this one, and number of all nodes.
     pub(crate) fn count_up(&self) -> (usize, usize) {
-        let nodes = self.peers.nodes();
+        let nodes = self.shared();
         let up = nodes.iter().filter(|n| n.me || n.may_answer());
         (up.count(), nodes.len())
     }
 
     /// This node.
     pub(crate) fn me(&self) -> Node {
-        let me = self.peers.nodes().into_iter().find(|n| n.me);
+        let me = self.shared().iter().find(|n| n.me).cloned();
         me.unwrap_or_else(Node::removed)
     }
 
@@ -261,13 +287,13 @@ impl Nodes {
     /// # Errors
     /// No node matches, or several do.
     pub(crate) fn find(&self, reference: &str) -> Result<Node, AgentError> {
-        let nodes = self.peers.nodes();
+        let nodes = self.shared();
         Ok(find(&nodes, reference)?.clone())
     }
 
     /// The node with an id.
     pub(crate) fn by_id(&self, id: &str) -> Option<Node> {
-        self.peers.nodes().into_iter().find(|n| n.id == id)
+        self.shared().iter().find(|n| n.id == id).cloned()
     }
 
     /// Connects to a service of a node.

@@ -14,12 +14,17 @@ use wharfie_host::{ContentSource, StoredContents, StoredFile};
 
 use super::SecretManager;
 use crate::error::AgentError;
+use crate::locks::lock;
 
 /// How long a new object may take to arrive from the node that wrote it.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(3);
 const ARRIVAL_INTERVAL: Duration = Duration::from_millis(50);
 /// Two nodes may add keys to a content at once, and only one of the changes stays.
 const SHARE_ATTEMPTS: usize = 3;
+
+/// Decrypted secrets by name, each with the version of its object.
+pub(super) type Opened =
+    BTreeMap<String, (Option<wharfie_cluster::Stamp>, zeroize::Zeroizing<Vec<u8>>)>;
 
 impl SecretManager {
     /// The contents that the containers of a plan need, decrypted.
@@ -135,8 +140,15 @@ impl SecretManager {
         let keys = keys.filter(|k| k.kind == Kind::Secret.word() && k.name.starts_with(prefix));
         // Operators write the secrets of stacks.
         let keys = keys.filter(|k| !k.name.contains('/'));
-        let (mut contents, mut is_complete) = (BTreeMap::new(), true);
+        let mut is_complete = true;
+        let mut known = lock(&self.opened).remove(prefix).unwrap_or_default();
+        let mut opened = Opened::new();
         for key in keys {
+            let stamp = self.context.replica.newest(&key);
+            if let Some(same) = known.remove(&key.name).filter(|(at, _)| *at == stamp) {
+                opened.insert(key.name, same);
+                continue;
+            }
             let Some(object) = self.object(Kind::Secret, &key.name) else {
                 continue;
             };
@@ -146,13 +158,18 @@ impl SecretManager {
                 None => self.open_with_help(&scope, &object.content).await,
             };
             match plain {
-                Ok(plain) => drop(contents.insert(key.name, plain)),
+                Ok(plain) => drop(opened.insert(key.name, (stamp, plain))),
                 Err(why) => {
                     tracing::warn!("{why}");
                     is_complete = false;
                 }
             }
         }
+        let contents = opened
+            .iter()
+            .map(|(name, (_, plain))| (name.clone(), plain.clone()));
+        let contents = contents.collect();
+        lock(&self.opened).insert(prefix.to_owned(), opened);
         (contents, is_complete)
     }
 

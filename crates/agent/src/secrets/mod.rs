@@ -52,6 +52,8 @@ pub(crate) struct SecretManager {
     changes: AtomicU64,
     /// Who can decrypt a content, by its key or its latest version.
     readable: Mutex<BTreeMap<String, Readable>>,
+    /// The last result of [`Self::all_with_prefix`] for each prefix, so that a new certificate does not decrypt all others.
+    opened: Mutex<BTreeMap<String, contents::Opened>>,
     /// Held from reading the keys of contents until more are written. Two requests would overwrite each other's keys.
     sharing: tokio::sync::Mutex<()>,
     /// Whether the store may have unencrypted contents.
@@ -67,6 +69,7 @@ impl SecretManager {
             changed: Notify::new(),
             changes: AtomicU64::new(0),
             readable: Mutex::default(),
+            opened: Mutex::default(),
             sharing: Default::default(),
             unclean: AtomicBool::new(false),
         };

@@ -205,12 +205,15 @@ impl StackManager {
         let Some(batch) = batch else {
             return Err(failed(AgentError::failed("the change cannot be read")));
         };
+        let keys = Vec::from_iter(batch.records.iter().map(wharfie_cluster::Record::key));
         let merged = with_replica(&self.context.replica, move |r| {
             r.merge(batch, now_millis()).map(drop)
         });
         merged.await.map_err(failed)?;
         // The change may include ties of volumes, which are read from the cache.
-        self.context.reread().map_err(failed)?;
+        self.context
+            .reread_including(keys.into_iter())
+            .map_err(failed)?;
         self.reload(&mut state).await.map_err(failed)?;
         let LocalTasksRequest {
             intent,

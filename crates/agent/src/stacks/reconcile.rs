@@ -97,8 +97,13 @@ impl StackManager {
     fn has_other_duties(&self, state: &StackState) -> bool {
         let controller = &state.controller;
         let stack = controller.stack.as_deref();
-        let local = stack.map(|s| self.snapshot_for(s).local_tasks(s, &controller.assignments));
-        controller.repaired != controller.duties(local.unwrap_or_default())
+        let duties = match stack.map(|stack| (stack, self.snapshot_for(stack))) {
+            Some((stack, snapshot)) if !snapshot.is_bystander(stack, &controller.assignments) => {
+                controller.duties(snapshot.local_tasks(stack, &controller.assignments))
+            }
+            _ => Vec::new(),
+        };
+        controller.repaired != duties
             || controller.probation.has_verdict(&controller.assignments)
             || controller.asleep != self.networks.sleepers.asleep(&controller.name)
     }
@@ -136,6 +141,10 @@ impl StackManager {
         let snapshot = self.snapshot_for(&stack);
         if snapshot.awaits_own_report() {
             return STARTUP_POLL_INTERVAL;
+        }
+        if snapshot.is_bystander(&stack, &state.controller.assignments) {
+            state.controller.repaired.clear();
+            return resync;
         }
         let local = snapshot.local_tasks(&stack, &state.controller.assignments);
         let nothing = local.is_empty() && !self.has_containers(&worker.name);

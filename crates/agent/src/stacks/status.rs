@@ -10,6 +10,7 @@ use wharfie_api::{Node, NodeState, StackInfo};
 use wharfie_core::condition::{Code, Condition, Subject};
 use wharfie_core::desired::service_of;
 use wharfie_core::heal::Trouble;
+use wharfie_core::report::Report;
 use wharfie_core::rollout::Phase;
 use wharfie_core::schedule::{self, Cluster, Tasks, WaitCause};
 use wharfie_core::snapshot::{self, StackEntry};
@@ -161,16 +162,55 @@ fn secrets(stack: &Stack) -> BTreeMap<String, Vec<String>> {
     all
 }
 
-/// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait. A single node has no
-/// `cluster`.
+/// The facts that the descriptions of all stacks share. Each takes a pass over the cluster.
+struct Survey<'s> {
+    snapshot: &'s ClusterSnapshot,
+    /// A single node has none.
+    cluster: Option<&'s Cluster<'s>>,
+    levels: &'s [(String, Option<u32>)],
+    /// The nodes that have reported.
+    reports: &'s [(&'s Node, Arc<Report>)],
+}
+
+/// Describes the stacks with the names that `is_wanted` accepts.
+fn describe_all(manager: &StackManager, is_wanted: &dyn Fn(&str) -> bool) -> Vec<StackInfo> {
+    let context = &manager.context;
+    let snapshot = context.snapshot();
+    let cluster = (!context.is_alone()).then(|| snapshot.cluster());
+    let nodes = context.nodes.remaining();
+    let reports = nodes
+        .iter()
+        .filter_map(|node| Some((node, context.nodes.report_of(node)?)));
+    let survey = Survey {
+        snapshot: &snapshot,
+        cluster: cluster.as_ref(),
+        levels: &context.levels(),
+        reports: &Vec::from_iter(reports),
+    };
+    let mut running = snapshot.running_by_stack(is_wanted);
+    let workers = manager.workers().into_iter().filter(|w| is_wanted(&w.name));
+    let described = workers.filter_map(|worker| {
+        let running = running.remove(&worker.name).unwrap_or_default();
+        describe(manager, &survey, &worker.name, worker.shown(), &running)
+    });
+    described.collect()
+}
+
+/// Describes a stack: its desired state, the nodes of its tasks, and why some of them wait.
 fn describe(
     manager: &StackManager,
-    (snapshot, cluster): (&ClusterSnapshot, Option<&Cluster<'_>>),
+    &Survey {
+        snapshot,
+        cluster,
+        levels,
+        reports,
+    }: &Survey<'_>,
     name: &str,
     shown: Option<StackInfo>,
+    running: &schedule::Tasks,
 ) -> Option<StackInfo> {
     let entry = manager.context.cache.stack(name)?;
-    let nodes = manager.context.nodes.members();
+    let nodes = manager.context.nodes.shared();
     let mut count: BTreeMap<&str, usize> = BTreeMap::new();
     let tasks = entry.assignments.values().flat_map(|a| a.tasks.values());
     tasks.for_each(|id| *count.entry(id).or_default() += 1);
@@ -185,7 +225,6 @@ fn describe(
     // Of the nodes that answer, the one with most tasks.
     let most = on.iter().filter(|n| n.me || n.may_answer());
     let most = most.max_by_key(|n| (count.get(n.id.as_str()), n.id == entry.stack.home));
-    let running = snapshot.running(name);
     let decisions = match cluster {
         None => Vec::new(),
         Some(_) if manager.networks.is_of_one_host(&entry.stack) => {
@@ -195,13 +234,13 @@ fn describe(
             schedule::explain(
                 &entry.stack,
                 &snapshot::tasks(&entry.assignments),
-                &running,
+                running,
                 cluster,
             )
             .decisions
         }
     };
-    let mut reasons = manager.waiting(&decisions, &running);
+    let mut reasons = manager.waiting(&decisions, running);
     let held = wharfie_core::volumes::held_services(snapshot, &entry.stack).into_iter();
     reasons.extend(held.map(|(service, why)| (WaitCause::Volume, format!("{service} {why}"))));
     let revision = shown.as_ref().map_or(0, |s| s.revision);
@@ -210,7 +249,7 @@ fn describe(
     conditions.extend(
         manager
             .context
-            .unmet_requirement(&entry.stack.project, &manager.context.levels()),
+            .unmet_requirement(&entry.stack.project, levels),
     );
     let member = |id: &str| {
         nodes
@@ -220,7 +259,7 @@ fn describe(
     let name_of = |id: &str| Some(member(id)?.name.clone());
     conditions.extend(schedule::services_away(
         &entry.stack,
-        &running,
+        running,
         name_of,
         manager.context.how_to_redeploy(name),
     ));
@@ -228,13 +267,7 @@ fn describe(
     let mut crash_loops = Vec::new();
     let volumes = entry.stack.project.volumes.values();
     let mut volumes: BTreeMap<_, Vec<_>> = volumes.map(|v| (v.name.clone(), Vec::new())).collect();
-    for node in nodes
-        .iter()
-        .filter(|n| n.me || n.state != NodeState::Removed)
-    {
-        let Some(report) = manager.context.nodes.report_of(node) else {
-            continue;
-        };
+    for (node, report) in reports {
         for (volume, holders) in &mut volumes {
             let has_it = report.volumes.iter().any(|all| all.contains(volume));
             holders.extend(has_it.then(|| node.name.clone()));
@@ -279,7 +312,7 @@ fn describe(
         whole.push(text);
     }
     let mut shortfalls = BTreeMap::new();
-    for (text, Trouble { task, waits, .. }) in short(&entry, &running, &ended) {
+    for (text, Trouble { task, waits, .. }) in short(&entry, running, &ended) {
         if *waits {
             let (subject, fix) = (
                 Subject::Task(name.to_owned(), task.clone()),
@@ -345,14 +378,7 @@ fn describe(
 
 /// `GET /v1/stacks`: all stacks, by name.
 pub(crate) async fn stacks(State(manager): State<Arc<StackManager>>) -> Json<Vec<StackInfo>> {
-    let workers = manager.workers();
-    // Counting the load of the nodes takes a pass over all stacks, so it is done once.
-    let snapshot = manager.context.snapshot();
-    let cluster = (!manager.context.is_alone()).then(|| snapshot.cluster());
-    let all = workers
-        .iter()
-        .filter_map(|w| describe(&manager, (&snapshot, cluster.as_ref()), &w.name, w.shown()));
-    Json(all.collect())
+    Json(describe_all(&manager, &|_| true))
 }
 
 /// `GET /v1/stacks/{name}`.
@@ -360,19 +386,7 @@ pub(crate) async fn stack(
     State(manager): State<Arc<StackManager>>,
     Path(name): Path<String>,
 ) -> Response {
-    let workers = manager.workers();
-    let worker = workers.iter().find(|w| w.name == name);
-    let info = worker.and_then(|worker| {
-        let snapshot = manager.context.snapshot();
-        let cluster = (!manager.context.is_alone()).then(|| snapshot.cluster());
-        describe(
-            &manager,
-            (&snapshot, cluster.as_ref()),
-            &name,
-            worker.shown(),
-        )
-    });
-    match info {
+    match describe_all(&manager, &|other| other == name).pop() {
         Some(info) => Json(info).into_response(),
         None => error_response(
             StatusCode::NOT_FOUND,

@@ -60,16 +60,12 @@ impl StackManager {
         let notify = &self.context.notify;
         notify.node_reports.send_replace(());
         let has_lan = self.context.cache.director().settings.is_some();
-        match old.map_or(Concerned::All, |old| {
-            concerned::by_report(old, new, has_lan)
-        }) {
-            Concerned::All => notify.place_stacks(),
-            Concerned::Stacks(stacks) => {
+        match old.map(|old| (old, concerned::by_report(old, new, has_lan))) {
+            None | Some((_, Concerned::All)) => notify.place_stacks(),
+            Some((old, Concerned::Stacks(stacks))) => {
                 self.check(stacks);
                 self.check_waiting();
-                notify.planes_for(|interest| {
-                    old.is_none_or(|old| interest.includes_report(old, new))
-                });
+                notify.planes_for_report(old, new);
             }
         }
     }

@@ -216,6 +216,10 @@ impl Status {
             .iter()
             .filter_map(|stack| stack.stays.clone())
             .collect();
+        let containers = self
+            .current_reports()
+            .flat_map(|(_, report)| &report.containers);
+        let paused = Vec::from_iter(containers.filter(|c| c.is_task() && c.state == State::Paused));
         for stack in &self.stacks {
             let stopped = BTreeSet::from_iter(stack.halted.iter().map(|task| service_of(task)));
             notes.extend(stopped.into_iter().map(|service| {
@@ -224,12 +228,7 @@ impl Status {
                     stack.name
                 )
             }));
-            let nodes = self.nodes.iter().filter(|node| node.may_answer());
-            let containers = nodes
-                .flat_map(|node| &node.report)
-                .flat_map(|report| &report.containers);
-            let paused = containers
-                .filter(|c| c.project == stack.name && c.is_task() && c.state == State::Paused);
+            let paused = paused.iter().filter(|c| c.project == stack.name);
             notes.extend(BTreeSet::from_iter(paused.map(|c| &c.service)).into_iter().map(|service| {
                 format!("stack {0}: {service} is paused; `wharfie -p {0} unpause {service}` resumes it", stack.name)
             }));

@@ -207,7 +207,10 @@ fn publish(mesh: &Mesh, observed: &mut Observed) {
     if presence == *before {
         return;
     }
-    mesh.presence.send_replace(Arc::new(presence));
+    mesh.presence.send_modify(|current| {
+        *current = Arc::new(presence);
+        mesh.membership.count_change();
+    });
     mesh.emit(Event::Liveness);
     if came_up {
         mesh.dial.notify_one();

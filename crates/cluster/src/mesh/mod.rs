@@ -16,7 +16,7 @@ mod tasks;
 mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -126,6 +126,15 @@ pub struct Presence {
     pub since: u64,
 }
 
+/// Tells whether anything about the nodes has changed, at a cost that does not grow with their number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Revision {
+    /// Changes with the members, their presence and their clocks, but not with [`Mesh::is_new`].
+    pub members: (Life, u64),
+    /// Changes with the reports of other nodes.
+    pub reports: u64,
+}
+
 /// Settings of a [`Mesh`].
 #[derive(Debug, Clone)]
 pub struct Setup {
@@ -207,6 +216,8 @@ pub struct Mesh {
     /// The clocks of peers, including those that are disconnected by now.
     skews: Mutex<BTreeMap<NodeId, skew::Skew>>,
     reports: Mutex<BTreeMap<NodeId, wire::Report>>,
+    /// Number of reports of other nodes that were stored.
+    received_reports: AtomicU64,
     detector: mpsc::UnboundedSender<detect::Input>,
     presence: watch::Sender<Arc<BTreeMap<NodeId, Presence>>>,
     events: broadcast::Sender<Event>,
@@ -269,6 +280,7 @@ impl Mesh {
             links: Mutex::default(),
             skews: Mutex::default(),
             reports: Mutex::default(),
+            received_reports: AtomicU64::new(0),
             detector,
             presence: watch::Sender::default(),
             events: broadcast::channel(1024).0,
@@ -390,6 +402,15 @@ impl Mesh {
     #[must_use]
     pub fn presence(&self) -> Arc<BTreeMap<NodeId, Presence>> {
         Arc::clone(&self.presence.borrow())
+    }
+
+    /// The current revision. Read it before the state that it stands for.
+    #[must_use]
+    pub fn revision(&self) -> Revision {
+        Revision {
+            members: (self.life, self.membership.changes()),
+            reports: self.received_reports.load(Ordering::SeqCst),
+        }
     }
 
     /// Where this node can be reached.
@@ -618,7 +639,6 @@ impl Mesh {
 
     /// Sends a datagram of the failure detector.
     fn send_datagram(&self, to: NodeId, datagram: Bytes) {
-        use std::sync::atomic::Ordering;
         let links = self.links();
         if let Some(peer_link) = links.get(&to) {
             let bytes = datagram.len() as u64;

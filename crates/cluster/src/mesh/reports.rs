@@ -89,6 +89,7 @@ impl Mesh {
                 return;
             }
             reports.insert(node, report);
+            self.received_reports.fetch_add(1, Ordering::SeqCst);
         }
         if let Some(report) = forwarded {
             self.broadcast(&report, from);

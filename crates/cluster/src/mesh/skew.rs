@@ -91,7 +91,12 @@ impl Mesh {
     }
 
     fn set_skew(&self, peer: NodeId, ahead_ms: i64, measured: Option<Instant>) {
-        let before = self.skews().insert(peer, Skew { ahead_ms, measured });
+        let mut skews = self.skews();
+        let before = skews.insert(peer, Skew { ahead_ms, measured });
+        if before.as_ref().is_none_or(|skew| skew.ahead_ms != ahead_ms) {
+            self.membership.count_change();
+        }
+        drop(skews);
         let is_large = |ms: i64| ms.saturating_abs() > SKEW_WARNING_MS;
         if is_large(ahead_ms) && !before.is_some_and(|skew| is_large(skew.ahead_ms)) {
             warn!(

@@ -5,9 +5,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use wharfie_compose::model::Service;
 
 use super::publish::ingress_network;
-use super::snapshot::{Member, NetworkSnapshot, NodeContainer, TaskReadiness};
+use super::snapshot::{Member, NetworkSnapshot, Node, NodeContainer, TaskReadiness};
 use crate::attachment::Attachment;
 use crate::desired::Stack;
+use crate::hash::Map;
 use crate::{extension, transit};
 
 /// A task behind a service address or an ingress port.
@@ -35,30 +36,50 @@ pub struct TaskPath {
     pub revision: String,
 }
 
-/// Returns the addresses at which this node reaches the ready tasks of a service. Tasks on draining
-/// and silent nodes, and those at other sites, count if there are no others.
-#[must_use]
-pub fn reachable_tasks(
-    snapshot: &NetworkSnapshot<'_>,
-    stack: &Stack,
-    service: &Service,
-) -> Vec<IpAddr> {
-    let paths = best_paths(snapshot, stack, service, |path| path.direct.is_some());
-    paths.into_iter().filter_map(|path| path.direct).collect()
+/// A container with its node, and the position of that node in the snapshot.
+type Placed<'a> = (u32, &'a Node, &'a NodeContainer);
+
+/// The containers of some stacks, found in one pass over the cluster.
+pub struct TaskIndex<'a> {
+    snapshot: &'a NetworkSnapshot<'a>,
+    by_stack: Map<&'a str, Vec<Placed<'a>>>,
 }
 
-/// The same, with the tasks that only their own node reaches.
-#[must_use]
-pub fn task_paths(
-    snapshot: &NetworkSnapshot<'_>,
-    stack: &Stack,
-    service: &Service,
-) -> Vec<TaskPath> {
-    best_paths(snapshot, stack, service, |_| true)
+impl<'a> TaskIndex<'a> {
+    /// Finds the containers of the stacks with these names.
+    pub fn of(
+        snapshot: &'a NetworkSnapshot<'a>,
+        stacks: impl IntoIterator<Item = &'a str>,
+    ) -> Self {
+        let mut by_stack: Map<&str, Vec<Placed>> =
+            stacks.into_iter().map(|name| (name, Vec::new())).collect();
+        for (number, node) in (0..).zip(snapshot.nodes) {
+            for container in node.containers.iter().filter(|c| !c.oneoff) {
+                if let Some(all) = by_stack.get_mut(container.stack.as_str()) {
+                    all.push((number, node, container));
+                }
+            }
+        }
+        Self { snapshot, by_stack }
+    }
+
+    /// Returns the addresses at which this node reaches the ready tasks of a service. Tasks on draining
+    /// and silent nodes, and those at other sites, count if there are no others.
+    #[must_use]
+    pub fn reachable(&self, stack: &Stack, service: &Service) -> Vec<IpAddr> {
+        let paths = best_paths(self, stack, service, |path| path.direct.is_some());
+        paths.into_iter().filter_map(|path| path.direct).collect()
+    }
+
+    /// The same, with the tasks that only their own node reaches.
+    #[must_use]
+    pub fn paths(&self, stack: &Stack, service: &Service) -> Vec<TaskPath> {
+        best_paths(self, stack, service, |_| true)
+    }
 }
 
 fn best_paths(
-    snapshot: &NetworkSnapshot<'_>,
+    TaskIndex { snapshot, by_stack }: &TaskIndex<'_>,
     stack: &Stack,
     service: &Service,
     is_usable: fn(&TaskPath) -> bool,
@@ -66,66 +87,63 @@ fn best_paths(
     let network = ingress_network(stack, service, snapshot.networks);
     let is_joined = network.is_some_and(|network| !is_replacing(snapshot, network));
     let mut found: Vec<(TaskReadiness, u32, &str, TaskPath)> = Vec::new();
-    for (number, node) in (0..).zip(snapshot.nodes) {
-        let is_task = |c: &&NodeContainer| {
-            !c.oneoff && c.stack == stack.project.name && c.service == service.name
+    let of_stack = by_stack
+        .get(stack.project.name.as_str())
+        .into_iter()
+        .flatten();
+    for &(number, node, container) in of_stack.filter(|(.., c)| c.service == service.name) {
+        // A container in the network namespace of another one has its addresses.
+        let mut all = node.containers.iter();
+        let owner = all.find(|c| c.id == container.joined).unwrap_or(container);
+        let definition = stack.project.any_service(&owner.service);
+        let is_on_host = owner.stack == stack.project.name
+            && definition.is_some_and(|service| service.network_mode == "host");
+        let host = is_on_host.then(|| Attachment {
+            v4: Some(Ipv4Addr::LOCALHOST),
+            ..Attachment::default()
+        });
+        let spanning = network.and_then(|name| owner.networks.get(name).copied());
+        // The networks of a single Engine exist on its node alone.
+        let local = owner
+            .networks
+            .iter()
+            .filter(|(_, at)| at.addresses().next().is_some());
+        // A container that is on a transit network is about to leave its other one.
+        let local = local
+            .min_by_key(|(name, _)| !transit::is_transit(name))
+            .map(|(_, at)| at);
+        let Some(at) = host.or(spanning).or(local.copied()) else {
+            continue;
         };
-        for container in node.containers.iter().filter(is_task) {
-            // A container in the network namespace of another one has its addresses.
-            let mut all = node.containers.iter();
-            let owner = all.find(|c| c.id == container.joined).unwrap_or(container);
-            let definition = stack
-                .project
-                .any_service(&owner.service)
-                .filter(|_| owner.stack == stack.project.name);
-            let is_on_host = definition.is_some_and(|service| service.network_mode == "host");
-            let host = is_on_host.then(|| Attachment {
-                v4: Some(Ipv4Addr::LOCALHOST),
-                ..Attachment::default()
-            });
-            let spanning = network.and_then(|name| owner.networks.get(name).copied());
-            // The networks of a single Engine exist on its node alone.
-            let local = owner
-                .networks
-                .iter()
-                .filter(|(_, at)| at.addresses().next().is_some());
-            // A container that is on a transit network is about to leave its other one.
-            let local = local
-                .min_by_key(|(name, _)| !transit::is_transit(name))
-                .map(|(_, at)| at);
-            let Some(at) = host.or(spanning).or(local.copied()) else {
-                continue;
-            };
-            let Some(address) = at.addresses().next() else {
-                continue;
-            };
-            let is_near = node.id == snapshot.me || (spanning.is_some() && is_joined);
-            let is_sidecar = extension::pod(service).is_some();
-            let path = TaskPath {
-                revision: if is_sidecar { owner } else { container }.revision.clone(),
-                direct: if is_near {
-                    Some(address)
-                } else {
-                    node.address
-                        .filter(|at| is_on_host && at.is_ipv4() && node.inner.is_none())
-                },
-                through: (!is_near).then(|| (node.id.clone(), address)),
-            };
-            let member = Member {
-                node,
-                number,
-                container,
-                at: &at,
-            };
-            found.extend(is_usable(&path).then(|| {
-                (
-                    member.readiness(),
-                    container.number,
-                    node.site.as_str(),
-                    path,
-                )
-            }));
-        }
+        let Some(address) = at.addresses().next() else {
+            continue;
+        };
+        let is_near = node.id == snapshot.me || (spanning.is_some() && is_joined);
+        let is_sidecar = extension::pod(service).is_some();
+        let path = TaskPath {
+            revision: if is_sidecar { owner } else { container }.revision.clone(),
+            direct: if is_near {
+                Some(address)
+            } else {
+                node.address
+                    .filter(|at| is_on_host && at.is_ipv4() && node.inner.is_none())
+            },
+            through: (!is_near).then(|| (node.id.clone(), address)),
+        };
+        let member = Member {
+            node,
+            number,
+            container,
+            at: &at,
+        };
+        found.extend(is_usable(&path).then(|| {
+            (
+                member.readiness(),
+                container.number,
+                node.site.as_str(),
+                path,
+            )
+        }));
     }
     found.retain(|(readiness, ..)| *readiness <= TaskReadiness::Silent);
     let best = found.iter().map(|(readiness, ..)| *readiness).min();

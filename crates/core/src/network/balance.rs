@@ -7,6 +7,7 @@ pub use super::backend::Backend;
 use super::backend::backend;
 use super::snapshot::Index;
 use crate::extension::{self, Affinity};
+use crate::hash::Map;
 use crate::service_address::{Vip, VipKey};
 
 /// A service address and the tasks behind it.
@@ -25,8 +26,14 @@ pub struct Balanced {
 /// of the tasks through them. If this node's site has ready tasks, only those get its connections.
 #[must_use]
 pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
-    let here = super::overlay::networks_here(snapshot);
-    let (index, site) = (Index::of(snapshot), snapshot.site());
+    let here = super::overlay::used_here(snapshot);
+    let index = Index::of_networks(snapshot, here.iter().copied());
+    let site = snapshot.site();
+    let projects = snapshot
+        .stacks
+        .iter()
+        .map(|s| (s.project.name.as_str(), &s.project));
+    let projects: Map<&str, _> = projects.collect();
     let mut all = BTreeMap::new();
     for (key, vip) in snapshot
         .vips
@@ -39,9 +46,7 @@ pub fn balance(snapshot: &NetworkSnapshot) -> BTreeMap<VipKey, Balanced> {
         if !service.definition.is_none_or(super::vip::has_vip) {
             continue;
         }
-        let of_stack = |s: &&&crate::Stack| s.project.name == key.stack;
-        let project = snapshot.stacks.iter().find(of_stack).map(|s| &s.project);
-        let affinity = project.zip(service.definition);
+        let affinity = projects.get(key.stack.as_str()).zip(service.definition);
         let balanced = Balanced {
             vip: vip.clone(),
             affinity: affinity.map_or(Affinity::None, |(p, s)| extension::affinity(p, s)),

@@ -2,14 +2,32 @@
 //! cost grows with the number of stacks.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
-use super::overlay::networks_here;
+use super::overlay::{networks_here, used_here};
 use super::{NetworkSnapshot, Networks};
 use crate::Stack;
 use crate::concerned::changed_containers;
 use crate::ingress::{self, ambassador};
 use crate::report::Report;
 use crate::snapshot::StackEntry;
+
+/// How often a node of a small cluster checks the kernel for changes of other programs.
+pub const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
+const MAX_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
+const REPAIR_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(40);
+
+/// The time between those checks. It grows with their cost, unless a firewall depends on them, or the silence of a node has to
+/// be timed.
+#[must_use]
+pub fn repair_interval(snapshot: &NetworkSnapshot, has_firewalls: bool) -> Duration {
+    if has_firewalls || snapshot.nodes.iter().any(|n| !n.live && !n.is_long_silent) {
+        return REPAIR_INTERVAL;
+    }
+    let containers: usize = snapshot.nodes.iter().map(|n| n.containers.len()).sum();
+    let pause = REPAIR_PAUSE_PER_CONTAINER * u32::try_from(containers).unwrap_or(u32::MAX);
+    pause.clamp(REPAIR_INTERVAL, MAX_REPAIR_INTERVAL)
+}
 
 /// The networks and stacks whose changes concern a node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,6 +39,8 @@ pub enum Interest {
     Only {
         /// Networks that the node takes part in or has a bridge of, and all internal ones.
         networks: BTreeSet<String>,
+        /// Those of them on which the node has containers.
+        used: BTreeSet<String>,
         /// Stacks with ports, routes or ambassadors, which every node serves.
         stacks: BTreeSet<String>,
     },
@@ -56,6 +76,7 @@ impl Interest {
         let routed = snapshot.routed.iter().map(|(stack, _)| stack.clone());
         Self::Only {
             networks: networks.map(str::to_owned).collect(),
+            used: used_here(snapshot).into_iter().map(str::to_owned).collect(),
             stacks: served
                 .map(|s| s.project.name.clone())
                 .chain(routed)
@@ -67,6 +88,15 @@ impl Interest {
         match self {
             Self::All => true,
             Self::Only { networks, .. } => networks.contains(name),
+        }
+    }
+
+    /// Whether the node may have containers on a network.
+    #[must_use]
+    pub fn uses_network(&self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only { used, .. } => used.contains(name),
         }
     }
 
@@ -104,7 +134,15 @@ impl Interest {
     #[must_use]
     pub fn includes_report(&self, old: &Report, new: &Report) -> bool {
         let mut own = old.own.keys().chain(new.own.keys());
-        let has_moved = |name| self.has_network(name) && old.own.get(name) != new.own.get(name);
+        let is_used_there = |name: &str| {
+            new.containers
+                .iter()
+                .any(|c| c.attachments.contains_key(name))
+        };
+        let has_moved = |name| {
+            old.own.get(name) != new.own.get(name)
+                && (self.uses_network(name) || self.has_network(name) && is_used_there(name))
+        };
         (old.underlay, old.mtu, &old.encryption) != (new.underlay, new.mtu, &new.encryption)
             || (old.own != new.own && own.any(|name| has_moved(name.as_str())))
             || changed_containers(old, new).iter().any(|c| {
@@ -112,6 +150,23 @@ impl Interest {
                     || c.attachments.keys().any(|name| self.has_network(name))
             })
             || *self == Self::All
+    }
+}
+
+/// The stacks whose tasks a node's proxy needs to know. `None` if any may be among them.
+#[derive(Debug, Clone, Default)]
+pub struct ProxyInterest(pub Option<BTreeSet<String>>);
+
+impl ProxyInterest {
+    /// Whether a new report of another node concerns the proxy.
+    #[must_use]
+    pub fn includes_report(&self, old: &Report, new: &Report) -> bool {
+        self.0.as_ref().is_none_or(|stacks| {
+            (old.underlay, &old.bridges, &old.site) != (new.underlay, &new.bridges, &new.site)
+                || changed_containers(old, new)
+                    .iter()
+                    .any(|c| stacks.contains(&c.project))
+        })
     }
 }
 
@@ -128,7 +183,8 @@ mod tests {
 
     fn interest() -> Interest {
         Interest::Only {
-            networks: ["here".to_owned()].into(),
+            networks: ["here", "published"].map(str::to_owned).into(),
+            used: ["here".to_owned()].into(),
             stacks: ["routed".to_owned()].into(),
         }
     }
@@ -150,6 +206,17 @@ mod tests {
         assert!(interest().includes_report(&empty, &with("routed", "there")));
         // The same container has left a network of this node.
         assert!(interest().includes_report(&with("other", "here"), &apart));
+        let is_bridge_included = |network: &str, before: &Report| {
+            let mut after = before.clone();
+            after.own = Arc::new([(network.to_owned(), Attachment::default())].into());
+            interest().includes_report(before, &after)
+        };
+        assert!(is_bridge_included("here", &empty));
+        assert!(is_bridge_included(
+            "published",
+            &with("routed", "published")
+        ));
+        assert!(!is_bridge_included("published", &apart));
         let moved = Report {
             underlay: Some([192, 0, 2, 1].into()),
             ..Report::default()

@@ -21,7 +21,7 @@
 
 mod allocate;
 mod backend;
-pub use backend::{TaskPath, reachable_tasks, task_paths};
+pub use backend::{TaskIndex, TaskPath};
 pub mod balance;
 mod conflict;
 pub mod firewall;

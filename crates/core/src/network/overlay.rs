@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use super::{NetworkSnapshot, Node};
 use crate::attachment::{Attachment, Mac};
+use crate::hash::Map;
 
 /// A network on this node that needs a VXLAN device, because it has containers on other nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,23 +50,28 @@ pub(super) fn used_by(node: &Node) -> impl Iterator<Item = &str> {
     used.into_iter()
 }
 
+/// Returns the cluster networks of this node's containers.
+pub(super) fn used_here<'a>(snapshot: &NetworkSnapshot<'a>) -> BTreeSet<&'a str> {
+    let me = snapshot.nodes.iter().find(|n| n.id == snapshot.me);
+    let used = me.into_iter().flat_map(used_by);
+    used.filter(|n| snapshot.networks.contains_key(*n))
+        .collect()
+}
+
 /// Returns the cluster networks that this node takes part in: those of its containers, and those of
 /// services whose ports every node publishes.
 #[must_use]
 pub fn networks_here<'a>(snapshot: &NetworkSnapshot<'a>) -> BTreeSet<&'a str> {
-    let me = snapshot.nodes.iter().find(|n| n.id == snapshot.me);
-    let used = me.into_iter().flat_map(used_by);
-    let used = used.filter(|n| snapshot.networks.contains_key(*n));
     let stacks = snapshot.stacks.iter();
     let ingress = stacks.flat_map(|stack| {
         super::publish::ingress_networks(stack, snapshot.networks, snapshot.routed)
     });
-    used.chain(ingress).collect()
+    used_here(snapshot).into_iter().chain(ingress).collect()
 }
 
 /// Returns the networks of this node that have endpoints on other nodes. Nodes that do not answer
 /// are included: their containers may still be reachable, although DNS prefers other tasks
-/// meanwhile.
+/// meanwhile. Two nodes without containers on a network send each other nothing there, and get no entries for that.
 #[must_use]
 pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
     let mut all: BTreeMap<String, Overlay> = BTreeMap::new();
@@ -77,27 +83,37 @@ pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
         .filter(|n| n.id != snapshot.me)
         .collect();
     nodes.sort_by_key(|n| (n.live, &n.id));
-    // Grouped by network, so that the cost of a network depends only on its own endpoints.
-    let nodes: Vec<(&Node, BTreeMap<&str, Vec<Endpoint>>)> = nodes
-        .into_iter()
-        .map(|node| (node, endpoints_by_network(node)))
-        .collect();
-    for name in networks_here(snapshot) {
+    let here = networks_here(snapshot).into_iter();
+    let mut endpoints: Map<&str, Vec<Endpoint>> = here.map(|name| (name, Vec::new())).collect();
+    for (position, node) in nodes.iter().enumerate() {
+        for container in &node.containers {
+            let runs = container.state == crate::State::Running;
+            for (name, at) in &container.networks {
+                if let Some(on) = endpoints.get_mut(name.as_str()) {
+                    on.push((position, Some((runs, &container.id)), at));
+                }
+            }
+        }
+    }
+    let used = used_here(snapshot);
+    for (name, mut endpoints) in endpoints {
         let Some(network) = snapshot.networks.get(name) else {
             continue;
         };
+        let peers: BTreeSet<usize> = if used.contains(name) {
+            (0..nodes.len()).collect()
+        } else {
+            endpoints.iter().map(|(position, ..)| *position).collect()
+        };
+        let bridge = |position: usize| Some((position, None, nodes[position].own.get(name)?));
+        endpoints.extend(peers.into_iter().filter_map(bridge));
+        endpoints.sort_by_key(|(position, container, _)| (*position, *container));
         let mut overlay = Overlay {
             vni: network.vni,
             remote: BTreeMap::new(),
         };
-        for (node, on) in &nodes {
-            let Some(host) = node.overlay_address() else {
-                continue;
-            };
-            let containers = on.get(name).into_iter().flatten();
-            let attachments = containers.map(|(_, _, at)| *at);
-            let all = node.own.get(name).into_iter().chain(attachments);
-            for at in all.filter(|at| at.mac.is_some()) {
+        for (position, _, at) in endpoints {
+            if let Some(host) = nodes[position].overlay_address() {
                 add(&mut overlay, at, host, network);
             }
         }
@@ -108,24 +124,8 @@ pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
     all
 }
 
-/// A container on a network: whether it runs, its id, and its addresses.
-type Endpoint<'a> = (bool, &'a str, &'a Attachment);
-
-/// Groups the containers of a node by network. Running ones come last.
-fn endpoints_by_network(node: &Node) -> BTreeMap<&str, Vec<Endpoint<'_>>> {
-    let mut on: BTreeMap<&str, Vec<Endpoint<'_>>> = BTreeMap::new();
-    for container in &node.containers {
-        let runs = container.state == crate::State::Running;
-        for (name, at) in &container.networks {
-            let all = on.entry(name).or_default();
-            all.push((runs, &container.id, at));
-        }
-    }
-    for all in on.values_mut() {
-        all.sort_by_key(|(runs, id, _)| (*runs, *id));
-    }
-    on
-}
+/// A bridge or a container on a network: the position of its node; whether the container runs, and its id; its addresses.
+type Endpoint<'a> = (usize, Option<(bool, &'a str)>, &'a Attachment);
 
 fn add(overlay: &mut Overlay, at: &Attachment, host: IpAddr, network: &super::Network) {
     let Some(mac) = at.mac else {

@@ -96,8 +96,7 @@ pub fn ingress_networks<'a>(
     let services = stack.active.iter();
     let services = services.filter_map(|name| stack.project.any_service(name));
     let is_routed = |s: &Service| {
-        let key = (stack.project.name.clone(), s.name.clone());
-        !routed.is_empty() && routed.contains(&key)
+        !routed.is_empty() && routed.contains(&(stack.project.name.clone(), s.name.clone()))
     };
     let publishing = services.filter(|s| ingress_ports(s).next().is_some() || is_routed(s));
     publishing
@@ -159,9 +158,17 @@ fn ports_of(stack: &Stack) -> impl Iterator<Item = (&str, PublishedPort)> {
 /// first by stack and name gets it.
 #[must_use]
 pub fn publish(snapshot: &NetworkSnapshot) -> Table {
-    let (index, site) = (Index::of(snapshot), snapshot.site());
+    let (mut stacks, mut networks) = (Vec::new(), Vec::new());
+    for stack in snapshot.stacks {
+        let with_ports = ingress_networks(stack, snapshot.networks, &BTreeSet::new());
+        if !with_ports.is_empty() {
+            stacks.push(stack);
+            networks.extend(with_ports);
+        }
+    }
+    let index = Index::of_networks(snapshot, networks.into_iter());
+    let site = snapshot.site();
     let mut table = Table::default();
-    let mut stacks: Vec<&&Stack> = snapshot.stacks.iter().collect();
     stacks.sort_by_key(|s| &s.project.name);
     for stack in stacks {
         let project = &stack.project;

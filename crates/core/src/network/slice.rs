@@ -27,20 +27,23 @@ pub struct NoSlice {
     pub users: String,
 }
 
-/// Returns the index of a slice that a node can claim. The search starts at a hash of its id, so
-/// that nodes rarely claim the same slice at the same time.
+/// Returns the index of a slice that a node can claim. All nodes claim one of a routed network at the same time, so their
+/// searches start at even distances. `members` has their names by id.
 ///
-/// [`NoSlice`]. `name_of` returns the name of a node for its message.
+/// # Errors
+/// All slices are taken.
 pub fn claim_slice(
     name: &str,
     network: &Network,
     claims: &Claims,
     me: &str,
-    name_of: impl Fn(&str) -> String,
+    members: &BTreeMap<String, String>,
 ) -> Result<u32, NoSlice> {
     let layout = Layout::of(network);
     let slices = layout.slices();
-    let start = hash::pair(hash::text(name), hash::text(me)) % u64::from(slices.max(1));
+    let count = u64::from(slices.max(1));
+    let position = members.keys().take_while(|id| id.as_str() < me).count() as u64;
+    let start = (hash::text(name) % count + position * count / members.len().max(1) as u64) % count;
     let start = u32::try_from(start).unwrap_or(0);
     // A slice is useless if all its addresses are reserved.
     let none = BTreeSet::new();
@@ -50,10 +53,12 @@ pub fn claim_slice(
     found.ok_or_else(|| {
         let mut users: BTreeMap<&str, u32> = BTreeMap::new();
         for slice in claims.values() {
-            *users.entry(&slice.node).or_default() += 1;
+            *users
+                .entry(members.get(&slice.node).unwrap_or(&slice.node))
+                .or_default() += 1;
         }
         let users = users.into_iter();
-        let users: Vec<_> = users.map(|(n, c)| format!("{}: {c}", name_of(n))).collect();
+        let users: Vec<_> = users.map(|(n, c)| format!("{n}: {c}")).collect();
         let subnets: Vec<_> = network.pools().map(|p| p.subnet.to_string()).collect();
         NoSlice {
             network: name.to_owned(),

@@ -9,6 +9,7 @@ use wharfie_compose::model::Service;
 
 use super::Networks;
 use crate::attachment::Attachment;
+use crate::copy_on_write::CopyOnWrite;
 use crate::desired::Stack;
 use crate::hash::Map;
 use crate::observed::{Health, State};
@@ -84,9 +85,9 @@ pub struct Node {
     /// Whether it is draining: its tasks are moving to other nodes.
     pub drained: bool,
     /// Its own addresses on networks, set on the bridges, by network.
-    pub own: BTreeMap<String, Attachment>,
+    pub own: CopyOnWrite<BTreeMap<String, Attachment>>,
     /// Its containers.
-    pub containers: Vec<NodeContainer>,
+    pub containers: CopyOnWrite<Vec<NodeContainer>>,
 }
 
 impl Node {
@@ -278,9 +279,23 @@ fn is_predefined(network: &str) -> bool {
 
 impl<'a> Index<'a> {
     pub(super) fn of(snapshot: &NetworkSnapshot<'a>) -> Self {
+        Self::build(snapshot, |network| !is_predefined(network))
+    }
+
+    /// The index of some networks that span nodes.
+    pub(super) fn of_networks(
+        snapshot: &NetworkSnapshot<'a>,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let names: Map<&str, ()> = names.map(|name| (name, ())).collect();
+        Self::build(snapshot, |network| names.contains_key(network))
+    }
+
+    fn build(snapshot: &NetworkSnapshot<'a>, is_wanted: impl Fn(&str) -> bool) -> Self {
         let mut networks: Map<&str, NetworkMembers> = Map::default();
-        let local = snapshot.local.keys().filter(|n| !is_predefined(n));
-        for name in snapshot.networks.keys().chain(local) {
+        let spanning: Map<&str, ()> = snapshot.networks.keys().map(|n| (n.as_str(), ())).collect();
+        let known = snapshot.networks.keys().chain(snapshot.local.keys());
+        for name in known.filter(|name| is_wanted(name)) {
             networks.insert(name, NetworkMembers::default());
         }
         for stack in snapshot.stacks {
@@ -290,7 +305,7 @@ impl<'a> Index<'a> {
                 };
                 for (key, attachment) in &service.networks {
                     let network = stack.project.networks.get(key).map_or("", |n| &n.name);
-                    if is_predefined(network) {
+                    if !is_wanted(network) {
                         continue;
                     }
                     let tasks = ServiceMembers {
@@ -304,11 +319,11 @@ impl<'a> Index<'a> {
             }
         }
         for (number, node) in (0..).zip(snapshot.nodes) {
+            let is_me = node.id == snapshot.me;
             for container in &node.containers {
                 for (network, at) in &container.networks {
                     // A network of the same name on another node is a different network.
-                    let shared = node.id == snapshot.me || snapshot.networks.contains_key(network);
-                    if is_predefined(network) || !shared {
+                    if !is_wanted(network) || !(is_me || spanning.contains_key(network.as_str())) {
                         continue;
                     }
                     let member = Member {
@@ -364,10 +379,10 @@ mod tests {
             ..NodeContainer::default()
         };
         let spans: Networks = [("shop_front".to_owned(), Network::default())].into();
-        let node = |id: &str, containers| Node {
+        let node = |id: &str, containers: Vec<_>| Node {
             id: id.to_owned(),
             live: true,
-            containers,
+            containers: containers.into(),
             ..Node::default()
         };
         // Task 1 moved from a to b while a was away. Task 2 is still on its way there.

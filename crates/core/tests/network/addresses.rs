@@ -26,8 +26,31 @@ fn none() -> BTreeSet<IpAddr> {
     BTreeSet::new()
 }
 
-fn name_of(id: &str) -> String {
-    id.to_uppercase()
+fn members(ids: &[&str]) -> BTreeMap<String, String> {
+    ids.iter()
+        .map(|id| ((*id).to_owned(), id.to_uppercase()))
+        .collect()
+}
+
+#[test]
+fn nodes_that_claim_at_once_get_different_slices() {
+    let n = network("10.128.0.0/18", 1);
+    for (nodes, slices_each) in [(3, 50), (100, 2), (224, 1)] {
+        let members = (0..nodes).map(|id| (format!("n{id}"), String::new()));
+        let members: BTreeMap<_, _> = members.collect();
+        let mut all = Claims::new();
+        for me in members.keys() {
+            let mut own = Claims::new();
+            for _ in 0..slices_each {
+                own.insert(
+                    claim_slice("net", &n, &own, me, &members).unwrap(),
+                    slice(me, 1),
+                );
+            }
+            all.extend(own);
+        }
+        assert_eq!(all.len(), nodes * slices_each);
+    }
 }
 
 #[test]
@@ -93,7 +116,8 @@ fn released_addresses_are_not_reused_at_once() {
 fn the_error_lists_the_nodes_if_no_slice_is_free() {
     let n = network("10.128.0.0/28", 1);
     let claims = Claims::from([(0, slice("a", 1)), (1, slice("a", 2)), (2, slice("b", 3))]);
-    let error = claim_slice("shop_default", &n, &claims, "c", name_of).unwrap_err();
+    let error =
+        claim_slice("shop_default", &n, &claims, "c", &members(&["a", "b", "c"])).unwrap_err();
     assert_eq!(
         error.to_string(),
         "network shop_default: all 3 parts of 10.128.0.0/28 are taken by nodes (A: 2, B: 1); give it a larger subnet"
@@ -141,7 +165,7 @@ proptest! {
             if let Some(got) = choose_addresses(&n, claims, me, &none(), own, None) {
                 return got.v4.map(IpAddr::V4);
             }
-            let index = claim_slice("net", &n, claims, me, name_of).ok()?;
+            let index = claim_slice("net", &n, claims, me, &members(&ids)).ok()?;
             claims.insert(index, slice(me, *clock));
             choose_addresses(&n, claims, me, &none(), own, None).and_then(|a| a.v4).map(IpAddr::V4)
         };
@@ -176,7 +200,7 @@ proptest! {
                 match give(&mut merged, me, own, &mut clock) {
                     Some(address) => { own.insert(address); }
                     // The network is full, so the container waits.
-                    None => prop_assert!(claim_slice("net", &n, &merged, me, name_of).is_err()),
+                    None => prop_assert!(claim_slice("net", &n, &merged, me, &members(&ids)).is_err()),
                 }
             }
             let gateway = node_addresses(&n, &merged, me, &none());

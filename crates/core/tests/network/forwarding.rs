@@ -135,6 +135,19 @@ fn ingress_ports_lead_to_tasks_on_other_nodes() {
     // A node without containers of the service joins the network to reach them.
     s.node("h1").containers.clear();
     assert_eq!(s.with_snapshot(overlays)["shop_net"].remote.len(), 1);
+    // It needs the bridges of the nodes with tasks, and no others.
+    for (node, address) in [("h2", "10.1.0.65"), ("h3", "10.1.0.129")] {
+        let own = Attachment {
+            v4: Some(v4(address)),
+            mac: Some(Mac([2, 0, 0, 0, 1, v4(address).octets()[3]])),
+            ..Attachment::default()
+        };
+        s.node(node).own.insert("shop_net".to_owned(), own);
+    }
+    assert_eq!(
+        Vec::from_iter(s.with_snapshot(overlays)["shop_net"].remote.keys()),
+        [&ip("10.1.0.65"), &ip("10.1.0.66")]
+    );
     s.stacks.push(stack("blog", &[("web", &["=shop_net"])]));
     s.service("blog", "web").ports = vec![port("8080", "ingress"), port("81", "ingress")];
     let table = s.with_snapshot(publish);

@@ -147,7 +147,7 @@ fn names_resolve_to_ready_tasks() {
         ok(&["10.1.0.3", "10.1.0.66", "10.1.0.131"])
     );
     let task = |s: &mut TestCluster, change: &dyn Fn(&mut wharfie_core::network::NodeContainer)| {
-        let all = s.nodes.iter_mut().flat_map(|n| &mut n.containers);
+        let all = s.nodes.iter_mut().flat_map(|n| n.containers.iter_mut());
         change(
             all.into_iter()
                 .find(|c| c.service == "api" && c.number == 3)

@@ -12,7 +12,7 @@ PEERS := $(TARGET)/peers
 clean: export WHARFIE_LAB_DIR = /var/tmp/wharfie-test
 .DEFAULT_GOAL := help
 
-.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-apps test-dashboard test-delivery test-howto test-boot test-client test-nodes test-notify test-packages test-shop test-sites test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
+.PHONY: help demo programs release-check test test-chaos test-mesh test-long test-engines test-ingress test-api test-apps test-dashboard test-delivery test-howto test-boot test-client test-nodes test-notify test-packages test-scale test-shop test-sites test-speed test-stock test-volumes sim fuzz bench package image soak lint docs clean prerequisites
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 16
@@ -114,9 +114,18 @@ test-apps: $(BUILD) ## compare real applications and generated files with docker
 	@scripts/peers gitea docker-compose
 	$(PYTHON) -m tests.apps $(APPS)
 
+test-scale: $(BUILD) ## run 100 stacks on ten agents, most with a stand-in for the Engine (PROFILE=release; SCALE="--help" for more)
+	@scripts/prerequisites test
+	$(PYTHON) -m tests.scale $(SCALE)
+
 test-sites: $(BUILD) ## run clusters across clouds and homes behind NAT, with delay and loss (SITES="--help" lists the layouts)
 	@scripts/prerequisites test
 	$(PYTHON) -m tests.sites $(SITES)
+
+test-speed: ## count the instructions of a release build and of the latest release
+	@scripts/prerequisites speed
+	$(CARGO) build --locked --release --workspace --bins
+	WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.speed
 
 test-volumes: $(BUILD) ## recover snapshots and verify backups of real databases, with faults of disks and storages (VOLUMES="--help" for options)
 	@scripts/prerequisites volumes

@@ -12,7 +12,7 @@ import subprocess
 import sys
 import tempfile
 import uuid
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -236,13 +236,14 @@ class Lab:
         (lab,) = (path for path in (self.directory / "lab").iterdir() if path.is_dir())
         return f"{lab.name}-lan"
 
-    def create(self, engines: list[str], hosts: int) -> None:
-        """Starts the hosts, without agents."""
+    def create(self, engines: list[str], hosts: int, clients: Sequence[str] = ()) -> dict[str, str]:
+        """Starts the hosts, without agents, and further clients. Returns the addresses of all by name."""
         self.memory.mkdir(mode=0o700)
         run(["cc", "-shared", "-fPIC", "-o", str(self.slow_flush), str(Path(__file__).with_name("slow_flush.c"))])
-        created = run(self.command("up", str(hosts), "--client", "c1", *(f"--engine={engine}" for engine in engines)))
-        rows = [line.split() for line in created.splitlines()[1:]]
-        self.hosts = {row[0]: LabHost(self, *row) for row in rows if row[0] != "c1"}
+        options = [f"--engine={engine}" for engine in engines] + [f"--client={name}" for name in ("c1", *clients)]
+        rows = [line.split() for line in run(self.command("up", str(hosts), *options)).splitlines()[1:]]
+        self.hosts = {row[0]: LabHost(self, *row) for row in rows[:hosts]}
+        return {row[0]: row[1] for row in rows}
 
     def start(self, engines: list[str], hosts: int = 3) -> None:
         self.create(engines, hosts)

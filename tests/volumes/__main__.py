@@ -2,13 +2,13 @@
 
 import argparse
 import functools
-import lzma
 import os
 import sys
 from collections.abc import Callable
 from pathlib import Path
 
 from tests.lab import LabHost, expect, name_of, run_scenarios
+from tests.lab.released import released_program
 from tests.volumes.consistency import WORKLOADS, check_workload
 from tests.volumes.copies import COPIES, data_of_the_release
 from tests.volumes.faults import FAULTS
@@ -17,7 +17,6 @@ from tests.volumes.repositories import REPOSITORIES
 from tests.volumes.verification import DATABASES, VERIFICATIONS, verify_database
 
 NEW_RESTIC = "-with-new-restic"
-RELEASE = Path("../shared/released/f4063a4c/wharfie.xz")
 
 
 def use_new_restic(host: LabHost) -> None:
@@ -27,11 +26,7 @@ def use_new_restic(host: LabHost) -> None:
 
 
 def use_release(host: LabHost) -> None:
-    host.program = Path(os.environ.get("WHARFIE_RELEASED", host.lab.directory / "released"))
-    if not host.program.exists():
-        expect(RELEASE.exists(), f"{RELEASE} is missing: set WHARFIE_RELEASED to that program")
-        host.program.write_bytes(lzma.decompress(RELEASE.read_bytes()))
-        host.program.chmod(0o755)
+    host.program = released_program(host.lab.directory)
 
 
 def on_first_host(check: Callable[..., None], name: str, hosts: list[LabHost], **options: object) -> None:

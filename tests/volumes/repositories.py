@@ -231,4 +231,12 @@ def older_backup(hosts: list[LabHost]) -> None:
     expect(len(json.loads(restic(repository, "snapshots", "--no-lock", "--json"))) == 4, "the backups do not go on")
 
 
-REPOSITORIES = [shared_repositories, useless_key, locks, distant_storage, password_outlives_host, directory_of_one_host, older_backup]
+REPOSITORIES = [
+    shared_repositories,
+    useless_key,
+    locks,
+    distant_storage,
+    password_outlives_host,
+    directory_of_one_host,
+    older_backup,
+]

@@ -1,0 +1,103 @@
+"""Deploys many stacks on many agents, loses a tenth of the nodes, and starts all agents at once.
+
+Three hosts have real Engines, and the others a stand-in. No node that works may be declared down.
+"""
+
+import argparse
+import contextlib
+import logging
+import re
+import signal
+import sys
+from collections.abc import Collection, Iterator
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.lab import Lab, LabHost, expect, run, run_scenarios
+from tests.scale.cluster import REAL_ENGINES, Cluster
+from tests.scale.figures import print_figures
+
+MAX_NODES = 100
+
+
+@contextlib.contextmanager
+def no_false_alarm(hosts: Collection[LabHost]) -> Iterator[None]:
+    """None of these hosts logs that another of them is down, or that two nodes have edited one object."""
+    offsets = {host: host.log.stat().st_size for host in hosts}
+    yield
+    names = "|".join(host.name for host in hosts)
+    pattern = re.compile(rf"^.*(?:node (?:{names}) is down:|concurrent edit|panicked).*", re.MULTILINE)
+    logs = {host.name: host.log.read_bytes()[offset:].decode() for host, offset in offsets.items()}
+    lines = [f"{name}: {line}" for name, log in logs.items() for line in pattern.findall(log)]
+    expect(not lines, "\n".join([f"{len(lines)} false alarms, such as:", *lines[:5]]))
+
+
+def deploy(cluster: Cluster, stacks: int) -> None:
+    with no_false_alarm(cluster.lab.hosts.values()):
+        cluster.add_stacks(stacks)
+        cluster.wait_until_well()
+
+
+def lose_a_tenth(cluster: Cluster) -> None:
+    hosts = list(cluster.lab.hosts.values())
+    lost = cluster.stand_ins[: max(1, len(hosts) // 10)]
+    others = [host for host in hosts if host not in lost]
+    with no_false_alarm(others):
+        for host in lost:
+            # An agent that is cut off would start the tasks of all others.
+            host.kill_agent()
+            run(cluster.lab.command("cut", host.name))
+        try:
+            cluster.wait_until_working(others)
+        finally:
+            for host in lost:
+                run(cluster.lab.command("heal", host.name))
+                host.start_agent()
+        cluster.wait_until_well()
+
+
+def start_at_once(cluster: Cluster) -> None:
+    hosts = list(cluster.lab.hosts.values())
+    before = {container for host in hosts for container in host.containers()}
+    with ThreadPoolExecutor(len(hosts)) as pool:
+        list(pool.map(LabHost.kill_agent, hosts))
+        with no_false_alarm(hosts):
+            list(pool.map(LabHost.start_agent, hosts))
+            cluster.wait_until_well()
+    replaced = before - {container for host in hosts for container in host.containers()}
+    expect(not replaced, f"{len(replaced)} containers were replaced")
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python3 -m tests.scale", description=__doc__)
+    parser.add_argument("--nodes", type=int, default=10)
+    parser.add_argument("--stacks", type=int, default=100, help="each has ten tasks")
+    parser.add_argument("--failure-timeout", default="3s", help="a longer one needs fewer keep-alives")
+    parser.add_argument("--measure", type=int, metavar="SECONDS", help="print figures, with this long an idle period")
+    parser.add_argument("--no-faults", action="store_true")
+    parser.add_argument("--hold", action="store_true", help="keep the cluster until Ctrl-C, as for a profiler")
+    parser.add_argument("--verbose", action="store_true")
+    options = parser.parse_args()
+    if not REAL_ENGINES + 2 <= options.nodes <= MAX_NODES:
+        parser.error(f"--nodes must be between {REAL_ENGINES + 2} and {MAX_NODES}")
+    logging.basicConfig(level=logging.INFO if options.verbose else logging.WARNING, format="%(asctime)s %(message)s")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    lab = Lab()
+    try:
+        cluster = Cluster(lab, options.nodes, options.failure_timeout)
+        steps = {"deploy": lambda: deploy(cluster, options.stacks)}
+        if options.measure:
+            steps["figures"] = lambda: print_figures(cluster, options.measure)
+        if not options.no_faults:
+            steps |= {"lose-a-tenth": lambda: lose_a_tenth(cluster), "start-at-once": lambda: start_at_once(cluster)}
+        code = run_scenarios(steps, lambda name: steps[name]())
+        if options.hold:
+            print(f"the logs are in {lab.directory}, and the sockets in {lab.memory}", flush=True)
+            with contextlib.suppress(KeyboardInterrupt):
+                signal.pause()
+        return code
+    finally:
+        lab.remove()
+
+
+if __name__ == "__main__":
+    sys.exit(main())

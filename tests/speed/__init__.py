@@ -1,0 +1,1 @@
+"""Instructions of this program and of the latest release."""

@@ -115,6 +115,9 @@ pub(crate) fn explain(text: &str, info: &str, line: usize, column: usize) -> Opt
 /// The column of the first no-break space of a line, from 1, unless it is in a comment. Text that is copied from a web
 /// page often has them.
 pub(crate) fn no_break_space(line: &str) -> Option<usize> {
+    if line.is_ascii() {
+        return None;
+    }
     let code = line
         .split(" #")
         .next()

@@ -34,39 +34,32 @@ pub(crate) fn without_resets(node: Node) -> Node {
 }
 
 fn clean(mut node: Node, shape: &Shape, rule: Merge) -> Node {
-    node.value = match node.value {
-        Value::Map(map) => Value::Map(
-            map.into_iter()
-                .filter(|(_, e)| e.node.tag != Tag::Reset)
-                .map(|(key, entry)| {
-                    let (shape, rule) = child(shape, &key);
-                    let node = clean(entry.node, &shape, rule);
-                    (
-                        key,
-                        Entry {
-                            key: entry.key,
-                            node,
-                        },
-                    )
-                })
-                .collect(),
-        ),
+    clean_in_place(&mut node, shape, rule);
+    node
+}
+
+fn clean_in_place(node: &mut Node, shape: &Shape, rule: Merge) {
+    match &mut node.value {
+        Value::Map(map) => {
+            map.retain(|_, entry| entry.node.tag != Tag::Reset);
+            for (key, entry) in map {
+                let (shape, rule) = child(shape, key);
+                clean_in_place(&mut entry.node, &shape, rule);
+            }
+        }
         Value::Seq(seq) => {
             let inner = element(shape);
-            let seq = seq
-                .into_iter()
-                // As in the reference, `!reset` has no effect on a list element.
-                .map(|n| clean(n, &inner, Merge::Deep))
-                .collect();
-            Value::Seq(match rule {
-                Merge::Unique(key) => unique(seq, key),
-                _ => seq,
-            })
+            // As in the reference, `!reset` has no effect on a list element.
+            for item in seq.iter_mut() {
+                clean_in_place(item, &inner, Merge::Deep);
+            }
+            if let Merge::Unique(key) = rule {
+                *seq = unique(std::mem::take(seq), key);
+            }
         }
-        other => other,
-    };
+        _ => {}
+    }
     node.tag = Tag::None;
-    node
 }
 
 fn merge(base: Node, over: Node, shape: &Shape, rule: Merge) -> Node {

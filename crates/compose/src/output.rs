@@ -6,7 +6,7 @@ use std::cmp::Ordering;
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
 
-use crate::model::{Project, Service};
+use crate::model::{Extensions, Project, Service};
 use crate::schema::{self, Object, Shape};
 
 /// Output formats. The reference's JSON and YAML differ in more than their syntax.
@@ -24,14 +24,24 @@ enum Form {
 #[must_use]
 pub fn to_json(project: &Project) -> String {
     let mut value = project_value(project, Form::Json);
-    let whole = serde_json::to_value(project).unwrap_or_default();
-    for section in ["services", "networks", "volumes", "secrets", "configs"] {
-        for (name, element) in whole[section].as_object().into_iter().flatten() {
-            if let Some(settings) = element.get("x-wharfie") {
-                let mut settings = settings.clone();
-                sort_keys_recursively(&mut settings, Form::Json);
-                value[section][name]["x-wharfie"] = settings;
-            }
+    let mut restore = |section: &str, name: &str, extensions: &Extensions| {
+        if let Some(mut settings) = extensions.get("x-wharfie").cloned() {
+            sort_keys_recursively(&mut settings, Form::Json);
+            value[section][name]["x-wharfie"] = settings;
+        }
+    };
+    for (name, service) in &project.services {
+        restore("services", name, &service.extensions);
+    }
+    for (name, network) in &project.networks {
+        restore("networks", name, &network.extensions);
+    }
+    for (name, volume) in &project.volumes {
+        restore("volumes", name, &volume.extensions);
+    }
+    for (section, objects) in [("secrets", &project.secrets), ("configs", &project.configs)] {
+        for (name, object) in objects {
+            restore(section, name, &object.extensions);
         }
     }
     // Escape `$` as `$$`, so that the output can be loaded again.

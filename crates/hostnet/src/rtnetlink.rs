@@ -13,6 +13,7 @@ use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use rustix::io::Errno;
 
+use super::netlink::attributes::{Attributes, attribute, attributes};
 use super::netlink::message::{
     self, NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_EXCL, NLM_F_REPLACE,
 };
@@ -24,9 +25,8 @@ const DUMP_ATTEMPTS: u32 = 5;
 /// How many changes to send at once: the responses must fit into the socket's receive buffer.
 const BATCH_SIZE: usize = 1_000;
 
-/// `linux/rtnetlink.h`, `linux/netlink.h`.
+/// `linux/rtnetlink.h`.
 const RTM_NEWLINK: u16 = 16;
-const NLA_TYPE_MASK: u16 = 0x3fff;
 
 /// The protocol number that marks routes, rules and neighbours as ours; devices have an alias for
 /// that. (`RTPROT_*`; numbers up to 192 that are in use are in `/etc/iproute2/rt_protos`.)
@@ -40,6 +40,11 @@ const LINK_HEADER_BYTES: usize = 16;
 /// than everything else.
 const LINK_ATTRIBUTES: [u16; 7] = [1, 3, 4, 5, 10, IFLA_LINKINFO, 20];
 const IFLA_LINKINFO: u16 = 18;
+/// Within that: the kind of the device, and its options.
+const IFLA_INFO_KIND: u16 = 1;
+const IFLA_INFO_DATA: u16 = 2;
+/// The only options that we use: `IFLA_VXLAN_ID`, `_LOCAL`, `_LEARNING`, `_PORT` and `_LOCAL6`.
+const VXLAN_OPTIONS: [u16; 5] = [1, 4, 7, 15, 17];
 
 /// A change to an object, with the errors that do not count as failures.
 #[derive(Debug, Clone)]
@@ -347,25 +352,35 @@ fn write(bytes: &mut Vec<u8>, message: &RouteNetlinkMessage, flags: u16, sequenc
 
 /// Strips the link attributes that we do not use.
 fn strip_link_attributes(body: &[u8]) -> Vec<u8> {
-    let Some((header, mut rest)) = body.split_at_checked(LINK_HEADER_BYTES) else {
+    let Some((header, rest)) = body.split_at_checked(LINK_HEADER_BYTES) else {
         return body.to_vec();
     };
     let mut stripped = header.to_vec();
-    while let [a, b, c, d, ..] = *rest {
-        let length = usize::from(u16::from_ne_bytes([a, b]));
-        let kind = u16::from_ne_bytes([c, d]) & NLA_TYPE_MASK;
-        let padded = length.next_multiple_of(4).clamp(4, rest.len());
-        let (attribute, others) = rest.split_at(padded);
-        if kind == IFLA_LINKINFO && attribute.get(8..16) == Some(b"bridge\0\0") {
-            // The kind comes first. About fifty options of the bridge follow it.
-            stripped.extend_from_slice(&16_u16.to_ne_bytes());
-            stripped.extend_from_slice(&attribute[2..16]);
+    let mut out = Attributes(&mut stripped);
+    for (kind, value) in attributes(rest) {
+        if kind == IFLA_LINKINFO {
+            out.nest(kind, |out| strip_link_info(value, out));
         } else if LINK_ATTRIBUTES.contains(&kind) {
-            stripped.extend_from_slice(attribute);
+            out.bytes(kind, value);
         }
-        rest = others;
     }
     stripped
+}
+
+fn strip_link_info(info: &[u8], out: &mut Attributes<'_>) {
+    let is_vxlan = attribute(info, IFLA_INFO_KIND) == Some(b"vxlan\0");
+    for (kind, value) in attributes(info) {
+        if kind != IFLA_INFO_DATA {
+            out.bytes(kind, value);
+        } else if is_vxlan {
+            out.nest(kind, |out| {
+                for (option, value) in attributes(value).filter(|(o, _)| VXLAN_OPTIONS.contains(o))
+                {
+                    out.bytes(option, value);
+                }
+            });
+        }
+    }
 }
 
 /// Parses a notification about a link.

@@ -4,6 +4,7 @@
 pub(crate) mod attributes;
 pub(crate) mod message;
 
+use std::mem::MaybeUninit;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::time::Duration;
 
@@ -33,7 +34,6 @@ const MESSAGE_OVERHEAD_BYTES: usize = 4 << 10;
 pub(crate) struct Socket {
     raw: Raw,
     sequence: u32,
-    buffer: Vec<u8>,
 }
 
 /// All responses to one request, or a series of notifications.
@@ -72,11 +72,7 @@ impl Socket {
         if set_socket_recv_buffer_size_force(raw.as_fd(), RECEIVE_BUFFER_BYTES).is_err() {
             let _ = set_socket_recv_buffer_size(raw.as_fd(), RECEIVE_BUFFER_BYTES);
         }
-        Ok(Self {
-            raw,
-            sequence: 0,
-            buffer: vec![0; READ_BUFFER_BYTES],
-        })
+        Ok(Self { raw, sequence: 0 })
     }
 
     /// The next unused sequence number.
@@ -92,8 +88,8 @@ impl Socket {
         sent.map_err(|error| Error::system("send to the kernel", error))?;
         let mut responses = Responses::default();
         loop {
-            match recv(self.raw.as_fd(), &mut self.buffer[..], RecvFlags::DONTWAIT) {
-                Ok((_, size)) => message::parse_responses(&self.buffer[..size], &mut responses),
+            match self.read(&mut responses, RecvFlags::DONTWAIT) {
+                Ok(()) => {}
                 Err(Errno::AGAIN) => return Ok(responses),
                 Err(Errno::INTR) => {}
                 Err(error) => return Err(Error::system("read the kernel's answer", error)),
@@ -113,8 +109,8 @@ impl Socket {
         let mut responses = Responses::default();
         let mut complete = true;
         loop {
-            match recv(self.raw.as_fd(), &mut self.buffer[..], RecvFlags::DONTWAIT) {
-                Ok((_, size)) => message::parse_responses(&self.buffer[..size], &mut responses),
+            match self.read(&mut responses, RecvFlags::DONTWAIT) {
+                Ok(()) => {}
                 Err(Errno::AGAIN) => return Ok(complete.then_some(responses)),
                 Err(Errno::INTR) => {}
                 Err(Errno::NOBUFS) => complete = false,
@@ -134,13 +130,21 @@ impl Socket {
         let mut responses = Responses::default();
         let failed = |error: Errno| Error::system("receive notifications from the kernel", error);
         set_socket_timeout(self.raw.as_fd(), Timeout::Recv, Some(timeout)).map_err(failed)?;
-        match recv(self.raw.as_fd(), &mut self.buffer[..], RecvFlags::empty()) {
-            Ok((_, size)) => message::parse_responses(&self.buffer[..size], &mut responses),
+        match self.read(&mut responses, RecvFlags::empty()) {
+            Ok(()) => {}
             // `NOBUFS`: notifications were lost because they were not read in time.
             Err(Errno::AGAIN | Errno::INTR | Errno::NOBUFS) => {}
             Err(error) => return Err(failed(error)),
         }
         Ok(responses)
+    }
+
+    /// Reads one datagram. Each container has several sockets, so they keep no buffers.
+    fn read(&self, responses: &mut Responses, flags: RecvFlags) -> Result<(), Errno> {
+        let mut buffer = [MaybeUninit::uninit(); READ_BUFFER_BYTES];
+        let ((bytes, _), _) = recv(self.raw.as_fd(), &mut buffer[..], flags)?;
+        message::parse_responses(bytes, responses);
+        Ok(())
     }
 
     /// Grows the send buffer if needed: a batch must fit into it as a whole.

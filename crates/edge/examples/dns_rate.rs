@@ -83,7 +83,7 @@ fn catalog(names: usize, tasks: usize) -> Catalog {
     let node = Node {
         id: "h1".to_owned(),
         live: true,
-        containers,
+        containers: containers.into(),
         ..Node::default()
     };
     let snapshot = NetworkSnapshot {

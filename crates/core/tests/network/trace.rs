@@ -290,7 +290,7 @@ fn hosts_reach_containers_on_their_networks() {
         v4: Some(v4(address)),
         ..Attachment::default()
     };
-    s.node("h1").own = [("shop_net".to_owned(), own("10.1.0.1"))].into();
+    *s.node("h1").own = [("shop_net".to_owned(), own("10.1.0.1"))].into();
     let there = trace_port(&s, "h1", "db", 80);
     assert!(there.arrives());
     says(
@@ -318,7 +318,7 @@ fn ingress_ports_lead_from_any_node_to_a_task() {
         ..Attachment::default()
     };
     for (node, address) in [("h1", "10.1.0.1"), ("h3", "10.1.0.129")] {
-        s.node(node).own = [("shop_net".to_owned(), own(address))].into();
+        *s.node(node).own = [("shop_net".to_owned(), own(address))].into();
     }
     s.service("shop", "db").ports = vec![Port {
         target: 5432,

@@ -127,7 +127,7 @@ pub(crate) fn catalog(many: u8) -> Arc<Catalog> {
     let node = Node {
         id: "h1".to_owned(),
         live: true,
-        containers,
+        containers: containers.into(),
         ..Node::default()
     };
     let snapshot = NetworkSnapshot {

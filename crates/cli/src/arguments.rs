@@ -101,7 +101,9 @@ pub(crate) fn parse(args: &[OsString]) -> Result<Cli, clap::Error> {
         }
         // clap takes a variable such as WHARFIE_SOCKET for an argument, and would list all commands, hidden ones too.
         Err(error) if args.len() == 1 && error.kind() == ErrorKind::MissingSubcommand => {
-            let bare = clap::Command::new("wharfie").override_help(OVERVIEW).arg_required_else_help(true);
+            let bare = clap::Command::new("wharfie")
+                .override_help(OVERVIEW)
+                .arg_required_else_help(true);
             Err(bare.try_get_matches_from(args).err().unwrap_or(error))
         }
         Err(error) => match move_global_option(args, &error) {

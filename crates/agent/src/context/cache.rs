@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 use tracing::warn;
@@ -23,7 +22,23 @@ use super::objects::Snapshots;
 use super::{DirectorObjects, NetworkObjects, Puts, now};
 use crate::kinds::{ASSIGNMENT, INGRESS, NODE, ROLLOUT, TERM, VOLUME, VolumePlace};
 
-const NETWORKS_MAX_AGE: Duration = Duration::from_secs(60);
+/// A write to the store that the cache has yet to read. If its request fails or is cancelled before that, all objects of networks
+/// are read with the next change.
+pub(crate) struct UnreadWrite<'c>(Option<&'c StateCache>);
+
+impl UnreadWrite<'_> {
+    pub(crate) fn mark_read(mut self) {
+        self.0 = None;
+    }
+}
+
+impl Drop for UnreadWrite<'_> {
+    fn drop(&mut self) {
+        if let Some(cache) = self.0 {
+            cache.lock().unread_writes += 1;
+        }
+    }
+}
 
 /// The objects of the store, parsed.
 #[derive(Debug, Default)]
@@ -50,8 +65,8 @@ struct Parsed {
     volumes: Arc<BTreeMap<String, VolumePlace>>,
     terms: Arc<Terms>,
     networks: Arc<NetworkObjects>,
-    /// When all of them were last read.
-    networks_read: Option<Instant>,
+    /// Number of writes that `networks` may lack.
+    unread_writes: usize,
     director: Arc<DirectorObjects>,
     ingress: Arc<IngressObjects>,
     presence: Presence,
@@ -266,18 +281,20 @@ impl StateCache {
         replica: &Replica,
     ) -> Result<(), wharfie_cluster::Error> {
         let _reading = self.reading.lock().unwrap_or_else(PoisonError::into_inner);
+        let unread = self.lock().unread_writes;
         let networks = NetworkObjects::read(replica)?;
         let mut parsed = self.lock();
         parsed.networks = Arc::new(networks);
-        parsed.networks_read = Some(Instant::now());
+        parsed.unread_writes -= unread;
         Ok(())
     }
 
-    /// Whether that is due. It finds the writes of requests that were cancelled before they had updated the cache.
-    pub(super) fn are_networks_due(&self) -> bool {
-        self.lock()
-            .networks_read
-            .is_none_or(|at| at.elapsed() > NETWORKS_MAX_AGE)
+    pub(crate) fn expect_write(&self) -> UnreadWrite<'_> {
+        UnreadWrite(Some(self))
+    }
+
+    pub(super) fn has_unread_writes(&self) -> bool {
+        self.lock().unread_writes > 0
     }
 
     /// Parses some objects of networks again.

@@ -153,16 +153,19 @@ impl Context {
         self.reread_with(|| self.cache.reread_all_networks(&self.replica))
     }
 
-    /// The same, but of the objects of networks mostly only those among `keys`.
+    /// The same, but of the objects of networks only those among `keys`, unless a write was missed.
     pub(crate) fn reread_including(
         &self,
         keys: impl Iterator<Item = Key>,
     ) -> Result<(), AgentError> {
-        if self.cache.are_networks_due() {
+        if self.cache.has_unread_writes() {
             return self.reread();
         }
         let keys = Vec::from_iter(keys.filter(|key| rules_of(&key.kind).cache == Cache::Networks));
-        self.reread_with(|| self.cache.reread_networks(&self.replica, &keys))
+        let write = self.cache.expect_write();
+        self.reread_with(|| self.cache.reread_networks(&self.replica, &keys))?;
+        write.mark_read();
+        Ok(())
     }
 
     fn reread_with(
@@ -193,7 +196,9 @@ impl Context {
             keys.iter().all(|key| objects.is_foreign_slice(key, &me))
         };
         let were_foreign_slices = are_foreign_slices();
+        let write = self.cache.expect_write();
         self.cache.reread_networks(&self.replica, keys)?;
+        write.mark_read();
         if were_foreign_slices && are_foreign_slices() {
             // Every node claims a slice of a routed network. That can only clash with the addresses of containers here.
             let mut names = keys.iter().filter_map(networks::network_of);
@@ -265,10 +270,12 @@ impl Context {
         puts: Puts,
         note: &'static str,
     ) -> Result<Vec<Record>, AgentError> {
+        let write = self.cache.expect_write();
         let records = self.put_all(puts, note).await?;
         if !records.is_empty() {
             self.reread_including(records.iter().map(Record::key))?;
         }
+        write.mark_read();
         Ok(records)
     }
 

@@ -76,7 +76,11 @@ impl Cache {
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {
         let added = new.into_iter().map(|one| self.collector.add(one));
         let errors: Vec<_> = added.filter_map(Result::err).collect();
-        self.incomplete_readings = if errors.is_empty() { 0 } else { self.incomplete_readings.saturating_add(1) };
+        self.incomplete_readings = if errors.is_empty() {
+            0
+        } else {
+            self.incomplete_readings.saturating_add(1)
+        };
         // A container that is just stopping is missing only once.
         if let (Some(why), 2) = (errors.first(), self.incomplete_readings) {
             warn!(

@@ -185,7 +185,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         let encryption_device = manager.encryption_device(&state);
         let interval =
             state.with_snapshot(|snapshot| repair_interval(snapshot, !firewalls.is_empty()));
-        let mut pause = interval.min(manager.rotate_keys(&state, &peer_plans));
+        let mut pause = manager.rotate_keys(&state, &peer_plans);
         // Blocked peers are no reason to retry soon.
         let has_failed = !failed.is_empty();
         failed.extend(blocked);
@@ -197,6 +197,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
             next_repair = Instant::now() + interval;
             manager.delete_stale_slices(&state).await;
         }
+        next_repair = next_repair.min(Instant::now() + interval);
+        pause = pause.min(next_repair.saturating_duration_since(Instant::now()));
         if !state.is_cluster_known(started.elapsed()) {
             // The configuration of the previous agent stays until the other nodes have reported their
             // containers. If there is none, as after a boot, isolation and firewalls are added at once.

@@ -206,6 +206,7 @@ impl StackManager {
             return Err(failed(AgentError::failed("the change cannot be read")));
         };
         let keys = Vec::from_iter(batch.records.iter().map(wharfie_cluster::Record::key));
+        let write = self.context.cache.expect_write();
         let merged = with_replica(&self.context.replica, move |r| {
             r.merge(batch, now_millis()).map(drop)
         });
@@ -214,6 +215,7 @@ impl StackManager {
         self.context
             .reread_including(keys.into_iter())
             .map_err(failed)?;
+        write.mark_read();
         self.reload(&mut state).await.map_err(failed)?;
         let LocalTasksRequest {
             intent,

@@ -80,6 +80,12 @@ fn obstacle<'a>(nodes: &'a [Node], moved: &Moved) -> Option<&'a str> {
     let Some(report) = report(nodes, &moved.to) else {
         return Some("the node is down");
     };
+    let has_failed = |c: &ReportedContainer| {
+        c.health == Health::Unhealthy || c.exit_code.is_some_and(|code| code != 0)
+    };
+    if containers(nodes, &moved.to, moved).any(has_failed) {
+        return Some("its container has failed there");
+    }
     let mut troubles = report.troubles.get(&moved.stack)?.iter();
     let trouble = troubles.find(|t| t.task == moved.task && t.failed)?;
     Some(&trouble.reason)
@@ -87,8 +93,10 @@ fn obstacle<'a>(nodes: &'a [Node], moved: &Moved) -> Option<&'a str> {
 
 async fn wait_for_moves(agent: &Client, mut pending: Vec<Moved>) -> Result<(), Failure> {
     let deadline = Instant::now() + MOVE_TIMEOUT;
-    let has_started =
-        |c: &ReportedContainer| c.state != State::Created && c.health != Health::Starting;
+    let has_started = |c: &ReportedContainer| {
+        c.exit_code == Some(0)
+            || c.state == State::Running && matches!(c.health, Health::None | Health::Healthy)
+    };
     while !pending.is_empty() {
         sleep(CHECK_INTERVAL).await;
         let nodes = agent.call(routes::NODE_LS).await?;
@@ -99,7 +107,7 @@ async fn wait_for_moves(agent: &Client, mut pending: Vec<Moved>) -> Result<(), F
         for m in &pending {
             let late = (Instant::now() > deadline).then_some("it takes more than ten minutes");
             if let Some(why) = obstacle(&nodes, m).or(late) {
-                let what = format!("{}/{} has not moved to {}: {why}", m.stack, m.task, m.to);
+                let what = format!("{}/{} does not run on {}: {why}", m.stack, m.task, m.to);
                 return Err(
                     Failure::failed(what).help("the agents keep trying: see `wharfie status`")
                 );

@@ -263,9 +263,15 @@ impl Placer<'_> {
     /// Whether the constraints of a service allow only this node.
     fn is_bound_to(&self, node: u32, index: usize) -> bool {
         let spec = &self.specs[index];
-        let mut all = 0..self.cluster.nodes.len() as u32;
+        let mut others = (0..self.cluster.nodes.len() as u32).filter(|n| *n != node);
+        let is_allowed = |n| {
+            spec.constraints
+                .iter()
+                .all(|c| c.is_met_by(self.cluster.node(n)))
+        };
         !spec.constraints.is_empty()
-            && all.all(|n| (n == node) == self.capacity.violated_constraint(n, spec).is_none())
+            && self.capacity.violated_constraint(node, spec).is_none()
+            && !others.any(is_allowed)
     }
 
     fn choose_global(&mut self, index: usize) {

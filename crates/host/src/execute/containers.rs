@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
+use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerCreateResponse, NetworkConnectRequest};
 use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainerOptionsBuilder};
@@ -23,6 +24,11 @@ pub(super) struct ReplacedContainer<'a> {
     /// The image for the new container, as [`Executor::find_image`] returns it.
     image: (String, Image),
 }
+
+/// The images of services with their references, and when they were found.
+pub(super) type FoundImages = BTreeMap<String, (Instant, (String, Image))>;
+/// A build or a pull may move a reference at any time.
+const FOUND_IMAGE_MAX_AGE: Duration = Duration::from_secs(1);
 
 /// Receives output lines of a step.
 pub(super) type Note<'a> = dyn Fn(&str) + Send + Sync + 'a;
@@ -64,18 +70,20 @@ impl Executor<'_> {
         Ok((name, image.unwrap_or_default()))
     }
 
-    /// The same, once for all new replicas of a service.
+    /// The same, once for the replicas of a service that are created together.
     async fn find_image_once(
         &self,
         project: &Project,
         service: &Service,
     ) -> Result<(String, Image), Error> {
         let mut found = self.found_images.lock().await;
-        if let Some(image) = found.get(&service.name) {
+        if let Some((at, image)) = found.get(&service.name)
+            && at.elapsed() < FOUND_IMAGE_MAX_AGE
+        {
             return Ok(image.clone());
         }
         let image = self.find_image(project, service).await?;
-        found.insert(service.name.clone(), image.clone());
+        found.insert(service.name.clone(), (Instant::now(), image.clone()));
         Ok(image)
     }
 

@@ -104,8 +104,7 @@ struct Executor<'a> {
     replaced: BTreeSet<&'a str>,
     /// A step has failed: no new step starts, and waits end.
     failed: AtomicBool,
-    /// The image of each service that has got a new container, with its reference.
-    found_images: tokio::sync::Mutex<BTreeMap<String, (String, wharfie_core::observed::Image)>>,
+    found_images: tokio::sync::Mutex<containers::FoundImages>,
     progress: &'a dyn Progress,
 }
 

@@ -161,7 +161,11 @@ impl DataManager {
             Ok(true) if state.error.is_empty() => {}
             // The repository lacks the backups, or the last node's error may not apply here.
             Ok(_) => state.attempted = 0,
-            Err(e) => (state.error, state.fix) = (e.what, e.help.unwrap_or_default()),
+            Err(e) => {
+                state.attempted = now();
+                state.error = e.what;
+                state.fix = e.help.unwrap_or_default();
+            }
         }
         self.write_backup_state(set, &state).await
     }

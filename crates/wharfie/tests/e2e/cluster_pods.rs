@@ -112,8 +112,13 @@ fn pods_on_a_single_host_are_healed_as_a_whole() {
         let list = engine.api("GET", "/containers/json", None)?;
         let up = list.as_array().map_or(0, Vec::len);
         ensure!(up == 6, "{up} containers run");
-        let mode = stack.inspect("side-2")["HostConfig"]["NetworkMode"].to_string();
-        let web = stack.inspect("web-2")["Id"].to_string();
+        let listed = |name: &str| {
+            let mut all = list.as_array().into_iter().flatten();
+            let found = all.find(|container| container["Names"][0] == name);
+            found.ok_or_else(|| anyhow::anyhow!("{name} does not run"))
+        };
+        let mode = listed("/podone-side-2")?["HostConfig"]["NetworkMode"].to_string();
+        let web = listed("/podone-web-2")?["Id"].to_string();
         ensure!(mode.contains(web.trim_matches('"')), "{mode}, {web}");
         Ok(())
     });

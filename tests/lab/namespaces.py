@@ -103,11 +103,14 @@ class LabHost(Host):
         pid = self.run("docker", "inspect", "--format", "{{.State.Pid}}", container.id).strip()
         return "wharfie_fence" in run(["nsenter", "--target", pid, "--net", "nft", "list", "tables"])
 
-    def start_agent(self) -> None:
+    def create_directories(self) -> None:
         self.disk.mkdir(exist_ok=True)
         if not self.memory.exists():
             self.memory.mkdir()
             (self.disk / "boot_id").write_text(f"{uuid.uuid4()}\n")
+
+    def start_agent(self) -> None:
+        self.create_directories()
         slow_flush = (f"LD_PRELOAD={self.lab.slow_flush}", f"SLOW_FLUSH={self.disk}/slow")
         arguments = ("agent", "--node-name", self.name, "--engine", self.engine, *self.agent_options)
         environment = ("--ignore-environment", *UNIT_ENVIRONMENT, *slow_flush, *self.agent_variables)

@@ -130,6 +130,7 @@ def main() -> int:
     try:
         lab.create([], 1)
         lab.project.mkdir()
+        lab.hosts["h1"].create_directories()
         return run_scenarios(works, lambda name: compare(lab, works[name]))
     finally:
         lab.remove()

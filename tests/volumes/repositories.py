@@ -193,7 +193,7 @@ def directory_of_one_host(hosts: list[LabHost]) -> None:
     h1.wharfie("volume", "move", "left_data", new.name)
 
     def is_reported() -> None:
-        status = " ".join(h1.wharfie("status", code=1).split())
+        status = " ".join(h1.wharfie("status").split())
         expect(f"mount or copy /srv/backups to {new.name}" in status, status)
 
     eventually(is_reported)

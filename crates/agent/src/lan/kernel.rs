@@ -267,7 +267,7 @@ impl KernelState {
                     warn!("{name} ({mac}) claims {ip} too: this node leaves the address to it");
                 }
                 outcome.faults.push(format!(
-                    "{ip} is at node {name}, which took it over: this node will not reclaim it until it is back in contact with the cluster"
+                    "{ip} is at node {name}, which took it over: this node will not reclaim it until it has caught up with the cluster"
                 ));
             }
             Verdict::GiveUp => {

@@ -97,6 +97,8 @@ impl AddressConflicts {
             None if source == ClaimSource::ProbedUnused => Verdict::GiveUp,
             None => self.foreign_claim(ip, now),
             Some(node) if !keeps(me, confidence, node) => Verdict::GiveWay,
+            // This node's store may still lack the takeover. If not, the other node is about to let the address go.
+            Some(node) if node.live && self.is_yielded(&ip) => Verdict::GiveWay,
             // The previous holder has not learned yet that the address moved.
             Some(_) if source == ClaimSource::ProbedUnused => Verdict::Wait,
             Some(_) => self.node_claim(ip, source, now),
@@ -273,11 +275,19 @@ mod tests {
         assert!(conflicts.is_yielded(&IP), "an answer resets the count");
         conflicts.silent(IP, "d");
         assert!(!conflicts.is_yielded(&IP));
-        // It also takes the address back when both nodes are connected again and the store assigns
-        // it here.
-        conflicts.claimed(IP, Announced, minority, away("a"), 0);
+    }
+
+    #[test]
+    fn a_node_that_has_rejoined_reclaims_an_address_only_from_one_that_is_down() {
+        let mut conflicts = AddressConflicts::default();
+        conflicts.claimed(IP, Announced, ("b", Minority), away("a"), 0);
         assert_eq!(
-            conflicts.claimed(IP, ProbedUnused, ("b", Majority), live("a"), 9_000),
+            conflicts.claimed(IP, ProbedUnused, ("b", Majority), live("a"), 8_000),
+            Verdict::GiveWay
+        );
+        assert!(conflicts.is_yielded(&IP));
+        assert_eq!(
+            conflicts.claimed(IP, ProbedUnused, ("b", Majority), away("a"), 9_000),
             Verdict::Wait
         );
         assert!(!conflicts.is_yielded(&IP));

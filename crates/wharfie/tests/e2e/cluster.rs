@@ -228,7 +228,7 @@ impl Node {
     }
 
     #[track_caller]
-    fn wait_for_agent(&self) {
+    pub(crate) fn wait_for_agent(&self) {
         wait_until(|| {
             let info = self.agent_get("/v1/info")?;
             ensure!(info["engine_away"].is_null(), "{info}");

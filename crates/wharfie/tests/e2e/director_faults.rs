@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::mpsc::TryRecvError;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use wharfie_lab::{Lab, Machine, eventually};
@@ -110,18 +110,18 @@ fn check_single_holder(cluster: &Cluster, at: Ipv4Addr, agree: &[&Node]) -> Resu
     Ok(one.clone())
 }
 
-/// Sends requests until an action is over. Returns how many failed, and how many there were.
-fn count_failed_requests(user: &Machine, at: Ipv4Addr, during: impl FnOnce()) -> (usize, usize) {
+/// Sends requests until an action is over. Returns the errors, each with its time, and the number of requests.
+fn failed_requests(user: &Machine, at: Ipv4Addr, during: impl FnOnce()) -> (Vec<String>, usize) {
     std::thread::scope(|scope| {
         // The sender is also dropped if the action panics. Otherwise this thread would never end.
         let (going_on, over) = std::sync::mpsc::channel::<()>();
         let trying = scope.spawn(move || {
-            let (mut failed, mut tried) = (0, 0);
+            let (mut failed, mut tried) = (Vec::new(), 0);
+            let began = Instant::now();
             while over.try_recv() == Err(TryRecvError::Empty) {
                 tried += 1;
                 if let Err(e) = ask_http(user, at, 8080) {
-                    failed += 1;
-                    eprintln!("unanswered: {e:#}");
+                    failed.push(format!("after {:.1?}: {e:#}", began.elapsed()));
                 }
             }
             (failed, tried)
@@ -132,36 +132,68 @@ fn count_failed_requests(user: &Machine, at: Ipv4Addr, during: impl FnOnce()) ->
     })
 }
 
-/// A host is cut off, and another one takes over its address. After its return the host does not get the
+/// Cuts the holder off until another node has taken over its address. After its return it does not get the
 /// address back, and does not answer for it.
+fn cut_off_and_return(cluster: &Cluster, at: Ipv4Addr, before_return: impl FnOnce(&Node)) {
+    let nodes: Vec<&Node> = cluster.nodes().iter().collect();
+    let user = cluster.lab().client("user").unwrap();
+    let held = holder(nodes[0]).unwrap();
+    let away = node_named(cluster, &held);
+    let rest: Vec<&Node> = nodes.iter().copied().filter(|n| n.name() != held).collect();
+    away.host.machine().cut().unwrap();
+    let taker = wait_until(|| {
+        let holder = holder(rest[0])?;
+        ensure!(holder != held, "{holder} has it");
+        ask_http(&user, at, 8080)?;
+        Ok(holder)
+    });
+    before_return(away);
+    let (failed, tried) = failed_requests(&user, at, || {
+        away.host.machine().heal().unwrap();
+        cluster.wait_until_all_up();
+        assert_eq!(
+            wait_until(|| check_single_holder(cluster, at, &nodes)),
+            taker
+        );
+    });
+    assert!(
+        failed.is_empty(),
+        "of {tried}, from {held} to {taker}: {failed:?}"
+    );
+}
+
 #[test]
 fn a_host_that_returns_does_not_reclaim_its_address() {
     let Some((cluster, at)) = cluster_with_address(3, "mended") else {
         return;
     };
-    let nodes: Vec<&Node> = cluster.nodes().iter().collect();
-    let user = cluster.lab().client("user").unwrap();
     for _ in 0..3 {
-        let held = holder(nodes[0]).unwrap();
-        let away = node_named(&cluster, &held);
-        let rest: Vec<&Node> = nodes.iter().copied().filter(|n| n.name() != held).collect();
-        away.host.machine().cut().unwrap();
-        let taker = wait_until(|| {
-            let holder = holder(rest[0])?;
-            ensure!(holder != held, "{holder} has it");
-            ask_http(&user, at, 8080)?;
-            Ok(holder)
-        });
-        let (failed, tried) = count_failed_requests(&user, at, || {
-            away.host.machine().heal().unwrap();
-            cluster.wait_until_all_up();
-            assert_eq!(
-                wait_until(|| check_single_holder(&cluster, at, &nodes)),
-                taker
-            );
-        });
-        assert_eq!(failed, 0, "of {tried}, from {held} to {taker}");
+        cut_off_and_return(&cluster, at, |_| ());
     }
+}
+
+/// Its store names it as the holder for seconds after its return.
+#[test]
+#[ignore = "make test-long"]
+fn long_a_host_with_a_slow_disk_does_not_reclaim_its_address() {
+    let Some((cluster, at)) = cluster_with_address(3, "slow") else {
+        return;
+    };
+    let away = node_named(&cluster, &holder(cluster.node(1)).unwrap());
+    away.write(
+        "slow_flush.c",
+        include_str!("../../../../tests/lab/slow_flush.c"),
+    );
+    away.program("cc", "-shared -fPIC -o slow_flush.so slow_flush.c")
+        .has_code(0);
+    let [library, flag] =
+        ["slow_flush.so", "slow"].map(|name| away.path(name).display().to_string());
+    away.stop_agent();
+    away.spawn_agent_with_env(&[("LD_PRELOAD", &library), ("SLOW_FLUSH", &flag)]);
+    away.wait_for_agent();
+    cluster.wait_until_all_up();
+    cut_off_and_return(&cluster, at, |away| away.write("slow", ""));
+    std::fs::remove_file(flag).unwrap();
 }
 
 /// Two partitions cannot reach each other, but neighbours reach both. The majority has the address.
@@ -257,7 +289,7 @@ fn a_host_without_an_agent_gives_up_its_address() {
     let away = node_named(&cluster, &held);
     let rest: Vec<&Node> = nodes.iter().copied().filter(|n| n.name() != held).collect();
     // An upgrade of the agent interrupts nothing.
-    let (failed, tried) = count_failed_requests(&user, at, || {
+    let (failed, tried) = failed_requests(&user, at, || {
         away.stop_agent();
         rest[0].wait_to_see(away, "down");
         away.start_agent();
@@ -267,7 +299,7 @@ fn a_host_without_an_agent_gives_up_its_address() {
             held
         );
     });
-    assert_eq!(failed, 0, "of {tried}");
+    assert!(failed.is_empty(), "of {tried}: {failed:?}");
     // The agent is killed and does not come back.
     away.kill_agent();
     let settled = eventually(Duration::from_secs(60), || {

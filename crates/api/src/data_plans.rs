@@ -28,7 +28,10 @@ pub fn plan_promotion<'n>(
         return Err(Fault::failed(format!("{volume} has no standby copies"))
             .help("`x-wharfie: {standby: 1}` asks for one"));
     }
-    let missing = |what: String| Fault::failed(what).help("`wharfie volume ls` shows the copies");
+    let missing = |what: String| {
+        let reasons = String::from_iter(set.problems.iter().map(|p| format!("; {}", p.text)));
+        Fault::failed(what + &reasons).help("`wharfie volume ls` shows the copies")
+    };
     let latest = set.copies.iter().find(|copy| copy.reachable);
     let to = to.or(latest.map(|copy| copy.node.as_str()));
     let to = to.ok_or_else(|| missing(format!("no node that is up has a copy of {volume}")))?;

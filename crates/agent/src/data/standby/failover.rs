@@ -96,14 +96,23 @@ impl DataManager {
     /// Fails unless this node has a whole copy. Returns the instant that it shows. The caller holds `copies`.
     async fn check_copy(&self, replica: &Replica) -> Result<Millis, AgentError> {
         let node = self.context.nodes.me().name;
-        let none = || {
-            AgentError::failed(format!("node {node} has no complete copy"))
-                .help("`wharfie volume ls` shows which nodes have one")
+        let taken = || {
+            let shown = replica.shown();
+            shown
+                .label
+                .as_ref()
+                .map(|label| label.taken)
+                .ok_or_else(|| {
+                    let problem = shown.problems.get(&Duty::Copy);
+                    let why = problem.map(|p| format!(": {}", p.what)).unwrap_or_default();
+                    AgentError::failed(format!("node {node} has no complete copy{why}"))
+                        .help("`wharfie volume ls` shows which nodes have one")
+                })
         };
-        replica.shown().label.as_ref().ok_or_else(none)?;
+        taken()?;
         self.verify(replica, Cursor::default(), VERIFY_TIME, Priority::Normal)
             .await?;
-        Ok(replica.shown().label.as_ref().ok_or_else(none)?.taken)
+        taken()
     }
 
     /// Compares a part of the copy with its hashes. Returns where to go on, unless the end was reached. A damaged copy no

@@ -39,8 +39,13 @@ impl Inspected {
 }
 
 /// Names the attributes in which a container differs from its service. Values of variables are never named, since they
-/// may be passwords.
-pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected) -> Vec<String> {
+/// may be passwords. `of_project` has all containers of the project.
+pub(crate) fn differences(
+    project: &Project,
+    service: &Service,
+    seen: &Inspected,
+    of_project: &BTreeMap<String, Inspected>,
+) -> Vec<String> {
     let Inspected {
         container,
         image,
@@ -78,7 +83,12 @@ pub(crate) fn differences(project: &Project, service: &Service, seen: &Inspected
     let labels = service.labels.iter();
     let labels = labels.filter(|(key, value)| container["Config"]["Labels"][key] != **value);
     all.extend(labels.map(|(key, _)| format!("label {key}")));
-    all.extend(mounts(project, service, container));
+    all.extend(mounts(
+        project,
+        service,
+        container,
+        &lent_mounts(service, of_project),
+    ));
     all.extend(later_changes(project, service, container));
     all
 }
@@ -173,9 +183,11 @@ fn variables<'a>(service: &'a Service, seen: &'a Inspected) -> impl Iterator<Ite
     names.filter(move |name| actual.get(name) != desired.get(name) && !is_added(name))
 }
 
-fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String> {
-    // By target: the source, and whether it is writable.
-    let mut actual: BTreeMap<&Path, (&str, bool)> = BTreeMap::new();
+/// By target: the source, and whether it is writable.
+type Mounts<'a> = BTreeMap<&'a Path, (&'a str, bool)>;
+
+fn mounts_of(container: &Value) -> Mounts<'_> {
+    let mut actual = Mounts::new();
     for mount in list(container, "/Mounts") {
         let source = match text(mount, "/Type") {
             "bind" => text(mount, "/Source"),
@@ -185,7 +197,35 @@ fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String
         let target = Path::new(text(mount, "/Destination"));
         actual.insert(target, (source, mount["RW"] == true));
     }
-    let mut differences = Vec::new();
+    actual
+}
+
+/// The mounts that `volumes_from` gives a new container. They come from the first container of each service.
+fn lent_mounts<'a>(service: &Service, of_project: &'a BTreeMap<String, Inspected>) -> Mounts<'a> {
+    let lenders = service.volumes_from.iter().filter_map(|source| {
+        let name = source.split(':').next()?;
+        of_project
+            .values()
+            .map(|seen| &seen.container)
+            .find(|container| {
+                let own = &container["Config"]["Labels"];
+                own[labels::SERVICE] == name && own[labels::NUMBER] == "1"
+            })
+    });
+    lenders.flat_map(mounts_of).collect()
+}
+
+fn mounts(
+    project: &Project,
+    service: &Service,
+    container: &Value,
+    lent: &Mounts<'_>,
+) -> Vec<String> {
+    let mut actual = mounts_of(container);
+    let missing = lent.keys().filter(|target| !actual.contains_key(*target));
+    let mut differences = Vec::from_iter(
+        missing.map(|path| format!("mount {} (not in the container)", path.display())),
+    );
     for mount in &service.volumes {
         let found = actual.remove(Path::new(&mount.target));
         let source = match (mount.kind, project.volumes.get(&mount.source)) {
@@ -222,8 +262,16 @@ fn mounts(project: &Project, service: &Service, container: &Value) -> Vec<String
             );
         }
     }
-    // A new container takes over anonymous volumes.
-    actual.retain(|_, (source, _)| !is_anonymous(source) && service.volumes_from.is_empty());
+    // The mounts of a container outside the project are not known.
+    let has_unknown = service
+        .volumes_from
+        .iter()
+        .any(|source| source.starts_with("container:"));
+    actual.retain(|target, (source, _)| {
+        let is_lent = lent.get(target).is_some_and(|(other, _)| other == source);
+        // A new container takes over anonymous volumes.
+        !(is_anonymous(source) || is_lent || has_unknown)
+    });
     let extra = actual.keys();
     differences.extend(extra.map(|path| format!("mount {} (not in the files)", path.display())));
     differences
@@ -262,4 +310,48 @@ fn networks(project: &Project, service: &Service, container: &Value) -> Vec<Stri
     extra
         .map(|(name, _)| format!("network {name} (not in the files)"))
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn volumes_from_accounts_for_the_mounts_of_the_named_service_only() {
+        let mounted =
+            |name: &str| json!([{"Type": "volume", "Name": name, "Destination": "/data"}]);
+        let of_service = |name: &str| {
+            let own = json!({labels::SERVICE: name, labels::NUMBER: "1"});
+            let container = json!({"Config": {"Labels": own}, "Mounts": mounted(name)});
+            (
+                name.to_owned(),
+                Inspected {
+                    container,
+                    ..Inspected::default()
+                },
+            )
+        };
+        let of_project = ["cache", "db"].map(of_service).into();
+        let service = Service {
+            volumes_from: vec!["db:ro".to_owned()],
+            ..Service::default()
+        };
+        let lent = lent_mounts(&service, &of_project);
+        let compare = |own: Value| {
+            mounts(
+                &Project::default(),
+                &service,
+                &json!({"Mounts": own}),
+                &lent,
+            )
+        };
+        assert_eq!(compare(mounted("db")), [""; 0]);
+        assert_eq!(
+            compare(mounted("cache")),
+            ["mount /data (not in the files)"]
+        );
+        assert_eq!(compare(json!([])), ["mount /data (not in the container)"]);
+    }
 }

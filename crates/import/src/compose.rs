@@ -134,9 +134,12 @@ pub fn adopt(
             _ => {}
         }
         let is_same = container.config_hash == wharfie_compose::config_hash(service);
-        let found = inspected.get(&container.id).map(|described| match is_same {
-            true => later_changes(project, service, &described.container),
-            false => differences(project, service, described),
+        let found = inspected.get(&container.id).map(|described| {
+            if is_same {
+                later_changes(project, service, &described.container)
+            } else {
+                differences(project, service, described, inspected)
+            }
         });
         if let Some(found) = found.filter(|found| !found.is_empty()) {
             let found = found.join(", ");

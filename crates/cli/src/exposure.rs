@@ -39,15 +39,13 @@ impl Cluster {
     }
 }
 
-/// The exposure of a host whose agent may or may not run.
-pub(crate) async fn find(settings: &Settings) -> Exposure {
+/// The exposure of a host whose agent may or may not run, and the nodes that the agent knows.
+pub(crate) async fn find(settings: &Settings) -> (Exposure, Vec<Node>) {
     let agent = Client::new(settings.socket.clone());
     let cluster = tokio::time::timeout(AGENT_TIMEOUT, Cluster::ask(&agent)).await;
-    decide(
-        settings,
-        cluster.ok().and_then(Result::ok).as_ref(),
-        is_in_use,
-    )
+    let cluster = cluster.ok().and_then(Result::ok);
+    let exposure = decide(settings, cluster.as_ref(), is_in_use);
+    (exposure, cluster.unwrap_or_default().nodes)
 }
 
 fn decide(

@@ -63,9 +63,9 @@ pub enum Error {
         /// Its API version.
         api: String,
     },
-    /// The connection to the Engine was lost during a request.
+    /// The connection to the Engine was lost during a request. That of another node leads through two agents.
     #[error(
-        "the Docker Engine went away: {reason}; once it runs again, the same command finishes what is left"
+        "lost the connection to the Docker Engine: {reason}; `wharfie status` shows whether the Engine or an agent has stopped. Once it runs again, the same command finishes what is left"
     )]
     Gone {
         /// What failed.
@@ -166,12 +166,6 @@ impl Error {
         };
         let task = message.starts_with("task ") && message.contains("already exists");
         task || message.contains("id already in use")
-    }
-
-    /// Whether the Engine cannot be reached, or the connection to it was lost during a request.
-    #[must_use]
-    pub fn is_away(&self) -> bool {
-        self.is_engine_away() || matches!(self, Self::Gone { .. })
     }
 
     /// Whether the Engine cannot be reached or used at all.

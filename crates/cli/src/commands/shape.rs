@@ -7,6 +7,7 @@ use wharfie_client::failure::Failure;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::{Loaded, limits};
 use wharfie_core::ingress::label_kinds;
+use wharfie_core::protection::{Protection, has_standby};
 use wharfie_core::reconcile::UpOptions;
 use wharfie_core::traffic::TrafficCheck;
 use wharfie_core::{Plan, extension, pod};
@@ -232,6 +233,7 @@ pub(crate) async fn prepare(
     control.check(loaded, &plan)?;
     control.check_labels(loaded, false).await;
     warn_of_idle_checks(project);
+    warn_of_missing_standbys(control, project);
     if control.dry_run() || !plan.prepares_images() {
         return Ok(Ready { seen, plan });
     }
@@ -268,6 +270,27 @@ pub(super) fn warn_of_idle_checks(project: &Project) {
         } else if check.canary.is_some() && service.replicas() < 2 && !service.is_global() {
             warn(&format!(
                 "{name} has one replica, so its canary gets all requests: set `deploy.replicas` to 2 or more"
+            ));
+        }
+    }
+}
+
+/// Warns of volumes and services that ask for more standby copies than there are other nodes.
+pub(super) fn warn_of_missing_standbys(control: &Control, project: &Project) {
+    let nodes = control.nodes().len().max(1);
+    let volumes = project.volumes.iter();
+    let volumes = volumes.map(|(name, volume)| (name, Protection::of_volume(volume)));
+    let services = project
+        .services
+        .iter()
+        .filter(|(_, s)| has_standby(project, s));
+    let services = services.map(|(name, service)| (name, Protection::of_service(project, service)));
+    for (name, protection) in volumes.chain(services) {
+        let copies = protection.standby();
+        if copies >= nodes {
+            warn(&format!(
+                "{name} has `standby: {copies}`, which needs {} nodes, but the cluster has {nodes}: add nodes, or lower `standby`",
+                copies.saturating_add(1)
             ));
         }
     }

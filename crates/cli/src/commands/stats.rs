@@ -80,7 +80,9 @@ impl Stats {
             };
             match figures.transpose() {
                 Ok(usage) => Ok(usage),
-                Err(e) if e.is_away() && control.leave_out(&c.node, &e.to_string()) => Ok(None),
+                Err(e) if e.is_engine_lost() && control.leave_out(&c.node, &e.to_string()) => {
+                    Ok(None)
+                }
                 // The container was removed meanwhile.
                 Err(e) if e.is_not_found() => Ok(None),
                 Err(e) => Err(Failure::from(e)),

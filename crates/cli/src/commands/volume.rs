@@ -341,9 +341,9 @@ impl Move {
         });
         let moved = progress.animate(moved).await;
         let moved = moved.unwrap_or_else(|failure| match failure {
-            Failure::NoEngine(_) => Err(Failure::failed(format!(
-                "node {} became unreachable during the move",
-                from.name
+            Failure::NoEngine(message) => Err(Failure::failed(format!(
+                "the move from {} was interrupted: {}",
+                from.name, message.what
             ))
             .help(
                 "volumes that were not moved stay on their node, and their tasks run there: see `wharfie volume ls`",

@@ -185,7 +185,9 @@ impl Control {
                 };
                 let why = match tokio::time::timeout(patience, look).await {
                     Ok(Ok(seen)) => return Ok(Some((node.clone(), seen))),
-                    Ok(Err(e)) if e.is_away() || !places.is_me(node) => Failure::from(e).text(),
+                    Ok(Err(e)) if e.is_engine_lost() || !places.is_me(node) => {
+                        Failure::from(e).text()
+                    }
                     Ok(Err(e)) => return Err(Failure::from(e)),
                     Err(_) => places::late(patience),
                 };
@@ -643,7 +645,7 @@ impl Control {
                             node: node.clone(),
                             ..event
                         })),
-                        Err(e) if e.is_away() => {
+                        Err(e) if e.is_engine_lost() => {
                             places.complain(&node, &Failure::from(e).text());
                             None
                         }

@@ -54,13 +54,9 @@ impl Status {
     /// The end of a fix, if the stack has an earlier revision. After a rollback, `undo` would go back too far.
     fn or_undo(&self, stack: &str) -> String {
         match self.stacks.iter().find(|s| s.name == stack) {
-            Some(s) if !s.rolled_back.is_empty() => {
-                format!(
-                    "; the last update of {} was rolled back",
-                    s.rolled_back.join(", ")
-                )
+            Some(s) if s.revision > 1 && s.rolled_back.is_empty() => {
+                format!(", or go back with `wharfie -p {stack} undo`")
             }
-            Some(s) if s.revision > 1 => format!(", or go back with `wharfie -p {stack} undo`"),
             _ => String::new(),
         }
     }
@@ -248,10 +244,7 @@ mod tests {
         status.stacks[0].revision = 3;
         assert!(status.or_undo("shop").contains("undo"));
         status.stacks[0].rolled_back.push("web".to_owned());
-        assert_eq!(
-            status.or_undo("shop"),
-            "; the last update of web was rolled back"
-        );
+        assert_eq!(status.or_undo("shop"), "");
     }
 
     #[test]

@@ -38,8 +38,18 @@ fn commands_fail_if_they_miss_a_node_for_good() {
         .says(["fits on no node"]);
     h1.ok("-p many down -t 0");
 
+    h1.write(
+        "copies.yaml",
+        "{services: {db: {image: busybox, volumes: ['data:/data']}}, volumes: {data: {x-wharfie: {standby: 2}}}}",
+    );
+    h1.ok("-p copies -f copies.yaml plan")
+        .says(["data has `standby: 2`, which needs 3 nodes, but the cluster has 2"]);
+    let doctor = || h1.run(["-H", &h1.host.docker_host(), "doctor"]);
+    doctor().says(["all other nodes answer"]);
+
     h2.stop_agent();
     h1.wait_to_see(h2, "down");
+    doctor().says(["no answer from h2: this node may be cut off"]);
     for command in [
         "restart",
         "kill -s CONT far",

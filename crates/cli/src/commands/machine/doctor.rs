@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use anstyle::Style;
 use clap::Args;
 use serde_json::json;
+use wharfie_api::{Node, NodeState};
 use wharfie_client::failure::Failure;
 use wharfie_host::doctor::{self, Finding, Settings, Verdict};
 use wharfie_settings::{Given, default_state_dir};
@@ -55,13 +56,15 @@ impl Doctor {
                 output::warn(&format!("checking the default ports: {}", failure.text()));
                 Given::default().resolve(socket.clone())
             })?;
-        let findings = doctor::examine(&Settings {
+        let (exposure, nodes) = crate::exposure::find(&settings).await;
+        let mut findings = doctor::examine(&Settings {
             engine: context.global.host.clone(),
             state_dir: self.state_dir.clone().unwrap_or_else(default_state_dir),
             socket,
-            exposure: crate::exposure::find(&settings).await,
+            exposure,
         })
         .await;
+        findings.extend(check_contact(&nodes, settings.cluster.listen.port()));
         match self.format {
             Listing::Json => output::json(&json!(findings))?,
             Listing::Table => output::print(&table(&findings))?,
@@ -80,6 +83,36 @@ impl Doctor {
             ))),
         }
     }
+}
+
+/// Whether this node reaches the other members. `None` without any.
+fn check_contact(nodes: &[Node], port: u16) -> Option<Finding> {
+    let others = nodes
+        .iter()
+        .filter(|n| !n.me && n.state != NodeState::Removed);
+    let (reached, silent): (Vec<&Node>, Vec<&Node>) = others.partition(|n| n.may_answer());
+    let finding = |verdict, seen, mend| Finding {
+        check: "cluster".to_owned(),
+        verdict,
+        seen,
+        mend,
+        commands: Vec::new(),
+        note: None,
+    };
+    if silent.is_empty() {
+        let seen = "all other nodes answer".to_owned();
+        return (!reached.is_empty()).then(|| finding(Verdict::Ok, seen, None));
+    }
+    let names = Vec::from_iter(silent.iter().map(|n| n.name.as_str())).join(", ");
+    let seen = if reached.is_empty() {
+        format!("no answer from {names}: this node may be cut off")
+    } else {
+        format!("no answer from {names}")
+    };
+    let fix = format!(
+        "check that the agent runs there, and that the network between the hosts lets UDP port {port} through"
+    );
+    Some(finding(Verdict::Warning, seen, Some(fix)))
 }
 
 fn words(verdict: Verdict) -> (&'static str, Style) {

@@ -188,9 +188,16 @@ async fn set_drained(
     let found = found.collect::<Result<Vec<_>, _>>()?;
     for node in &found {
         if drained {
-            // The first release has no such plan.
             let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await;
-            for task in plan.iter().flatten().filter(|task| task.is_recreated) {
+            // The first release has no such plan, but can drain a node.
+            let plan = plan.unwrap_or_else(|failure| {
+                output::warn(&format!(
+                    "cannot tell which containers the drain replaces: {}",
+                    failure.text()
+                ));
+                Vec::new()
+            });
+            for task in plan.iter().filter(|task| task.is_recreated) {
                 output::warn(&format!(
                     "{}: {} gets a new container, because the stack's networks are extended to the other nodes",
                     task.stack, task.placement.task

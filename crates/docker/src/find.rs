@@ -197,7 +197,7 @@ impl Call<'_> {
     /// Lets a name on one node go before the beginning of an id on another.
     ///
     /// # Errors
-    /// Only such ids were found, and a node that may have the name did not answer.
+    /// Only such ids were found, and a node that may have the name did not answer, or they are those of several images.
     pub(crate) fn without_guesses<'n>(
         &self,
         kind: Kind,
@@ -212,6 +212,12 @@ impl Call<'_> {
                  if that is the beginning of an id, give {SHORT_ID_CHARS} characters",
                 node.name,
                 kind.word()
+            )));
+        } else if matches!(kind, Kind::Image)
+            && found.iter().any(|other| other.id() != found[0].id())
+        {
+            return Err(Error::invalid(format!(
+                "the ids of several images begin with {name}: give {SHORT_ID_CHARS} characters"
             )));
         }
         Ok(found)

@@ -137,6 +137,7 @@ fn the_docker_command_controls_all_hosts() {
     everyday_commands(&cluster, &docker);
     unusual_requests(&cluster, &docker);
     crate::docker_api_roles::check(&docker);
+    an_ambiguous_id_removes_no_image(&cluster, &docker);
     a_node_dies(&cluster, &docker);
     cluster.node(1).stop_agent();
     assert!(!docker.socket.exists());
@@ -367,6 +368,39 @@ fn names_go_before_ids(cluster: &Cluster, docker: &Docker<'_>) -> String {
         Ok(())
     });
     name
+}
+
+/// Loads an empty OCI image with the annotation `$1` into the Engine at `$2`. Its id is the digest of its manifest.
+const LOAD_EMPTY_IMAGE: &str = r#"
+mkdir -p empty/blobs/sha256 && cd empty
+blob() {
+  digest=$(printf %s "$2" | sha256sum | cut -c-64)
+  printf %s "$2" >blobs/sha256/$digest
+  printf '{"mediaType":"application/vnd.oci.image.%s.v1+json","digest":"sha256:%s","size":%d}' $1 $digest ${#2}
+}
+config=$(blob config '{"os":"linux","rootfs":{"type":"layers"}}')
+manifest=$(blob manifest '{"schemaVersion":2,"config":'$config',"layers":[],"annotations":{"n":"'$1'"}}')
+echo '{"schemaVersion":2,"manifests":['$manifest']}' >index.json
+echo '{"imageLayoutVersion":"1.0.0"}' >oci-layout
+tar -c . | "$0" -H "$2" load
+"#;
+
+fn an_ambiguous_id_removes_no_image(cluster: &Cluster, docker: &Docker<'_>) {
+    // With these annotations, both ids begin with abcd.
+    for (node, annotation) in [(cluster.node(1), "53066"), (cluster.node(2), "67374")] {
+        let engine = node.host.docker_host();
+        node.program(
+            "sh",
+            ["-ec", LOAD_EMPTY_IMAGE, DOCKER_20, annotation, &engine],
+        )
+        .says(["sha256:abcd"]);
+    }
+    docker.refused("rmi abcd", "the ids of several images begin with abcd");
+    let images = docker.ok("images -aq");
+    assert_eq!(
+        images.lines().filter(|id| id.starts_with("abcd")).count(),
+        2
+    );
 }
 
 fn a_node_dies(cluster: &Cluster, docker: &Docker<'_>) {

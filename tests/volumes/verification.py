@@ -68,6 +68,8 @@ def verify_database(host: LabHost, name: str) -> None:
     write_stack(host, name, {"db": service}, {"data": {"backup": {"to": str(repository)}}, "log": {}})
     host.wharfie("up", "-d", "--wait")
     wait_until_well(host)
+    # The database is healthy before its first write, which the verification asks for.
+    shell(host, "test -s /tmp/acknowledged")
     process, good = pid(host, name), host.wharfie("volume", "backup", "data").strip()
     host.wharfie("volume", "verify", "data")
     (shown,) = {row["Verified"]["DurationSeconds"] for row in host.listing("volume", "ls")}

@@ -282,6 +282,26 @@ def refused_clone(hosts: list[LabHost]) -> None:
             strace.terminate()
 
 
+def stall_during_a_freeze(hosts: list[LabHost]) -> None:
+    """strace delays the agent until its first freeze has run out of time, which ends the process that thaws."""
+    h1 = hosts[0]
+    deploy(h1, "stall", IDLE)
+    (volume(h1, "stall_data") / "order").write_text("paid")
+    assert h1.agent
+    agent = str(h1.agent.pid)
+    injection = ["-e", "trace=/^rename", "-e", "inject=/^rename:delay_enter=8s", "-o", os.devnull]
+    command = ["strace", "-f", *injection, "-p", agent]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as strace, ThreadPoolExecutor() as pool:
+        try:
+            expect(strace.stderr and "attached" in strace.stderr.readline(), "strace has not attached")
+            snapshot = pool.submit(h1.wharfie, "volume", "snapshot", "data")
+            eventually(lambda: run(["pgrep", "--parent", agent, "--runstates", "Z"]))
+        finally:
+            strace.terminate()
+    snapshot.result()
+    expect(len(h1.listing("volume", "snapshots", "data")) == 1, "there is no snapshot")
+
+
 def read(file: Path) -> str:
     try:
         return file.read_text()
@@ -300,4 +320,5 @@ FAULTS = [
     killed_agent,
     killed_while_stopping,
     refused_clone,
+    stall_during_a_freeze,
 ]

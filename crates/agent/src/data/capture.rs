@@ -33,8 +33,10 @@ use crate::error::AgentError;
 
 /// Most passes before the freeze. Each has less to copy than the one before.
 const MAX_WARM_PASSES: usize = 3;
-/// Most freezes in a row, if containers start or stop during them.
+/// Most freezes in a row, if containers start or stop during them, or the host stalls.
 const MAX_FREEZES: usize = 3;
+/// Below this size, a freeze that takes too long is due to a stall of the host, which may be over.
+const SMALL_SET_BYTES: u64 = 16 << 20;
 /// Time for a command before or after a snapshot.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(3_600);
 
@@ -309,7 +311,7 @@ impl DataManager {
         instant: &[Source],
     ) -> Result<Frozen, AgentError> {
         let (engine, budget) = (self.context.engine()?, budget(set));
-        for _ in 0..MAX_FREEZES {
+        for attempt in 1..=MAX_FREEZES {
             let _alone = self.freezing.lock().await;
             let writers = Writers::find(&engine, &set.members).await?;
             let (target, before) = (Arc::clone(mirror), writers.clone());
@@ -341,7 +343,12 @@ impl DataManager {
                     return Err(cannot_copy(set, &e));
                 }
                 Ok(Some(frozen)) if has_same_writers => return Ok(frozen),
-                Ok(None) if has_same_writers => return Err(over_budget(set, mirror.bytes()?)),
+                Ok(None) if has_same_writers => {
+                    let bytes = mirror.bytes()?;
+                    if bytes >= SMALL_SET_BYTES || attempt == MAX_FREEZES {
+                        return Err(over_budget(set, bytes));
+                    }
+                }
                 _ => {}
             }
         }

@@ -82,7 +82,7 @@ pub(super) async fn print(
     control.check(loaded, &plan)?;
     control.check_labels(loaded, true).await;
     shape::warn_of_idle_checks(&loaded.project);
-    shape::warn_of_missing_standbys(control, &loaded.project);
+    shape::warn_of_missing_standbys(control, &loaded.project).await;
     super::job::describe_plan(&loaded.project);
     let name = &loaded.project.name;
     let intent = Intent::Up {

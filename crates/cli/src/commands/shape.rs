@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, ValueEnum};
+use wharfie_api::{NodeState, routes};
 use wharfie_client::failure::Failure;
 use wharfie_compose::model::{Project, Service};
 use wharfie_compose::{Loaded, limits};
 use wharfie_core::ingress::label_kinds;
-use wharfie_core::protection::{Protection, has_standby};
+use wharfie_core::protection::{self, Protection, has_standby};
 use wharfie_core::reconcile::UpOptions;
 use wharfie_core::traffic::TrafficCheck;
 use wharfie_core::{Plan, extension, pod};
@@ -233,7 +234,7 @@ pub(crate) async fn prepare(
     control.check(loaded, &plan)?;
     control.check_labels(loaded, false).await;
     warn_of_idle_checks(project);
-    warn_of_missing_standbys(control, project);
+    warn_of_missing_standbys(control, project).await;
     if control.dry_run() || !plan.prepares_images() {
         return Ok(Ready { seen, plan });
     }
@@ -276,8 +277,15 @@ pub(super) fn warn_of_idle_checks(project: &Project) {
 }
 
 /// Warns of volumes and services that ask for more standby copies than there are other nodes.
-pub(super) fn warn_of_missing_standbys(control: &Control, project: &Project) {
-    let nodes = control.nodes().len().max(1);
+pub(super) async fn warn_of_missing_standbys(control: &Control, project: &Project) {
+    let nodes = if control.several() || !protection::is_used_in(project) {
+        control.nodes().len()
+    } else {
+        // With -H, the command has not asked for the other nodes.
+        let all = control.read(routes::NODE_LS).await.unwrap_or_default();
+        all.iter().filter(|n| n.state != NodeState::Removed).count()
+    };
+    let nodes = nodes.max(1);
     let volumes = project.volumes.iter();
     let volumes = volumes.map(|(name, volume)| (name, Protection::of_volume(volume)));
     let services = project

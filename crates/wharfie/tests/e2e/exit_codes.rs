@@ -44,6 +44,8 @@ fn commands_fail_if_they_miss_a_node_for_good() {
     );
     h1.ok("-p copies -f copies.yaml plan")
         .says(["data has `standby: 2`, which needs 3 nodes, but the cluster has 2"]);
+    h1.run(format!("-H {} -p copies -f copies.yaml plan", h1.host.docker_host()).as_str())
+        .says(["the cluster has 2"]);
     let doctor = || h1.run(["-H", &h1.host.docker_host(), "doctor"]);
     doctor().says(["all other nodes answer"]);
 

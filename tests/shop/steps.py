@@ -396,6 +396,8 @@ def move_during_a_rollout(shop: Shop) -> None:
         deployed.result()
     expect(new.run("docker", "ps", "--quiet", "--filter", "label=moved").strip(), "the new version does not run")
     shop.edit("compose.yaml", judged, "")
+    with shop.outage("the database gets its former settings back", answer=NO_DATABASE):
+        shop.hosts()[0].wharfie("up", "-d", "--wait", "db")
 
 
 @step

@@ -8,7 +8,7 @@
 //! names.send_replace(Arc::new(new));       // takes effect with the next query
 //! ```
 //!
-//! The task that reads a packet also answers names from the catalog, without a lock and without
+//! The task that reads a packet also answers names from the catalog, without
 //! spawning a task. Only forwarded queries get a task of their own.
 
 mod answer;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use tokio::net::UdpSocket;
-use wharfie_core::network::Catalog;
+
 use wharfie_spawn::spawn;
 
 use super::Shared;
@@ -22,11 +22,7 @@ const PACKETS_PER_TURN: usize = 64;
 /// packet, for sockets that are dedicated to one client.
 pub(super) async fn serve(socket: UdpSocket, shared: Arc<Shared>, fixed_client: Option<IpAddr>) {
     let socket = Arc::new(socket);
-    let mut updates = shared.catalog.clone();
-    let mut catalog: Arc<Catalog> = Arc::clone(&updates.borrow_and_update());
     let mut rotation: u32 = rand::random();
-    let mut packet = vec![0; MAX_QUERY_BYTES];
-    let mut out = Vec::with_capacity(wire::MAX_UDP_BYTES);
     loop {
         if let Err(error) = socket.readable().await {
             tracing::error!(
@@ -35,42 +31,50 @@ pub(super) async fn serve(socket: UdpSocket, shared: Arc<Shared>, fixed_client: 
             );
             return;
         }
-        let mut budget = PACKETS_PER_TURN;
-        while budget > 0 {
-            budget -= 1;
-            let (length, source) = match socket.try_recv_from(&mut packet) {
-                Ok(got) => got,
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                // An earlier answer could not be delivered. That does not affect the next query.
-                Err(_) => continue,
-            };
-            // An error means that the sender is gone. Its last catalog may still be new here.
-            if updates.has_changed().unwrap_or(true) {
-                catalog = Arc::clone(&updates.borrow_and_update());
-            }
-            rotation = rotation.wrapping_add(1);
-            let client = fixed_client.unwrap_or(source.ip());
-            let query_bytes = &packet[..length];
-            let responder = shared.responder(&catalog, Transport::Udp);
-            match responder.answer(query_bytes, client, rotation, &mut out) {
-                Outcome::Answered => send(&socket, &out, source),
-                Outcome::Ignore => {}
-                Outcome::Forward(query, via) => {
-                    if shared.answer_from_cache(&query, &via, Transport::Udp, &mut out) {
-                        send(&socket, &out, source);
-                    } else {
-                        let (shared, socket) = (Arc::clone(&shared), Arc::clone(&socket));
-                        let packet = query_bytes.to_vec();
-                        spawn(forward(shared, socket, (packet, via), (client, source)));
-                    }
-                }
-            }
-        }
         // Yield even if more packets are waiting, so that this socket cannot starve other tasks.
-        if budget == 0 {
+        if !answer_waiting(&socket, &shared, fixed_client, &mut rotation) {
             tokio::task::yield_now().await;
         }
     }
+}
+
+/// Answers some of the waiting queries, and returns whether those were all. A node has hundreds of sockets, so an idle one keeps
+/// neither buffers nor a catalog.
+fn answer_waiting(
+    socket: &Arc<UdpSocket>,
+    shared: &Arc<Shared>,
+    fixed_client: Option<IpAddr>,
+    rotation: &mut u32,
+) -> bool {
+    let mut packet = [0; MAX_QUERY_BYTES];
+    let mut out = Vec::with_capacity(wire::MAX_UDP_BYTES);
+    for _ in 0..PACKETS_PER_TURN {
+        let (length, source) = match socket.try_recv_from(&mut packet) {
+            Ok(got) => got,
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => return true,
+            // An earlier answer could not be delivered. That does not affect the next query.
+            Err(_) => continue,
+        };
+        let catalog = Arc::clone(&shared.catalog.borrow());
+        *rotation = rotation.wrapping_add(1);
+        let client = fixed_client.unwrap_or(source.ip());
+        let query_bytes = &packet[..length];
+        let responder = shared.responder(&catalog, Transport::Udp);
+        match responder.answer(query_bytes, client, *rotation, &mut out) {
+            Outcome::Answered => send(socket, &out, source),
+            Outcome::Ignore => {}
+            Outcome::Forward(query, via) => {
+                if shared.answer_from_cache(&query, &via, Transport::Udp, &mut out) {
+                    send(socket, &out, source);
+                } else {
+                    let (shared, socket) = (Arc::clone(shared), Arc::clone(socket));
+                    let packet = query_bytes.to_vec();
+                    spawn(forward(shared, socket, (packet, via), (client, source)));
+                }
+            }
+        }
+    }
+    false
 }
 
 /// Sends an answer without waiting. If the send buffer is full, the answer counts as lost and the

@@ -133,6 +133,14 @@ async fn large_answers_are_truncated_over_udp_and_complete_over_tcp() {
 }
 
 #[tokio::test]
+async fn idle_sockets_keep_no_former_catalog() {
+    let fixture = serve(&[]).await;
+    ask(WEB, fixture.at, "web", RecordType::A).await;
+    let former = fixture.names.send_replace(catalog(1));
+    assert_eq!(std::sync::Arc::strong_count(&former), 1);
+}
+
+#[tokio::test]
 async fn a_new_catalog_takes_effect_with_the_next_query() {
     let fixture = serve(&[]).await;
     for many in [1, 5, 0, 2] {

@@ -121,12 +121,14 @@ pub(crate) async fn track_sites(manager: Arc<NetworkManager>) {
     };
     loop {
         tracker.check().await;
-        let next = Instant::now()
-            + if tracker.searches.is_empty() {
-                CHECK_INTERVAL
-            } else {
-                PROBING_INTERVAL
-            };
+        if tracker.searches.is_empty() {
+            match tracker.manager.context.nodes.mesh() {
+                Some(mesh) => mesh.pause(CHECK_INTERVAL).await,
+                None => tokio::time::sleep(CHECK_INTERVAL).await,
+            }
+            continue;
+        }
+        let next = Instant::now() + PROBING_INTERVAL;
         while let Ok(received) = tokio::time::timeout_at(next, tracker.receive()).await {
             // A new path is used at once.
             if received.is_some_and(|(source, probe)| tracker.handle(source, &probe))

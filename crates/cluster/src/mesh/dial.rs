@@ -44,7 +44,7 @@ pub(super) async fn run(mesh: Arc<Mesh>) {
     loop {
         tokio::select! {
             () = mesh.dial.notified() => {}
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = mesh.pause(CHECK_INTERVAL) => {}
         }
         let now = Instant::now();
         let (then, read) = std::mem::replace(&mut clock, (now, super::now_millis()));

@@ -201,7 +201,10 @@ async fn run_link(context: LinkContext, mut frames: mpsc::Receiver<Arc<Vec<u8>>>
     let datagrams = async {
         context.wait_greeted().await;
         while let Ok(datagram) = link.receive().await {
-            mesh.notify_detector(Input::Datagram(datagram));
+            // An empty one is a ping, which the transport has acknowledged.
+            if !datagram.is_empty() {
+                mesh.notify_detector(Input::Datagram(datagram));
+            }
         }
     };
     let push = async {

@@ -226,6 +226,10 @@ pub struct Mesh {
     acks: Mutex<BTreeMap<Stamp, watch::Sender<BTreeSet<NodeId>>>>,
     /// Wakes the dial loop.
     dial: Notify,
+    /// Held while records of a peer are merged. The store has one writer, so each waiting peer would only occupy a thread.
+    merging: tokio::sync::Mutex<()>,
+    /// See [`Mesh::pause`].
+    is_calm: watch::Sender<bool>,
     /// Nodes that a link was requested to.
     link_requests: Mutex<BTreeSet<NodeId>>,
     /// Datagrams queued until there is a link.
@@ -287,6 +291,8 @@ impl Mesh {
             lost: Mutex::default(),
             acks: Mutex::default(),
             dial: Notify::new(),
+            merging: tokio::sync::Mutex::default(),
+            is_calm: watch::Sender::new(false),
             link_requests: Mutex::default(),
             pending_datagrams: Mutex::default(),
             dial_locks: Mutex::default(),
@@ -515,7 +521,11 @@ impl Mesh {
             let durable: Vec<Stamp> = told.into_iter().filter_map(here).collect();
             Ok::<_, crate::store::Error>((merged, durable))
         });
-        let (merged, durable) = match merged.await {
+        let merged = {
+            let _turn = self.merging.lock().await;
+            merged.await
+        };
+        let (merged, durable) = match merged {
             Some(Ok(done)) => done,
             Some(Err(e)) => {
                 error!("cannot store changes from node {}: {e}", from.short());

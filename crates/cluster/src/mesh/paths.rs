@@ -4,7 +4,7 @@
 //! Both ends then probe each other's outer addresses, which opens most kinds of NAT, and a direct link replaces the relayed
 //! one as soon as a probe is answered.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -99,7 +99,7 @@ pub(super) async fn run(mesh: Arc<Mesh>, socket: Arc<RelaySocket>) {
     // The set ends its tasks when the mesh stops.
     let mut tasks = JoinSet::new();
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        mesh.pause(CHECK_INTERVAL).await;
         while tasks.try_join_next().is_some() {}
         mesh.update_neighbours();
         mesh.tell_moved_peers();
@@ -318,6 +318,17 @@ impl Mesh {
             .await
             .map_err(|_| "the agent is stopping".to_owned())?;
         outcome.map_err(|why| why.to_string())
+    }
+
+    /// The peers whose links go through NAT or a relay.
+    pub(super) fn indirect_peers(&self) -> BTreeSet<NodeId> {
+        let mut peers: BTreeSet<NodeId> = self.outer_addresses().keys().copied().collect();
+        let links = self.links();
+        let indirect = links.iter().filter(|(_, p)| {
+            p.first_relay.is_some() || p.ends.is_some_and(|ends| ends.outer.is_some())
+        });
+        peers.extend(indirect.map(|(peer, _)| *peer));
+        peers
     }
 
     /// The usable direct links.

@@ -17,6 +17,8 @@ pub(super) const CLOCK: &str = "clock";
 const ROUND_TRIPS: usize = 5;
 /// Age from which a measurement is repeated.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(60);
+/// With many peers it is this much for each, so that a node measures no more often.
+const MEASURE_INTERVAL_PER_PEER: Duration = Duration::from_secs(20);
 /// Time limit of a measurement.
 const MEASURE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Clock difference from which the node logs a warning, in milliseconds.
@@ -110,8 +112,9 @@ impl Mesh {
     /// Starts to measure the clock of a peer, unless that was done lately.
     pub(super) fn measure_skew(self: &Arc<Self>, peer: NodeId) {
         let began = Some(Instant::now());
+        let interval = MEASURE_INTERVAL.max(MEASURE_INTERVAL_PER_PEER * self.links().len() as u32);
         match self.skews().get_mut(&peer) {
-            Some(skew) if skew.measured.is_none_or(|t| t.elapsed() > MEASURE_INTERVAL) => {
+            Some(skew) if skew.measured.is_none_or(|t| t.elapsed() > interval) => {
                 skew.measured = began;
             }
             _ => return,

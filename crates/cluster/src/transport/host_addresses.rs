@@ -1,9 +1,15 @@
 //! The addresses of this host.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{PoisonError, RwLock, Weak};
+use std::os::fd::{AsRawFd, OwnedFd};
+use std::sync::{Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
+use nix::errno::Errno;
+use nix::libc::{RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR};
+use nix::sys::socket::{
+    AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, recv, socket,
+};
 use wharfie_spawn::spawn_blocking;
 
 use crate::bridges::is_bridge;
@@ -33,17 +39,58 @@ pub fn own_addresses() -> Vec<IpAddr> {
 
 /// The addresses of the interfaces with these names, except loopback addresses.
 fn addresses_of(is_selected: impl Fn(&str) -> bool) -> Vec<IpAddr> {
-    let found = nix::ifaddrs::getifaddrs().into_iter().flatten();
-    let found = found.filter(|one| is_selected(&one.interface_name));
-    let found = found.filter_map(|one| {
-        let address = one.address?;
-        let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
-        v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))
-    });
-    let mut found: Vec<IpAddr> = found.filter(|a| !a.is_loopback()).collect();
+    static KNOWN: Mutex<Option<AddressList>> = Mutex::new(None);
+    let mut known = KNOWN.lock().unwrap_or_else(PoisonError::into_inner);
+    known.take_if(|list| !list.is_current());
+    let all = known.get_or_insert_with(AddressList::read).addresses.iter();
+    let selected = all.filter(|(name, address)| is_selected(name) && !address.is_loopback());
+    let mut found: Vec<IpAddr> = selected.map(|(_, address)| *address).collect();
     found.sort_unstable();
     found.dedup();
     found
+}
+
+/// The addresses with their interfaces. Reading them lists all devices, of which a host with containers has hundreds.
+struct AddressList {
+    addresses: Vec<(String, IpAddr)>,
+    /// Receives a notification with the next change.
+    changes: Option<OwnedFd>,
+}
+
+impl AddressList {
+    fn read() -> Self {
+        let changes = subscribe_to_addresses();
+        let found = nix::ifaddrs::getifaddrs();
+        let changes = if found.is_ok() { changes.ok() } else { None };
+        let addresses = found.into_iter().flatten().filter_map(|one| {
+            let address = one.address?;
+            let v4 = address.as_sockaddr_in().map(|a| IpAddr::V4(a.ip()));
+            let ip = v4.or_else(|| address.as_sockaddr_in6().map(|a| IpAddr::V6(a.ip())))?;
+            Some((one.interface_name, ip))
+        });
+        Self {
+            addresses: addresses.collect(),
+            changes,
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.changes.as_ref().is_some_and(|socket| {
+            recv(socket.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) == Err(Errno::EAGAIN)
+        })
+    }
+}
+
+fn subscribe_to_addresses() -> nix::Result<OwnedFd> {
+    let groups = (RTMGRP_IPV4_IFADDR | RTMGRP_IPV6_IFADDR).unsigned_abs();
+    let changes = socket(
+        AddressFamily::Netlink,
+        SockType::Raw,
+        SockFlag::SOCK_CLOEXEC,
+        SockProtocol::NetlinkRoute,
+    )?;
+    bind(changes.as_raw_fd(), &NetlinkAddr::new(0, groups))?;
+    Ok(changes)
 }
 
 /// The host's addresses without those of container bridges, which come and go.

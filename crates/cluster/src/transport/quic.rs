@@ -121,8 +121,8 @@ fn transport_config(
     timing: Timing,
     side: Side,
 ) -> Result<Arc<TransportConfig>, quinn::VarIntBoundsExceeded> {
-    // With equal intervals, the keep-alives of distant peers cross, and both sides send twice as many packets.
-    let keep_alive = timing.silence() / if side.is_client() { 3 } else { 2 };
+    // These only keep the link open: the mesh pings the peers that it watches. With equal intervals, both sides would send them.
+    let keep_alive = timing.link_timeout() / if side.is_client() { 3 } else { 2 };
     let mut mtu_discovery = MtuDiscoveryConfig::default();
     mtu_discovery.minimum_change(MTU_PRECISION_BYTES);
     let mut config = TransportConfig::default();

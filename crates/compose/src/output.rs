@@ -153,8 +153,8 @@ fn format_value(value: &mut Value, of: &Shape, form: Form, top: bool) {
 }
 
 fn format_object(map: &mut Map<String, Value>, object: &'static Object, form: Form, top: bool) {
-    for field in object.fields {
-        if let Some(value) = map.get_mut(field.name) {
+    for (key, value) in map.iter_mut() {
+        if let Some(field) = object.fields.iter().find(|field| field.name == key) {
             format_value(value, &field.shape, form, false);
         }
     }

@@ -2,8 +2,8 @@
 
 use std::process::ExitCode;
 
-/// musl's allocator has one lock for all threads, and returns memory to the kernel at once.
-#[cfg(target_env = "musl")]
+/// musl's allocator has one lock for all threads, and returns memory to the kernel at once. That of glibc is slower too.
+#[cfg(target_os = "linux")]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -52,8 +52,9 @@ fn add_missing(node: &Node, shape: &Shape, path: &mut Vec<String>, findings: &mu
         Shape::Object(object) | Shape::OptionalObject(object) | Shape::Short(_, object) => {
             let Some(map) = node.as_map() else { return };
             for field in object.fields {
-                match map.get(field.name) {
-                    Some(entry) => {
+                // Most fields are absent, and a few comparisons are quicker than a hash.
+                match map.iter().find(|(key, _)| *key == field.name) {
+                    Some((_, entry)) => {
                         path.push(field.name.to_owned());
                         add_missing(&entry.node, &field.shape, path, findings);
                         path.pop();

@@ -27,6 +27,9 @@ impl Engine {
                 .filter(|(s, _)| s.starts_with('/'))
                 .cloned()
                 .collect();
+            if mounts.is_empty() {
+                return;
+            }
             let created = container.created;
             // A file that is older than the container cannot have replaced one of its mounts.
             let is_newer = move |(source, _): &(String, String)| {

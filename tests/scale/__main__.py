@@ -1,4 +1,4 @@
-"""Deploys many stacks on many agents, loses a tenth of the nodes, and starts all agents at once.
+"""Splits a cluster of many agents, deploys many stacks, loses a tenth of the nodes, and starts all agents at once.
 
 Three hosts have real Engines, and the others a stand-in. No node that works may be declared down.
 """
@@ -9,11 +9,11 @@ import logging
 import re
 import signal
 import sys
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
-from tests.lab import Lab, LabHost, expect, run, run_scenarios
-from tests.scale.cluster import REAL_ENGINES, Cluster
+from tests.lab import Lab, LabHost, eventually, expect, run, run_scenarios
+from tests.scale.cluster import REAL_ENGINES, Cluster, route, service
 from tests.scale.figures import print_figures
 
 MAX_NODES = 100
@@ -29,6 +29,53 @@ def no_false_alarm(hosts: Collection[LabHost]) -> Iterator[None]:
     logs = {host.name: host.log.read_bytes()[offset:].decode() for host, offset in offsets.items()}
     lines = [f"{name}: {line}" for name, log in logs.items() for line in pattern.findall(log)]
     expect(not lines, "\n".join([f"{len(lines)} false alarms, such as:", *lines[:5]]))
+
+
+def split(cluster: Cluster, *parts: list[LabHost]) -> None:
+    """Returns when each node knows exactly which ones it has lost, although it pings only a few."""
+    run(cluster.lab.command("partition", *(",".join(host.name for host in part) for part in parts)))
+    for part in parts:
+        cluster.wait_until_up(part)
+
+
+def heal(cluster: Cluster) -> None:
+    run(cluster.lab.command("heal"))
+    cluster.wait_until_up(list(cluster.lab.hosts.values()))
+
+
+def cut_one_off(cluster: Cluster) -> None:
+    *others, last = cluster.lab.hosts.values()
+    try:
+        with no_false_alarm(others):
+            split(cluster, others, [last])
+    finally:
+        heal(cluster)
+
+
+def issue_in_both_halves(cluster: Cluster) -> None:
+    """Two nodes issue a certificate for one name. No user has to choose between them."""
+    hosts = list(cluster.lab.hosts.values())
+    halves = hosts[::2], hosts[1::2]
+
+    def serve(stack: str, host: LabHost) -> None:
+        cluster.up(stack, {"web": service(stack, 1) | route(stack)}, host)
+        curl = ("curl", "-fsSk", "--noproxy", "*", "--max-time", "5", "--connect-to", "::127.0.0.1:")
+        eventually(lambda: expect(host.run(*curl, f"https://{stack}.lan/") == stack, "another page is served"))
+
+    # This creates the authority.
+    serve("before", cluster.first)
+    try:
+        split(cluster, *halves)
+        for half in halves:
+            serve("during", half[0])
+    finally:
+        heal(cluster)
+    for stack in ("before", "during"):
+        cluster.first.wharfie("-p", stack, "down")
+    history = ("secret", "history", "certificate.for:during.lan")
+    eventually(lambda: expect("lost" in cluster.first.wharfie(*history), "no certificate was overwritten"))
+    warned = [host.name for host in hosts if "an edit of secret" in host.log.read_text()]
+    expect(not warned, f"{warned} warn of an overwritten certificate")
 
 
 def deploy(cluster: Cluster, stacks: int) -> None:
@@ -84,7 +131,12 @@ def main() -> int:
     lab = Lab()
     try:
         cluster = Cluster(lab, options.nodes, options.failure_timeout)
-        steps = {"deploy": lambda: deploy(cluster, options.stacks)}
+        steps: dict[str, Callable[[], None]] = {}
+        if not options.no_faults:
+            steps["cut-one-off"] = lambda: cut_one_off(cluster)
+        if not options.no_faults and options.nodes % 2 == 0:
+            steps["issue-in-both-halves"] = lambda: issue_in_both_halves(cluster)
+        steps["deploy"] = lambda: deploy(cluster, options.stacks)
         if options.measure:
             steps["figures"] = lambda: print_figures(cluster, options.measure)
         if not options.no_faults:

@@ -62,9 +62,9 @@ class Cluster:
         eventually(lambda: expect(socket.exists(), f"the stand-in of {name} has not started"), pause=0.05)
         return LabHost(self.lab, name, address, f"unix://{socket}")
 
-    def up(self, stack: str, services: dict[str, dict[str, object]]) -> None:
+    def up(self, stack: str, services: dict[str, dict[str, object]], host: LabHost | None = None) -> None:
         (self.lab.project / f"{stack}.yaml").write_text(json.dumps({"name": stack, "services": services}))
-        self.first.wharfie("-f", f"{stack}.yaml", "up", "-d")
+        (host or self.first).wharfie("-f", f"{stack}.yaml", "up", "-d")
 
     def add_stacks(self, count: int) -> None:
         """A third of them have a route or a published port. Only a few may use the real Engines."""
@@ -82,6 +82,17 @@ class Cluster:
         with ThreadPoolExecutor(2) as pool:
             list(pool.map(add, range(self.stacks, self.stacks + count)))
         self.stacks += count
+
+    def wait_until_up(self, hosts: list[LabHost]) -> None:
+        """Each of these hosts counts them as up, and all others as down."""
+        expected = {name: "up" if host in hosts else "down" for name, host in self.lab.hosts.items()}
+
+        def check(host: LabHost) -> None:
+            states = {node["name"]: node["state"] for node in json.loads(host.ask_agent("/v1/nodes"))}
+            expect(states == expected, f"{host.name} has {sorted(states.items() - expected.items())}")
+
+        for host in hosts:
+            eventually(lambda host=host: check(host))
 
     def wait_until_working(self, hosts: list[LabHost]) -> None:
         """The Engines of these hosts run all tasks, and the first and the last host serve each route and port."""

@@ -12,6 +12,7 @@ use wharfie_core::Stack;
 use wharfie_core::assignment::is_same_placement;
 use wharfie_core::condition::{Code, Condition, Subject, how_to_acknowledge};
 use wharfie_core::controller::remove_surplus;
+use wharfie_core::ingress::certificates::secret_name;
 use wharfie_core::secrets::Kind;
 use wharfie_spawn::spawn_blocking;
 
@@ -83,7 +84,9 @@ impl StackManager {
     /// Whether an overwritten edit is worth a warning. It is if the store cannot be read.
     async fn is_loss(&self, lost: &Lost) -> bool {
         let conflict = rules_of(&lost.key.kind).conflict;
-        if matches!(conflict, OnConflict::Ignore) {
+        // Two nodes issue certificates while they disagree about which nodes are up. Either result is as good as the other.
+        let is_issued = lost.key.kind == SECRET.name && lost.key.name.starts_with(&secret_name(""));
+        if is_issued || matches!(conflict, OnConflict::Ignore) {
             return false;
         }
         let lost = lost.clone();

@@ -87,3 +87,25 @@ impl Loss {
         machine(&self.lab.open()?, &self.name)?.loss(self.percent)
     }
 }
+
+/// Split the LAN: no machine of one group reaches one of the other
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  wharfie-lab partition h1,h2 h3,c1")]
+pub(super) struct Partition {
+    #[command(flatten)]
+    lab: WhichLab,
+    /// Hosts and clients, separated by commas
+    one: String,
+    /// The other group
+    other: String,
+}
+
+impl Partition {
+    pub(super) fn run(self) -> Result<()> {
+        let lab = self.lab.open()?;
+        let group = |names: &str| -> Result<Vec<_>> {
+            names.split(',').map(|name| machine(&lab, name)).collect()
+        };
+        lab.partition(&group(&self.one)?, &group(&self.other)?)
+    }
+}

@@ -41,12 +41,15 @@ fn records_of(name: &str) -> String {
 }
 
 impl CertificateManager {
+    fn is_issuer(&self) -> bool {
+        self.context.coordinator(TASK) == Some(self.context.nodes.id())
+    }
+
     /// The names that need certificates, if this node gets them now. Otherwise how long it waits.
     async fn own_work(&self) -> Result<(Wanted, Arc<Stored>, bool), Duration> {
         let wanted = self.wanted.borrow().clone();
-        let coordinator = self.context.coordinator(TASK);
-        let is_mine = coordinator.is_some_and(|id| id == self.context.nodes.id());
-        if wanted.names.is_empty() || !is_mine || self.context.is_closing() {
+
+        if wanted.names.is_empty() || !self.is_issuer() || self.context.is_closing() {
             self.set_faults(BTreeSet::new());
             return Err(CHECK_INTERVAL);
         }
@@ -93,6 +96,10 @@ impl CertificateManager {
             if at > now() {
                 next = next.min(at);
                 continue;
+            }
+            if !self.is_issuer() {
+                // A node has joined or returned meanwhile, and issues the rest.
+                return SHORT_INTERVAL;
             }
             match self.issue(name, &mut signer).await {
                 Ok(()) => self.delays.remove(name),

@@ -1,10 +1,23 @@
 //! Which stacks a change concerns. The others need no new decision, so the cost of a change does not grow with their
-//! number. Every stack is also checked once per `resync`.
+//! number. Every stack is also checked at an [interval](idle_factor).
 
 use std::collections::BTreeSet;
 
+use wharfie_compose::model::Project;
+
+use crate::protection;
 use crate::report::{Report, ReportedContainer};
 use crate::snapshot::StackEntry;
+
+/// How many stacks are checked without a cause in one interval, until [`MAX_IDLE_FACTOR`] is reached.
+const STACKS_PER_INTERVAL: usize = 10;
+const MAX_IDLE_FACTOR: usize = 20;
+
+/// By how much the interval of the checks without a cause grows, among this many stacks.
+#[must_use]
+pub fn idle_factor(stacks: usize) -> u32 {
+    (stacks / STACKS_PER_INTERVAL).clamp(1, MAX_IDLE_FACTOR) as u32
+}
 
 /// The stacks that a change concerns, besides those that [`waits_for_room`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -98,10 +111,8 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
 }
 
 /// The containers that are in only one of two reports, and both versions of those that differ.
-pub(crate) fn changed_containers<'a>(
-    old: &'a Report,
-    new: &'a Report,
-) -> Vec<&'a ReportedContainer> {
+#[must_use]
+pub fn changed_containers<'a>(old: &'a Report, new: &'a Report) -> Vec<&'a ReportedContainer> {
     // Both are sorted by id.
     let mut before = old.containers.iter().peekable();
     let mut changed = Vec::new();
@@ -119,6 +130,12 @@ pub(crate) fn changed_containers<'a>(
     }
     changed.extend(before);
     changed
+}
+
+/// Whether a change of a secret or config may concern a project. Backups have their credentials in secrets.
+#[must_use]
+pub fn uses_secrets(project: &Project) -> bool {
+    !project.secrets.is_empty() || !project.configs.is_empty() || protection::is_used_in(project)
 }
 
 /// Whether a stack may lack a task because other containers hold the ports or the resources that it needs. Any change

@@ -13,6 +13,7 @@ use wharfie_compose::model::Project;
 use wharfie_time::Millis;
 
 use crate::assignment::{self, Assignment, Assignments, Part};
+use crate::concerned::idle_factor;
 use crate::desired::{Definition, Stack, service_of};
 use crate::heal::{self, EngineEvents, RepairTiming, TaskHistory};
 use crate::ingress::sleep;
@@ -29,7 +30,7 @@ use crate::rollout_state;
 use crate::share::LocalTasks;
 use crate::snapshot::{ClusterSnapshot, Placement};
 
-/// Time after which a stack is checked even if nothing changed.
+/// Shortest time after which a stack is checked even if nothing changed.
 const IDLE_MS: Millis = 60_000;
 /// Pause until another node has reported what it runs, or answers.
 const RETRY_MS: Millis = 200;
@@ -176,15 +177,15 @@ impl StackController {
             return self.repair(observation, now);
         }
         let Some(stack) = self.stack.clone() else {
-            return Action::WaitUntil(now + IDLE_MS);
+            return Action::WaitUntil(idle_until(snapshot, now));
         };
         if !snapshot.is_alone() {
             // Each node of a minority places tasks for itself, also when a grace period ends.
             if snapshot.partition == Partition::Minority {
-                return Action::WaitUntil(snapshot.wake.unwrap_or(now + IDLE_MS));
+                return Action::WaitUntil(snapshot.wake.unwrap_or(idle_until(snapshot, now)));
             }
             if snapshot.coordinator(&self.name) != Some(snapshot.me()) {
-                return Action::WaitUntil(now + IDLE_MS);
+                return Action::WaitUntil(idle_until(snapshot, now));
             }
             // The stack is from a host that was alone, and that has not reported its containers yet. The placement must
             // wait for the report, since running tasks stay where they are.
@@ -241,7 +242,7 @@ impl StackController {
                 write.restored = Some(*restored);
             }
         }
-        let wake = wake.unwrap_or(now + IDLE_MS);
+        let wake = wake.unwrap_or(idle_until(snapshot, now));
         if !changed {
             return Action::WaitUntil(wake);
         }
@@ -463,6 +464,16 @@ impl StackController {
         }
     }
 
+    /// Whether no repair or rollout depends on time.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.history
+            .tasks
+            .values()
+            .all(|record| record.attempts == 0)
+            && !self.assignments.values().any(is_going)
+    }
+
     /// The earliest time at which a task that has to wait may be repaired again.
     #[must_use]
     pub fn next_attempt(&self, now: Millis) -> Option<Millis> {
@@ -488,6 +499,11 @@ pub fn remove_surplus(old: &Stack, new: Option<&Stack>) -> Option<Intent> {
             ..DownOptions::default()
         },
     })
+}
+
+/// When a stack is checked again if nothing changes.
+fn idle_until(snapshot: &ClusterSnapshot, now: Millis) -> Millis {
+    now + IDLE_MS * Millis::from(idle_factor(snapshot.stored.stacks.len()))
 }
 
 fn is_going(assignment: &Assignment) -> bool {

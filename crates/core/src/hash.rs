@@ -31,6 +31,7 @@ pub fn pair(a: u64, b: u64) -> u64 {
 pub(crate) struct WordHasher(u64);
 
 impl Hasher for WordHasher {
+    #[inline]
     fn write(&mut self, bytes: &[u8]) {
         let mut words = bytes.chunks_exact(8);
         let mut add =
@@ -40,10 +41,8 @@ impl Hasher for WordHasher {
             eight.copy_from_slice(word);
             add(u64::from_le_bytes(eight));
         }
-        let rest = words.remainder();
-        let mut eight = [0; 8];
-        eight[..rest.len()].copy_from_slice(rest);
-        add(u64::from_le_bytes(eight));
+        let rest = words.remainder().iter().rev();
+        add(rest.fold(0, |word, byte| word << 8 | u64::from(*byte)));
         // "a" and "a\0" differ.
         add(bytes.len() as u64);
     }

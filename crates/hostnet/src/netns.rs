@@ -18,6 +18,7 @@ use super::Error;
 #[derive(Clone)]
 pub struct Namespace {
     file: Arc<File>,
+    id: u64,
     name: Arc<str>,
     is_current: bool,
 }
@@ -41,6 +42,7 @@ impl Namespace {
         let doing = || format!("open the network namespace {}", path.display());
         let file = File::open(path).map_err(|error| Error::system(doing(), error))?;
         Ok(Self {
+            id: file.metadata().map_or(0, |metadata| metadata.ino()),
             file: Arc::new(file),
             name: path.display().to_string().into(),
             is_current: false,
@@ -50,13 +52,19 @@ impl Namespace {
     /// The inode number of the namespace. No other namespace has it at the same time.
     #[must_use]
     pub fn id(&self) -> u64 {
-        self.file.metadata().map_or(0, |metadata| metadata.ino())
+        self.id
     }
 
     /// Whether both are the same namespace, as with `network_mode: host` or `service:`.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.id() == other.id()
+    }
+
+    /// Whether a process is in this namespace.
+    #[must_use]
+    pub fn is_of_process(&self, pid: u32) -> bool {
+        std::fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|file| file.ino() == self.id)
     }
 
     /// Calls a function inside the namespace. It runs in a thread of its own, which ends

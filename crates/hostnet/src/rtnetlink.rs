@@ -27,6 +27,7 @@ const BATCH_SIZE: usize = 1_000;
 
 /// `linux/rtnetlink.h`.
 const RTM_NEWLINK: u16 = 16;
+const RTM_NEWNEIGH: u16 = 28;
 
 /// The protocol number that marks routes, rules and neighbours as ours; devices have an alias for
 /// that. (`RTPROT_*`; numbers up to 192 that are in use are in `/etc/iproute2/rt_protos`.)
@@ -45,6 +46,10 @@ const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
 /// The only options that we use: `IFLA_VXLAN_ID`, `_LOCAL`, `_LEARNING`, `_PORT` and `_LOCAL6`.
 const VXLAN_OPTIONS: [u16; 5] = [1, 4, 7, 15, 17];
+
+/// Size of `struct ndmsg` in bytes, and the attributes that we use: `NDA_DST`, `NDA_LLADDR`, `NDA_MASTER`, `NDA_PROTOCOL`.
+const NEIGHBOUR_HEADER_BYTES: usize = 12;
+const NEIGHBOUR_ATTRIBUTES: [u16; 4] = [1, 2, 9, 12];
 
 /// A change to an object, with the errors that do not count as failures.
 #[derive(Debug, Clone)]
@@ -164,6 +169,10 @@ impl Rtnetlink {
                         kind: kind @ RTM_NEWLINK,
                         body,
                     } => objects.extend(parse(kind, &strip_link_attributes(&body))),
+                    Payload::Object {
+                        kind: kind @ RTM_NEWNEIGH,
+                        body,
+                    } => objects.extend(parse(kind, &strip_neighbour_attributes(&body))),
                     Payload::Object { kind, body } => objects.extend(parse(kind, &body)),
                     Payload::Ack => {}
                     Payload::Refused { errno, message } => {
@@ -363,6 +372,15 @@ fn strip_link_attributes(body: &[u8]) -> Vec<u8> {
         } else if LINK_ATTRIBUTES.contains(&kind) {
             out.bytes(kind, value);
         }
+    }
+    stripped
+}
+
+fn strip_neighbour_attributes(body: &[u8]) -> Vec<u8> {
+    let (header, rest) = body.split_at(NEIGHBOUR_HEADER_BYTES.min(body.len()));
+    let mut stripped = header.to_vec();
+    for (kind, value) in attributes(rest).filter(|(kind, _)| NEIGHBOUR_ATTRIBUTES.contains(kind)) {
+        Attributes(&mut stripped).bytes(kind, value);
     }
     stripped
 }

@@ -14,6 +14,7 @@ use wharfie_core::ingress::hosts::{Claim, HOST};
 use wharfie_core::ingress::old_proxy::{OLD_PROXY, OldProxy};
 use wharfie_core::ingress::traefik::{IMPORTED, Setup};
 use wharfie_core::ingress::{self, Route};
+use wharfie_core::jobs::alarm;
 use wharfie_core::presence::Presence;
 use wharfie_core::protection::tie_name;
 use wharfie_core::snapshot::{StackEntry, StoredState};
@@ -57,6 +58,8 @@ struct Parsed {
     stacks: Arc<BTreeMap<String, StackEntry>>,
     /// Those of them that [`is_extended`].
     extended: Arc<BTreeMap<String, StackEntry>>,
+    /// Names of those that have receivers of notifications in their files.
+    notifying: BTreeSet<String>,
     /// Pairs of a network's or a volume's name and the name of a stack that uses it.
     users: BTreeSet<(String, String)>,
     /// When stacks were removed.
@@ -127,9 +130,19 @@ impl StateCache {
             Some(entry) => Arc::make_mut(&mut parsed.extended).insert(name.to_owned(), entry),
             None => Arc::make_mut(&mut parsed.extended).remove(name),
         };
+        if stack.is_some_and(|stack| alarm::has_receivers(&stack.project)) {
+            parsed.notifying.insert(name.to_owned());
+        } else {
+            parsed.notifying.remove(name);
+        }
         parsed.generation += 1;
         self.changes.send_replace(());
         true
+    }
+
+    /// Whether any stack has receivers of notifications in its files.
+    pub(crate) fn has_receivers(&self) -> bool {
+        !self.lock().notifying.is_empty()
     }
 
     /// Tells when stacks, ties of volumes, terms or drains have changed.

@@ -16,15 +16,18 @@ mod prepared;
 mod requirements;
 mod snapshot;
 mod volumes;
+mod wakeup;
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 use wharfie_api::Fault;
 use wharfie_cluster::{Key, Record, Replica};
 use wharfie_core::heal::Millis;
+use wharfie_core::network::interest::rest_after;
 use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_core::requirements::HOW_TO_UPGRADE;
 use wharfie_core::{ingress, pod};
@@ -202,8 +205,11 @@ impl Context {
         if were_foreign_slices && are_foreign_slices() {
             // Every node claims a slice of a routed network. That can only clash with the addresses of containers here.
             let mut names = keys.iter().filter_map(networks::network_of);
-            self.notify
-                .planes_except_proxy(|interest| names.any(|name| interest.uses_network(&name)));
+            let interest = self.notify.network_interest.borrow();
+            if names.any(|name| interest.uses_network(&name)) {
+                self.notify.networks.notify_deferred();
+            }
+            self.notify.other_planes();
             return Ok(());
         }
         let objects = self.cache.networks();
@@ -332,6 +338,14 @@ impl Context {
     pub(crate) fn engine_address(&self) -> String {
         let given = self.settings.borrow().engine.clone();
         given.unwrap_or_else(|| wharfie_host::DEFAULT_HOST.to_owned())
+    }
+
+    /// Until when a loop rests whose pass over all containers began at this time.
+    pub(crate) fn rested_at(&self, began: Instant) -> Instant {
+        let nodes = self.nodes.shared();
+        let reports = nodes.iter().filter_map(|node| self.nodes.report_of(node));
+        let containers = reports.map(|report| report.containers.len()).sum();
+        Instant::now() + rest_after(began.elapsed(), containers)
     }
 
     /// Directory of the agent's state.

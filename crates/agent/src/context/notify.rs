@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
-use wharfie_core::network::interest::{Interest, ProxyInterest};
+use wharfie_core::network::interest::{Interest, ProxyInterest, only_adds};
 use wharfie_core::report::Report;
 use wharfie_host::{Change, WatchEvent};
+
+use super::wakeup::Wakeup;
 
 /// Tells the parts of the agent that there may be something to do.
 #[derive(Debug, Default)]
@@ -22,7 +24,7 @@ pub(crate) struct Notifications {
     /// The revision of a stack has changed.
     pub(crate) revisions: watch::Sender<()>,
     /// Overlay networks may have changed.
-    pub(crate) networks: Notify,
+    pub(crate) networks: Wakeup,
     /// The changes in the cluster for which the networks are woken. They are also checked at an interval.
     pub(crate) network_interest: watch::Sender<Interest>,
     /// LAN addresses may have changed.
@@ -30,8 +32,8 @@ pub(crate) struct Notifications {
     /// The DNS zone may have changed.
     pub(crate) zone: Notify,
     /// Routes, certificates or tasks behind the proxy may have changed.
-    pub(crate) ingress: Notify,
-    /// The reports for which the proxy's loop is woken.
+    pub(crate) ingress: Wakeup,
+    /// The changes for which the proxy's loop is woken.
     pub(crate) proxy_interest: watch::Sender<ProxyInterest>,
     /// Jobs, their runs or their nodes may have changed.
     pub(crate) jobs: Notify,
@@ -209,25 +211,33 @@ impl Notifications {
         self.planes_for(|_| true);
     }
 
-    /// The same, but wakes the networks only for a change that concerns this node.
+    /// The same, but wakes the networks and the proxy only for a change that concerns this node's networks.
     pub(crate) fn planes_for(&self, is_included: impl FnOnce(&Interest) -> bool) {
-        self.planes_except_proxy(is_included);
-        self.ingress.notify_one();
+        if is_included(&self.network_interest.borrow()) {
+            self.networks.notify_one();
+            self.ingress.notify_one();
+        }
+        self.other_planes();
     }
 
     /// Wakes the parts that a node's new report concerns.
     pub(crate) fn planes_for_report(&self, old: &Report, new: &Report) {
-        self.planes_except_proxy(|interest| interest.includes_report(old, new));
-        if self.proxy_interest.borrow().includes_report(old, new) {
-            self.ingress.notify_one();
+        let notify = if only_adds(old, new) {
+            Wakeup::notify_deferred
+        } else {
+            Wakeup::notify_one
+        };
+        if self.network_interest.borrow().includes_report(old, new) {
+            notify(&self.networks);
         }
+        if self.proxy_interest.borrow().includes_report(old, new) {
+            notify(&self.ingress);
+        }
+        self.other_planes();
     }
 
-    /// Like [`Self::planes_for`], for a change that no route depends on.
-    pub(super) fn planes_except_proxy(&self, is_included: impl FnOnce(&Interest) -> bool) {
-        if is_included(&self.network_interest.borrow()) {
-            self.networks.notify_one();
-        }
+    /// Wakes the parts that manage LAN addresses, the DNS zone and jobs.
+    pub(crate) fn other_planes(&self) {
         self.jobs.notify_one();
         self.lan.notify_one();
         self.zone.notify_one();

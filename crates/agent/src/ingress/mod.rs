@@ -171,6 +171,8 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
     loop {
         // A change during this run may concern routes that only this run finds.
         interest.send_replace(ProxyInterest::default());
+        manager.context.notify.ingress.clear();
+        let began = tokio::time::Instant::now();
         let settings = manager.context.ingress_settings();
         if settings.is_none() && manager.networks.ambassadors.ports().is_empty() {
             if !is_off {
@@ -200,6 +202,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
         };
         inherited.retain(|target, _| manager.has_unreported_tasks(target));
         let config = manager.config(settings, &held, &inherited).await;
+        interest.send_replace(manager.interest(&config.settings));
         let judged = config.judged.values().map(|target| target.service.clone());
         manager.judged.send_replace(judged.collect());
         let due = checked.elapsed() >= CHECK_INTERVAL;
@@ -227,9 +230,9 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             }
         }
         manager.held.send_replace(Some(held));
-        interest.send_replace(manager.interest());
+        let rested = manager.context.rested_at(began);
         tokio::select! {
-            () = manager.context.notify.ingress.notified() => tokio::time::sleep(DEBOUNCE).await,
+            () = manager.context.notify.ingress.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
             () = tokio::time::sleep(pause) => {}
         }
     }
@@ -237,14 +240,13 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
 
 impl IngressManager {
     /// The stacks behind the routes, unless sleeping services or ambassadors depend on others too.
-    fn interest(&self) -> ProxyInterest {
+    fn interest(&self, settings: &Settings) -> ProxyInterest {
         if !self.networks.sleepers.is_empty() || !self.networks.ambassadors.all().is_empty() {
             return ProxyInterest::default();
         }
         let reached = lock(&self.reached);
-        ProxyInterest(Some(
-            reached.keys().map(|(stack, _)| stack.clone()).collect(),
-        ))
+        let stacks = reached.keys().map(|(stack, _)| stack.clone()).collect();
+        ProxyInterest::of(&self.table(settings), settings, stacks)
     }
 
     fn set_faults(&self, faults: Vec<String>) {

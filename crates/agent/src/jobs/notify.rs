@@ -41,8 +41,7 @@ impl ProblemWatcher {
                 .unwrap_or_default();
             self.searched = Some(Instant::now());
         }
-        // Receivers are settings under `x-wharfie`.
-        if self.known.is_empty() && manager.context.cache.extended_stacks().is_empty() {
+        if self.known.is_empty() && !manager.context.cache.has_receivers() {
             return None;
         }
         let snapshot = manager.context.snapshot();

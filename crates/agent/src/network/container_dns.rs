@@ -85,8 +85,7 @@ pub(super) fn dns_candidate(
     rules: Option<&Ruleset>,
 ) -> Option<DnsCandidate> {
     let objects = &state.objects;
-    let mut stacks = state.stacks().iter();
-    let is_of_stack = stacks.any(|s| s.project.name == container.stack);
+    let is_of_stack = state.stack(&container.stack).is_some();
     // Other tools, such as docker compose, give their containers names that only the Engine knows.
     if !is_of_stack && !container.stack.is_empty() {
         return None;

@@ -77,7 +77,7 @@ impl ContainerNetns {
 
     /// Whether this is the namespace of a process.
     pub(super) fn is_of(&self, pid: u32) -> bool {
-        Namespace::of_process(pid).is_ok_and(|n| n.is_same(&self.namespace))
+        self.namespace.is_of_process(pid)
     }
 
     /// Whether the kernel has the container's firewall.
@@ -195,8 +195,17 @@ pub(super) fn service_vips(
     container: &network::NodeContainer,
 ) -> Vec<Vip> {
     let mut all = Vec::new();
-    let is_reachable = |key: &VipKey| container.networks.contains_key(&key.network);
-    for (_, service) in balanced.iter().filter(|(key, _)| is_reachable(key)) {
+    let reachable = container.networks.keys().flat_map(|network| {
+        let first = VipKey {
+            network: network.clone(),
+            stack: String::new(),
+            service: String::new(),
+        };
+        balanced
+            .range(first..)
+            .take_while(move |(key, _)| key.network == *network)
+    });
+    for (_, service) in reachable {
         let vip = |address: IpAddr, backends: Vec<IpAddr>| Vip {
             address,
             ports: Vec::new(),

@@ -130,7 +130,10 @@ impl NodeOverlays {
             }
             if let Some(changes) = endpoint_changes(&self.applied, &desired) {
                 let mut added = changes.added.into_iter();
-                if added.try_for_each(|(vni, e)| kernel.add(vni, e)).is_ok() {
+                let mut created = changes.created.into_iter();
+                if added.all(|(vni, e)| kernel.add(vni, e).is_ok())
+                    && created.all(|overlay| kernel.create(overlay).is_ok())
+                {
                     let removed = changes.removed.into_iter();
                     self.departed = removed.map(|(vni, e)| (vni, e.clone())).collect();
                     self.applied = desired;
@@ -192,18 +195,23 @@ impl LastMacs {
 struct EndpointChanges<'a> {
     removed: Vec<(u32, &'a Endpoint)>,
     added: Vec<(u32, &'a Endpoint)>,
+    /// New overlays, with all their endpoints.
+    created: Vec<&'a Overlay>,
 }
 
-/// Returns the changes if only endpoints differ. Then the kernel's other entries need no check. The result is
+/// Returns the changes if only endpoints differ, or overlays are new. Then the kernel's other entries need no check. The result is
 /// `None` if a removed endpoint shares an address with a present one, because its removal would delete the
 /// entry of both.
 fn endpoint_changes<'a>(old: &'a [Overlay], new: &'a [Overlay]) -> Option<EndpointChanges<'a>> {
     let mut changes = EndpointChanges::default();
-    if old.len() != new.len() {
-        return None;
-    }
-    for (old, new) in old.iter().zip(new) {
-        if old.endpoints == new.endpoints && old == new {
+    // Both lists are sorted by network.
+    let mut remaining = old.iter().peekable();
+    for new in new {
+        let Some(old) = remaining.next_if(|old| old.network == new.network) else {
+            changes.created.push(new);
+            continue;
+        };
+        if old == new {
             continue;
         }
         let same = Overlay {
@@ -225,7 +233,7 @@ fn endpoint_changes<'a>(old: &'a [Overlay], new: &'a [Overlay]) -> Option<Endpoi
         let added = new.endpoints.iter().filter(|e| !old.endpoints.contains(e));
         changes.added.extend(added.map(|e| (new.vni, e)));
     }
-    Some(changes)
+    remaining.next().is_none().then_some(changes)
 }
 
 #[cfg(test)]
@@ -291,6 +299,9 @@ mod tests {
             endpoint_changes(&old, &old),
             Some(EndpointChanges::default())
         );
+        let more = endpoint_changes(&old[1..], &new).unwrap();
+        assert_eq!((more.created, more.added), (vec![&still], vec![(2, &c)]));
+        assert_eq!(endpoint_changes(&old, &new[1..]), None);
         // A missing device, or one with other settings, needs a full update.
         assert_eq!(endpoint_changes(&old, &new[..1]), None);
         let mut other = new.clone();

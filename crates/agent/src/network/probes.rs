@@ -10,6 +10,7 @@ use tracing::{debug, info, warn};
 use wharfie_api::NodeState;
 use wharfie_core::network::Node;
 use wharfie_core::network::encrypt::Plan;
+use wharfie_core::network::interest::{REPAIR_INTERVAL, repair_interval};
 use wharfie_core::network::probe::{ProbeTarget, Silences, targets};
 use wharfie_core::report::NetworkFault;
 use wharfie_hostnet::{ClosedFirewall, Mac, Namespace, OverlayProbe, VXLAN_PORT, probe_overlays};
@@ -20,8 +21,9 @@ use super::state::NetworkState;
 use crate::network::NetworkManager;
 
 const FAULT_SOURCE: &str = "probes";
-/// Pause between rounds, and that after a round in which a node did not answer.
-const INTERVAL: Duration = Duration::from_secs(10);
+/// The pause between rounds grows with the cluster, up to this.
+const MAX_INTERVAL: Duration = Duration::from_secs(30);
+/// Pause after a round in which a node did not answer.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a round waits for answers.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,9 +55,10 @@ pub(crate) async fn probe_peers(manager: Arc<NetworkManager>) {
     let uptime = || i64::try_from(started.elapsed().as_millis()).unwrap_or(i64::MAX);
     let mut silences = Silences::default();
     let mut reported = BTreeSet::new();
+    let mut interval = REPAIR_INTERVAL;
     for round in 0_usize.. {
         let pause = if silences.is_empty() {
-            INTERVAL
+            interval
         } else {
             RETRY_INTERVAL
         };
@@ -65,6 +68,8 @@ pub(crate) async fn probe_peers(manager: Arc<NetworkManager>) {
             silences = Silences::default();
         } else {
             let state = manager.state();
+            interval =
+                state.with_snapshot(|snapshot| repair_interval(snapshot, false).min(MAX_INTERVAL));
             // One network for each node is enough, since all take the same path between the hosts.
             let peers = manager.probe_targets(&state).into_iter();
             let peers = peers.map(|(peer, mut all)| (peer, all.swap_remove(round % all.len())));

@@ -13,7 +13,7 @@ use wharfie_core::director::{self, Redirect};
 use wharfie_core::network::balance::balance;
 use wharfie_core::network::encrypt::Plan;
 use wharfie_core::network::interest::{Interest, REPAIR_INTERVAL, repair_interval};
-use wharfie_core::network::{self, Catalog, ForwardedDomains, bridge_name};
+use wharfie_core::network::{self, Catalog, bridge_name};
 use wharfie_core::report::NetworkFault;
 use wharfie_edge::dns;
 use wharfie_edge::forward::Forwards;
@@ -90,6 +90,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let (catalog, catalogs) = watch::channel(Arc::new(Catalog::default()));
     let settings = dns::Settings {
         runtime: Some(manager.context.executors.dns.handle.clone()),
+        // That runtime has one thread.
+        sockets: 1,
         ..dns::Settings::default()
     };
     let dns_server = Arc::new(dns::Server::new(settings, catalogs));
@@ -109,6 +111,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     loop {
         // A change during this run may concern networks that only this run finds.
         interest.send_replace(Interest::All);
+        manager.context.notify.networks.clear();
+        let began = Instant::now();
         let has_work = manager.has_networks()
             || !manager.ambassadors.ports().is_empty()
             || !manager.sleepers.is_empty();
@@ -161,12 +165,17 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         let listen_addresses = dns_listen_addresses(&state);
         let resolvers = container_resolvers(&listen_addresses);
         let firewalls = state.with_snapshot(|snapshot| compile_firewalls(snapshot, &resolvers));
+        if firewalls.is_empty() && state.is_cluster_known(started.elapsed()) {
+            interest.send_replace(manager.interest(&state));
+        }
         reconciler.timings.record("firewalls");
         // Until this node's containers are known, nothing answers DNS queries. Clients then try again,
         // whereas many give up when they hear that a name does not exist.
         if state.is_node_known(started.elapsed()) {
-            let names =
-                state.with_snapshot(|snapshot| Catalog::of(snapshot, ForwardedDomains::default()));
+            let names = state.with_snapshot(|snapshot| {
+                let bridged = bridged_networks(&state).map(|(name, ..)| name.as_str());
+                Catalog::of_node(snapshot, bridged)
+            });
             catalog.send_replace(Arc::new(names));
             let errors = dns_server.listen(&listen_addresses).await.into_iter();
             let message = |(at, error)| format!("cannot answer DNS queries at {at}: {error}");
@@ -235,13 +244,12 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         if !is_complete || has_failed || has_others {
             pause = pause.min(RETRY_DELAY);
         }
-        if desired.firewalls.is_empty() {
-            interest.send_replace(manager.interest(&desired.state));
-        }
+
         // The cache has to copy the objects for a change as long as this refers to them.
         drop(desired);
+        let rested = manager.context.rested_at(began);
         tokio::select! {
-            () = manager.context.notify.networks.notified() => tokio::time::sleep(DEBOUNCE).await,
+            () = manager.context.notify.networks.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
             () = pids.wait() => {}
             () = manager.context.busy.released() => {}
             // A firewall that is reloaded may flush our tables along with its own.
@@ -434,7 +442,7 @@ impl Reconciler {
         failed.extend(metered.err().map(describe_error));
         self.timings.record("sleep");
         // Flows end last, when all rules already send new packets to other tasks.
-        let live = state.live_container_addresses();
+        let live = state.with_snapshot(|snapshot| snapshot.live_addresses());
         if let Err(e) = self.ports.end_dead_flows(&redirects, &live, repair) {
             failed.push(describe_error(e));
         }

@@ -18,7 +18,7 @@ use wharfie_core::network::{
 };
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
-use wharfie_core::{Stack, State, site};
+use wharfie_core::{Stack, site};
 use wharfie_edge::forward::Port;
 
 use super::site_state::SiteState;
@@ -45,6 +45,7 @@ pub(crate) const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(crate) struct NetworkState {
     pub(super) me: String,
     nodes: Vec<Node>,
+    /// Sorted by name.
     stacks: Vec<Arc<Stack>>,
     /// Objects of networks in the store.
     pub(crate) objects: Arc<NetworkObjects>,
@@ -60,6 +61,8 @@ pub(crate) struct NetworkState {
     pub(super) encryption: BTreeMap<String, Encryption>,
     /// Names of this host's bridges.
     pub(super) bridges: BTreeSet<String>,
+    /// The VNIs of those that belong to cluster networks.
+    bridged: BTreeSet<u32>,
     /// MTU of this host's link to the other nodes, if it is known.
     pub(super) link_mtu: Option<u32>,
     /// The paths to other sites.
@@ -115,17 +118,21 @@ impl NetworkState {
 
     /// The default gateways of a container on this node, if the Engine may have chosen a wrong one.
     pub(super) fn default_gateways(&self, container: &NodeContainer) -> Option<DefaultGateways> {
-        let mut stacks = self.stacks.iter();
-        let stack = stacks.find(|s| s.project.name == container.stack);
+        let stack = self.stack(&container.stack);
         let own = &self.this_node()?.own;
         let networks = &self.objects.networks;
-        network::default_gateways(stack.map(|s| &**s), container, own, networks)
+        network::default_gateways(stack, container, own, networks)
     }
 
     /// Whether a container is a task of a service that may sleep.
     pub(super) fn may_sleep(&self, container: &NodeContainer) -> bool {
         let name = || (container.stack.clone(), container.service.clone());
         !self.sleepers.is_empty() && !container.oneoff && self.sleepers.contains_key(&name())
+    }
+
+    pub(super) fn stack(&self, name: &str) -> Option<&Stack> {
+        let found = self.stacks.binary_search_by_key(&name, |s| &s.project.name);
+        Some(&self.stacks[found.ok()?])
     }
 
     /// All desired stacks.
@@ -153,22 +160,6 @@ impl NetworkState {
         unheard.filter_map(Node::overlay_address).collect()
     }
 
-    /// Addresses of running containers on live nodes. Networks of a single Engine use the same addresses on
-    /// every node, so for them only this node's containers count.
-    pub(super) fn live_container_addresses(&self) -> BTreeSet<IpAddr> {
-        let mut live = BTreeSet::new();
-        for node in self.nodes.iter().filter(|n| n.live) {
-            let spans_nodes = |name: &String| self.objects.networks.contains_key(name);
-            let containers = node.containers.iter();
-            let running = containers.filter(|c| c.state == State::Running);
-            let attachments = running.flat_map(|c| &c.networks);
-            let attachments =
-                attachments.filter(|(name, _)| node.id == self.me || spans_nodes(name));
-            live.extend(attachments.flat_map(|(_, at)| at.addresses()));
-        }
-        live
-    }
-
     /// All nodes.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter()
@@ -186,8 +177,8 @@ pub(super) fn bridged_networks(
 ) -> impl Iterator<Item = (&String, &network::Network, String)> {
     let networks = state.objects.networks.iter();
     networks
+        .filter(|(_, n)| state.bridged.contains(&n.vni))
         .map(|(name, n)| (name, n, network::bridge_name(n.vni)))
-        .filter(|(_, _, bridge)| state.bridges.contains(bridge))
 }
 
 /// A container's stack and service.
@@ -270,10 +261,14 @@ impl NetworkManager {
         let objects = self.context.cache.networks();
         // A node that has just rejoined may not know yet where its tasks were moved.
         if self.context.confidence() != Confidence::Rejoined {
-            network::mark_superseded(&mut nodes, &objects.networks, |task| {
-                let service = entries.get(&task.stack)?.assignments.get(&task.service)?;
-                service.tasks.get(&task.number).map(String::as_str)
-            });
+            let assigned = entries
+                .iter()
+                .map(|(name, e)| (name.as_str(), &*e.assignments));
+            network::mark_superseded(
+                &mut nodes,
+                &objects.networks,
+                network::assigned_nodes(assigned),
+            );
         }
         let ingress = self.context.cache.ingress();
         let services = entries.values().flat_map(|entry| {
@@ -295,6 +290,7 @@ impl NetworkManager {
             let (stack, service) = target.service.split_once('/')?;
             Some((stack.to_owned(), service.to_owned()))
         });
+        let bridges: BTreeSet<String> = super::host::bridges().into_keys().collect();
         NetworkState {
             routed: routed.chain(forwarded).chain(self.reached.all()).collect(),
             forwarded: all.iter().filter(is_open).cloned().collect(),
@@ -305,7 +301,11 @@ impl NetworkManager {
             stacks: entries.values().map(|e| Arc::clone(&e.stack)).collect(),
             objects,
             director,
-            bridges: super::host::bridges().into_keys().collect(),
+            bridged: bridges
+                .iter()
+                .filter_map(|name| network::vni_of_bridge(name))
+                .collect(),
+            bridges,
             link_mtu: self.link_mtu(),
             sites,
             is_observed,

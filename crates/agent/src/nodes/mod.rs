@@ -9,7 +9,7 @@ pub(crate) mod proxy;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
@@ -29,6 +29,8 @@ use crate::locks::lock;
 pub(crate) const PIPE_BYTES: usize = 64 << 10;
 /// Longest wait until a change is on the disks of all nodes that are up.
 pub(crate) const REPLICATION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a list of nodes is shared while one is suspected. Every stack asks for it then.
+const SUSPECTS_LIFETIME: Duration = Duration::from_millis(50);
 /// Time in which a node that has come up is expected to send its first report.
 const FIRST_REPORT_GRACE_MS: i64 = 10_000;
 const FIRST_REPORT_CHECK_INTERVAL: Duration = Duration::from_millis(20);
@@ -152,7 +154,13 @@ pub(crate) struct Nodes {
     report: watch::Receiver<Arc<Report>>,
     services: Mutex<BTreeMap<String, PrepareConnection>>,
     /// The last list of all nodes.
-    listed: Mutex<Option<(Revision, Arc<[Node]>)>>,
+    listed: Mutex<Option<NodeList>>,
+}
+
+struct NodeList {
+    revision: Revision,
+    nodes: Arc<[Node]>,
+    expires: Option<Instant>,
 }
 
 impl Nodes {
@@ -179,18 +187,22 @@ impl Nodes {
     /// All nodes without their reports: first this one, then the others by name. Callers share the list until it changes.
     pub(crate) fn shared(&self) -> Arc<[Node]> {
         let revision = self.revision();
-        if let Some(((known, nodes), current)) = lock(&self.listed).as_ref().zip(revision)
-            && known.members == current.members
+        if let Some((known, current)) = lock(&self.listed).as_ref().zip(revision)
+            && known.revision.members == current.members
+            && known.expires.is_none_or(|at| Instant::now() < at)
         {
-            return Arc::clone(nodes);
+            return Arc::clone(&known.nodes);
         }
         let mut nodes = self.peers.nodes();
         nodes.sort_by(|a, b| (!a.me, &a.name, &a.id).cmp(&(!b.me, &b.name, &b.id)));
         let nodes: Arc<[Node]> = nodes.into();
         // A node that was never heard is suspect at first, and then down without a new revision.
-        if nodes.iter().all(|node| node.state != NodeState::Suspect) {
-            *lock(&self.listed) = revision.map(|revision| (revision, Arc::clone(&nodes)));
-        }
+        let has_suspects = nodes.iter().any(|node| node.state == NodeState::Suspect);
+        *lock(&self.listed) = revision.map(|revision| NodeList {
+            revision,
+            nodes: Arc::clone(&nodes),
+            expires: has_suspects.then(|| Instant::now() + SUSPECTS_LIFETIME),
+        });
         nodes
     }
 

@@ -149,6 +149,7 @@ async fn observe_loop(
     let mut rechecks = 0;
     let started = Instant::now();
     let mut next_resync = started;
+    let mut resynced = Arc::<Report>::default();
     // Time of the next observation, and the earliest time that the pause after the last one allows.
     let (mut next, mut earliest) = (Instant::now(), Instant::now());
     let mut observed = started;
@@ -177,7 +178,8 @@ async fn observe_loop(
             continue;
         }
         let resync = Duration::from_millis(context.settings.borrow().resync);
-        if Instant::now() >= next_resync {
+        let is_resync = Instant::now() >= next_resync;
+        if is_resync {
             // An event may have been missed, so images and volumes are listed again.
             (cache.images, cache.volumes, cache.disks) = (None, None, None);
             next_resync = Instant::now() + resync;
@@ -258,11 +260,16 @@ async fn observe_loop(
         }
         replace_report(report, new);
         drop(recent);
+        if is_resync {
+            let current = Arc::clone(&report.borrow());
+            observer.stacks.resync(&resynced, &current);
+            resynced = current;
+        }
         observed = Instant::now();
         earliest = observed + DEBOUNCE.max(began.elapsed() * REST_FACTOR).min(MAX_REST);
         let pause = match rechecks {
             _ if failed || report.borrow().unwritable => Duration::from_secs(1),
-            0 => resync,
+            0 => next_resync.saturating_duration_since(observed),
             left => RECHECK_PAUSES.pause(END_RECHECKS - left + 1),
         };
         let loop_end = observer.stacks.crashes().next_end(now());

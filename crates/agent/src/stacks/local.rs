@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tracing::info;
 use wharfie_api::{Fault, Message};
 use wharfie_compose::model::Project;
@@ -14,6 +15,7 @@ use wharfie_host::{Event, Progress};
 
 use super::StackManager;
 use super::apply::{Execution, FetchImages, Prepared, Silent, Target, Unprepared, extent};
+use super::reconcile::REPAIR_DEBOUNCE;
 use super::request::one;
 use super::worker::{StackState, StackWorker};
 use crate::error::{AgentError, engine_fault};
@@ -144,6 +146,10 @@ impl StackManager {
             done: Mutex::default(),
         };
         let outcome = self.execute(execution, work.plan, &sender).await;
+        if work.plan.is_empty() {
+            // The Engine was observed a moment ago, and the client has more questions.
+            state.debounced_until = Some(Instant::now() + REPAIR_DEBOUNCE);
+        }
         let undone = sender.undone(work.plan);
         let started = work.reset.iter().filter(|s| !undone.contains(*s));
         state.controller.history.answered(started);

@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
+use wharfie_core::concerned::idle_factor;
 use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
 use wharfie_core::heal::{self, Millis, RepairTiming, TaskHistory};
 use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, volumes};
@@ -26,7 +27,7 @@ use crate::network::STARTUP_POLL_INTERVAL;
 /// Pauses between the observations after a container ended.
 const RECHECK_PAUSES: Backoff = Backoff::from_millis(10, 320);
 /// Debounce after a repair: its own events lead to one observation.
-const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
+pub(super) const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
 /// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a repair that could not be planned.
@@ -119,6 +120,7 @@ impl StackManager {
             let settings = self.context.settings.borrow();
             (Duration::from_millis(settings.resync), settings.backoff)
         };
+        let idle = resync * idle_factor(self.context.cache.stacks().len());
         state.waits.clear();
         state.controller.asleep = self.networks.sleepers.begin_repair(&worker.name);
         if self.context.engine().is_err() {
@@ -144,7 +146,7 @@ impl StackManager {
         }
         if snapshot.is_bystander(&stack, &state.controller.assignments) {
             state.controller.repaired.clear();
-            return resync;
+            return idle;
         }
         let local = snapshot.local_tasks(&stack, &state.controller.assignments);
         let nothing = local.is_empty() && !self.has_containers(&worker.name);
@@ -194,7 +196,8 @@ impl StackManager {
             }
             _ => {
                 state.trouble = None;
-                let next = pause(state, resync);
+                let is_settled = state.controller.is_settled();
+                let next = pause(state, if is_settled { idle } else { resync });
                 let left = worker.rechecks.load(Ordering::SeqCst);
                 if left == 0 {
                     return next;

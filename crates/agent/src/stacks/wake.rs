@@ -42,10 +42,16 @@ impl StackManager {
             self.waiting_stacks().insert(name.to_owned());
         }
         let (me, ingress) = (self.context.nodes.id(), self.context.cache.ingress());
-        self.context.notify.planes_for(|interest| {
-            let mut versions = before.into_iter().chain(&entry);
-            versions.any(|entry| interest.includes_stack(entry, &me, ingress.settings.as_ref()))
-        });
+        let notify = &self.context.notify;
+        let versions = || before.into_iter().chain(&entry);
+        let interest = notify.network_interest.borrow();
+        if versions().any(|entry| interest.includes_stack(entry, &me, ingress.settings.as_ref())) {
+            notify.networks.notify_one();
+        }
+        if versions().any(|entry| notify.proxy_interest.borrow().includes_stack(&entry.stack)) {
+            notify.ingress.notify_one();
+        }
+        notify.other_planes();
     }
 
     /// Handles the removal of a network or a volume from the Engine, or of a container from a network.
@@ -53,6 +59,19 @@ impl StackManager {
         let (users, workers) = (self.context.cache.users_of(name), self.lock());
         let workers = users.iter().filter_map(|stack| workers.get(stack));
         workers.for_each(|worker| worker.wake.notify_one());
+    }
+
+    /// Repairs the stacks whose containers differ between two complete lists, in case an event of the Engine was missed.
+    pub(crate) fn resync(&self, old: &Report, new: &Report) {
+        if concerned::idle_factor(self.context.cache.stacks().len()) == 1 {
+            // Each stack observes the Engine this often anyway.
+            return;
+        }
+        let workers = self.lock();
+        let changed = concerned::changed_containers(old, new).into_iter();
+        changed
+            .filter_map(|container| workers.get(&container.project))
+            .for_each(|worker| worker.wake.notify_one());
     }
 
     /// Handles a new report of a node.
@@ -104,7 +123,12 @@ impl StackManager {
             Wakes::AllPlacements => notify.place_stacks(),
             Wakes::Secrets => {
                 self.secrets.notify_changed();
-                notify.place_stacks();
+                let stacks = cache.stacks();
+                let users = stacks
+                    .iter()
+                    .filter(|(_, entry)| concerned::uses_secrets(&entry.stack.project));
+                self.check(users.map(|(name, _)| name.as_str()));
+                notify.other_planes();
             }
             Wakes::Job(name) => notify.ledgers([name]),
         }

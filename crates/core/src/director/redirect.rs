@@ -57,7 +57,12 @@ fn redirects(
     filter: impl Fn(&Address) -> bool,
 ) -> Vec<Redirect> {
     let given = addresses.iter();
-    let held = given.filter(|(_, a)| a.freed.is_none() && filter(a));
+    let mut held = given
+        .filter(|(_, a)| a.freed.is_none() && filter(a))
+        .peekable();
+    if held.peek().is_none() {
+        return Vec::new();
+    }
     let stacks: BTreeMap<&str, &&Stack> = snapshot
         .stacks
         .iter()

@@ -58,6 +58,17 @@ pub fn receivers(project: &Project, service: &str) -> Vec<Receiver> {
         .unwrap_or_default()
 }
 
+/// Whether a project or any of its services has receivers.
+#[must_use]
+pub fn has_receivers(project: &Project) -> bool {
+    let services = project
+        .services
+        .keys()
+        .chain(project.disabled_services.keys());
+    let mut names = services.map(String::as_str).chain([""]);
+    names.any(|name| !receivers(project, name).is_empty())
+}
+
 /// A notification.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Notice {

@@ -14,8 +14,41 @@ use crate::snapshot::StackEntry;
 
 /// How often a node of a small cluster checks the kernel for changes of other programs.
 pub const REPAIR_INTERVAL: Duration = Duration::from_secs(10);
-const MAX_REPAIR_INTERVAL: Duration = Duration::from_secs(60);
-const REPAIR_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(40);
+const MAX_REPAIR_INTERVAL: Duration = Duration::from_secs(120);
+const REPAIR_PAUSE_PER_CONTAINER: Duration = Duration::from_millis(100);
+
+/// Limits of [`rest_after`].
+const REST_FACTOR: u32 = 8;
+const MAX_REST_PER_CONTAINER: Duration = Duration::from_micros(500);
+const MAX_REST: Duration = Duration::from_secs(1);
+
+/// How long [additions](only_adds) are collected after a pass that took this long, in a cluster with this many containers. Each
+/// node reports its part of a deployment separately. In a small cluster, a slow pass has only waited for the kernel.
+#[must_use]
+pub fn rest_after(pass: Duration, containers: usize) -> Duration {
+    let by_size = MAX_REST_PER_CONTAINER * u32::try_from(containers).unwrap_or(u32::MAX);
+    (pass * REST_FACTOR).min(by_size).min(MAX_REST)
+}
+
+/// Whether all that worked according to a node's old report is unchanged in the new one. No traffic goes astray then if the
+/// new one is applied a moment later.
+#[must_use]
+pub fn only_adds(old: &Report, new: &Report) -> bool {
+    let was_running = |id: &String| {
+        let found = old.containers.0.binary_search_by(|c| c.id.cmp(id));
+        found.is_ok_and(|index| old.containers[index].is_running())
+    };
+    (old.underlay, old.mtu, &old.encryption) == (new.underlay, new.mtu, &new.encryption)
+        && (&old.bridges, &old.site) == (&new.bridges, &new.site)
+        && (old.own == new.own
+            || old
+                .own
+                .iter()
+                .all(|(name, at)| new.own.get(name) == Some(at)))
+        && !changed_containers(old, new)
+            .iter()
+            .any(|c| was_running(&c.id))
+}
 
 /// The time between those checks. It grows with their cost, unless a firewall depends on them, or the silence of a node has to
 /// be timed.
@@ -74,13 +107,24 @@ impl Interest {
             .iter()
             .filter(|s| is_served_everywhere(s, settings));
         let routed = snapshot.routed.iter().map(|(stack, _)| stack.clone());
+        let stacks: BTreeSet<String> = served
+            .map(|s| s.project.name.clone())
+            .chain(routed)
+            .collect();
+        // A network may arrive after its stack.
+        let projects = snapshot
+            .stacks
+            .iter()
+            .map(|s| &s.project)
+            .filter(|p| stacks.contains(&p.name));
+        let named = projects
+            .flat_map(|p| p.networks.values())
+            .map(|n| n.name.as_str());
+        let awaited = named.filter(|name| !snapshot.networks.contains_key(*name));
         Self::Only {
-            networks: networks.map(str::to_owned).collect(),
+            networks: networks.chain(awaited).map(str::to_owned).collect(),
             used: used_here(snapshot).into_iter().map(str::to_owned).collect(),
-            stacks: served
-                .map(|s| s.project.name.clone())
-                .chain(routed)
-                .collect(),
+            stacks,
         }
     }
 
@@ -153,15 +197,55 @@ impl Interest {
     }
 }
 
-/// The stacks whose tasks a node's proxy needs to know. `None` if any may be among them.
+/// The changes that concern a node's proxy. By default all do.
 #[derive(Debug, Clone, Default)]
-pub struct ProxyInterest(pub Option<BTreeSet<String>>);
+pub struct ProxyInterest {
+    /// The stacks whose tasks it needs to know. `None` if any may be among them.
+    stacks: Option<BTreeSet<String>>,
+    /// Whether each route depends on its own stack alone.
+    is_self_contained: bool,
+}
 
 impl ProxyInterest {
+    /// The interest of a proxy with these routes, which lead to these stacks.
+    #[must_use]
+    pub fn of(
+        table: &ingress::Table,
+        settings: &ingress::Settings,
+        stacks: BTreeSet<String>,
+    ) -> Self {
+        let stays_in_stack = |route: &ingress::Route| {
+            route.all_targets().all(|target| {
+                target
+                    .service
+                    .split_once('/')
+                    .is_some_and(|(stack, _)| stack == route.stack())
+            })
+        };
+        Self {
+            stacks: Some(stacks),
+            // Labels may use those of any stack, and a closed route may wait for one.
+            is_self_contained: settings.labels.is_empty()
+                && table.ignored.is_empty()
+                && table.routes.iter().all(stays_in_stack),
+        }
+    }
+
+    /// Whether a stack concerns the proxy. Ask for the versions before and after a change.
+    #[must_use]
+    pub fn includes_stack(&self, stack: &Stack) -> bool {
+        !self.is_self_contained
+            || self
+                .stacks
+                .as_ref()
+                .is_none_or(|all| all.contains(&stack.project.name))
+            || is_served_everywhere(stack, None)
+    }
+
     /// Whether a new report of another node concerns the proxy.
     #[must_use]
     pub fn includes_report(&self, old: &Report, new: &Report) -> bool {
-        self.0.as_ref().is_none_or(|stacks| {
+        self.stacks.as_ref().is_none_or(|stacks| {
             (old.underlay, &old.bridges, &old.site) != (new.underlay, &new.bridges, &new.site)
                 || changed_containers(old, new)
                     .iter()
@@ -222,6 +306,54 @@ mod tests {
             ..Report::default()
         };
         assert!(interest().includes_report(&empty, &moved));
+    }
+
+    #[test]
+    fn only_additions_may_wait() {
+        use crate::State::{Created, Exited, Running};
+        let with = |state, dying| Report {
+            containers: vec![ReportedContainer {
+                state,
+                dying,
+                ..ReportedContainer::default()
+            }]
+            .into(),
+            ..Report::default()
+        };
+        let (empty, running) = (Report::default(), with(Running, false));
+        assert!(only_adds(&empty, &running));
+        assert!(only_adds(&with(Created, false), &running));
+        for lost in [&with(Running, true), &with(Exited, false), &empty] {
+            assert!(!only_adds(&running, lost));
+        }
+        let bridged = Report {
+            own: Arc::new([("here".to_owned(), Attachment::default())].into()),
+            ..Report::default()
+        };
+        assert!(only_adds(&empty, &bridged));
+        assert!(!only_adds(&bridged, &empty));
+    }
+
+    #[test]
+    fn a_stack_without_routes_concerns_a_proxy_whose_routes_may_name_it() {
+        let concerns = |target: &str, labels: &[ingress::LabelKind]| {
+            let route = ingress::Route {
+                name: "shop/web".to_owned(),
+                targets: vec![ingress::Target::new(target, None)],
+                ..Default::default()
+            };
+            let table = ingress::Table {
+                routes: vec![route],
+                ..Default::default()
+            };
+            let mut settings = ingress::Settings::default();
+            settings.labels.extend(labels);
+            ProxyInterest::of(&table, &settings, ["shop".to_owned()].into())
+                .includes_stack(&Stack::default())
+        };
+        assert!(!concerns("shop/web", &[]));
+        assert!(concerns("login", &[]));
+        assert!(concerns("shop/web", &[ingress::LabelKind::Traefik]));
     }
 
     #[test]

@@ -32,6 +32,13 @@ pub fn bridge_name(vni: u32) -> String {
     format!("{BRIDGE_PREFIX}{vni:06x}")
 }
 
+/// The inverse of [`bridge_name`].
+#[must_use]
+pub fn vni_of_bridge(name: &str) -> Option<u32> {
+    let vni = u32::from_str_radix(name.strip_prefix(BRIDGE_PREFIX)?, 16).ok()?;
+    (bridge_name(vni) == name).then_some(vni)
+}
+
 /// Returns the networks of a stack that still exist only on a single host, because the stack was
 /// started when the cluster had one node.
 pub fn single_host_networks<'a>(

@@ -51,7 +51,7 @@ pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
 pub use local::{
     BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, former_networks, localize,
-    single_host_networks,
+    single_host_networks, vni_of_bridge,
 };
 pub use mtu::{link_mtu, mtu, tunnel_mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};
@@ -64,7 +64,7 @@ pub use slice::{
     NoSlice, NodeAddresses, Repairs, choose_addresses, claim_slice, find_repairs, left_to_engine,
     node_addresses, slices_of, stale_slices,
 };
-pub use snapshot::{Local, NetworkSnapshot, Node, NodeContainer, mark_superseded};
+pub use snapshot::{Local, NetworkSnapshot, Node, NodeContainer, assigned_nodes, mark_superseded};
 pub use static_addresses::{Fault, Holder, StaticAddresses, stated_addresses, static_addresses};
 pub use trace::trace;
 

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use wharfie_compose::model::Service;
 
 use super::Networks;
+use crate::assignment::Assignments;
 use crate::attachment::Attachment;
 use crate::copy_on_write::CopyOnWrite;
 use crate::desired::Stack;
@@ -98,6 +99,17 @@ impl Node {
     }
 }
 
+/// Looks up the id of the node that a task is assigned to, in the assignments of these stacks.
+pub fn assigned_nodes<'a>(
+    stacks: impl Iterator<Item = (&'a str, &'a Assignments)>,
+) -> impl Fn(&NodeContainer) -> Option<&'a str> {
+    let stacks: Map<&str, &Assignments> = stacks.collect();
+    move |task| {
+        let service = stacks.get(task.stack.as_str())?.get(&task.service)?;
+        service.tasks.get(&task.number).map(String::as_str)
+    }
+}
+
 /// Marks superseded copies of tasks as about to be stopped. A node that was away still runs tasks
 /// that were started elsewhere in the meantime, until it learns of that. A copy is superseded if
 /// the task is also ready on its assigned node, and a network that spans nodes connects the two.
@@ -161,6 +173,23 @@ pub struct NetworkSnapshot<'a> {
 }
 
 impl<'a> NetworkSnapshot<'a> {
+    /// Addresses of running containers on live nodes. Networks of a single Engine use the same addresses on every node, so for them
+    /// only this node's containers count.
+    #[must_use]
+    pub fn live_addresses(&self) -> BTreeSet<IpAddr> {
+        let spanning: Map<&str, ()> = self.networks.keys().map(|n| (n.as_str(), ())).collect();
+        let mut live = Vec::new();
+        for node in self.nodes.iter().filter(|n| n.live) {
+            let is_me = node.id == self.me;
+            let running = node.containers.iter().filter(|c| c.state == State::Running);
+            let attachments = running
+                .flat_map(|c| &c.networks)
+                .filter(|(name, _)| is_me || spanning.contains_key(name.as_str()));
+            live.extend(attachments.flat_map(|(_, at)| at.addresses()));
+        }
+        live.into_iter().collect()
+    }
+
     /// The site of this node.
     pub(super) fn site(&self) -> &'a str {
         self.nodes
@@ -280,6 +309,23 @@ fn is_predefined(network: &str) -> bool {
 impl<'a> Index<'a> {
     pub(super) fn of(snapshot: &NetworkSnapshot<'a>) -> Self {
         Self::build(snapshot, |network| !is_predefined(network))
+    }
+
+    /// Like [`Self::of`], but other networks than these and those of this node's containers have no members.
+    pub(super) fn of_node(
+        snapshot: &NetworkSnapshot<'a>,
+        names: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        let me = snapshot.nodes.iter().filter(|n| n.id == snapshot.me);
+        let used = me
+            .flat_map(|n| &n.containers)
+            .flat_map(|c| c.networks.keys());
+        let used = used.map(String::as_str).filter(|name| !is_predefined(name));
+        let mut index = Self::of_networks(snapshot, names.chain(used));
+        for name in snapshot.networks.keys() {
+            index.networks.entry(name).or_default();
+        }
+        index
     }
 
     /// The index of some networks that span nodes.

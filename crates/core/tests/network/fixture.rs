@@ -185,7 +185,20 @@ impl TestCluster {
         let client = catalog
             .client(ip(from))
             .expect("the client is on a network");
-        catalog.lookup(&client, name, kind, 0)
+        let answer = catalog.lookup(&client, name, kind, 0);
+        // The agent builds only the names on the networks of its node.
+        let networks = self
+            .networks
+            .iter()
+            .filter(|(_, network)| network.contains(ip(from)));
+        let bridged = Vec::from_iter(networks.map(|(name, _)| name).chain(self.local.keys()));
+        let own =
+            self.with_snapshot(|w| Catalog::of_node(w, bridged.iter().map(|name| name.as_str())));
+        assert_eq!(
+            own.lookup(&own.client(ip(from)).unwrap(), name, kind, 0),
+            answer
+        );
+        answer
     }
 
     /// Returns the sorted IPv4 addresses to which a client resolves a name, or the other answer.

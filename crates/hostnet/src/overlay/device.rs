@@ -162,10 +162,6 @@ impl Link {
         Some((self.vxlan.as_ref()?.vni, Device { index, bridge }))
     }
 
-    pub(super) fn belongs_to(&self, overlay: &Overlay) -> bool {
-        self.name == name(overlay.vni)
-    }
-
     pub(super) fn removal(&self) -> Change {
         let mut message = LinkMessage::default();
         message.header.index = self.index;

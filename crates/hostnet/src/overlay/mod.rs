@@ -15,7 +15,7 @@ mod hairpin;
 mod link_monitor;
 mod probe;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::rtnetlink::{Change, Rtnetlink};
@@ -110,10 +110,8 @@ impl Overlays {
         let mut changes = OverlayChanges::default();
         let mut first_error = None;
         let links = Links::read(&mut self.rtnetlink)?;
-        for link in links
-            .ours()
-            .filter(|link| !overlays.iter().any(|overlay| link.belongs_to(overlay)))
-        {
+        let names: BTreeSet<String> = overlays.iter().map(|o| device::name(o.vni)).collect();
+        for link in links.ours().filter(|link| !names.contains(&link.name)) {
             let remove = [link.removal()];
             self.rtnetlink
                 .change(&remove, |_| format!("the removal of {}", link.name))?;
@@ -158,6 +156,22 @@ impl Overlays {
             Some(error) => Err(error),
             None => done.map(|()| changes),
         }
+    }
+
+    /// Adds an overlay that has no device yet. Unlike [`Self::apply`], this lists nothing, so the cost does not depend on the
+    /// other overlays. After an error, that function repairs the rest, or names the cause.
+    pub fn create(&mut self, overlay: &Overlay) -> Result<(), Error> {
+        validate(std::slice::from_ref(overlay))?;
+        let bridge = self.rtnetlink.link(&overlay.bridge)?;
+        let links = Links(bridge.iter().map(device::Link::from_message).collect());
+        let (device, _) = device::ensure(&mut self.rtnetlink, &links, overlay)?;
+        self.known.insert(overlay.vni, (device, overlay.local));
+        let mut desired = Entries::default();
+        desired.add(device, overlay);
+        let (_, added) = Entries::default().diff(&desired, &[]);
+        let steps: Vec<Change> = added.iter().map(forwarding::Entry::addition).collect();
+        self.rtnetlink
+            .change(&steps, |index| added[index].to_string())
     }
 
     /// The remote containers that the kernel has entries for, by VNI.

@@ -183,6 +183,19 @@ fn networks_are_separate_even_with_the_same_addresses() {
 }
 
 #[test]
+fn an_overlay_that_is_created_alone_lacks_nothing() {
+    if !possible() {
+        return;
+    }
+    let (_lan, [h1, _h2], [_a, b]) = &pair();
+    let desired = overlay(h1, 1, &[b]);
+    let mut kernel = overlays(h1);
+    kernel.create(&desired).unwrap();
+    assert!(kernel.create(&desired).is_err(), "its device exists");
+    assert!(kernel.apply(&[desired]).unwrap().is_empty());
+}
+
+#[test]
 fn apply_changes_only_differences_and_repairs_damage() {
     if !possible() {
         return;

@@ -27,10 +27,31 @@ impl Catalog {
     /// other resolvers answer.
     #[must_use]
     pub fn of(snapshot: &NetworkSnapshot, forwarded: ForwardedDomains) -> Self {
-        let index = Index::of(snapshot);
+        Self::build(snapshot, &Index::of(snapshot), forwarded)
+    }
+
+    /// Builds the names that clients on this node can ask for. `bridged` names the networks that have a bridge here.
+    #[must_use]
+    pub fn of_node<'a>(
+        snapshot: &NetworkSnapshot<'a>,
+        bridged: impl Iterator<Item = &'a str>,
+    ) -> Self {
+        Self::build(
+            snapshot,
+            &Index::of_node(snapshot, bridged),
+            ForwardedDomains::default(),
+        )
+    }
+
+    fn build(snapshot: &NetworkSnapshot, index: &Index, forwarded: ForwardedDomains) -> Self {
         let mut builder = Builder {
             snapshot,
             vips: vips(snapshot),
+            stacks: snapshot
+                .stacks
+                .iter()
+                .map(|s| (s.project.name.as_str(), *s))
+                .collect(),
             catalog: Self {
                 forwarded,
                 node_zones: snapshot.nodes.iter().map(|n| n.zone.clone()).collect(),
@@ -58,6 +79,7 @@ struct Builder<'a> {
     snapshot: &'a NetworkSnapshot<'a>,
     /// Addresses of services, by network, stack and service.
     vips: Map<(&'a str, &'a str, &'a str), &'a Vip>,
+    stacks: Map<&'a str, &'a Stack>,
     catalog: Catalog,
 }
 
@@ -300,8 +322,7 @@ impl<'a> Builder<'a> {
     }
 
     fn stack(&self, name: &str) -> Option<&'a Stack> {
-        let mut stacks = self.snapshot.stacks.iter().copied();
-        stacks.find(|stack| stack.project.name == name)
+        self.stacks.get(name).copied()
     }
 
     fn definition(&self, stack: &str, service: &str) -> Option<&'a model::Service> {

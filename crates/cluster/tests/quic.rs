@@ -74,6 +74,26 @@ async fn both_sides_authenticate() {
 }
 
 #[tokio::test]
+async fn a_link_carries_thousands_of_open_streams() {
+    let (caller, _) = bind(Ok(())).await;
+    let (called, at) = bind(Ok(())).await;
+    let link = soon(caller.connect(called.id(), vec![at], Purpose::Member))
+        .await
+        .unwrap();
+    say(&*link, b"first").await;
+    let other = soon(called.accept()).await.unwrap();
+    assert_eq!(hear(&*other).await, b"first");
+    let mut open = Vec::new();
+    for number in 0..2_000 {
+        let mut sent = soon(link.open()).await.unwrap();
+        sent.write_u16(number).await.unwrap();
+        let mut received = soon(other.accept()).await.unwrap();
+        assert_eq!(soon(received.read_u16()).await.unwrap(), number);
+        open.push((sent, received));
+    }
+}
+
+#[tokio::test]
 async fn a_link_reports_its_local_address() {
     let any = Ipv4Addr::UNSPECIFIED;
     let ((a, _), (b, at)) = (bind_at(any, Ok(())).await, bind_at(any, Ok(())).await);

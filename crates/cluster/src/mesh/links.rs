@@ -11,13 +11,12 @@ use wharfie_spawn::spawn;
 
 use super::detect::Input;
 use super::silence::Silence;
-use super::tracked::TrackedStream;
 use super::{Event, Mesh, PeerLink, admission, now_millis, paths, skew, sync};
 use crate::id::NodeId;
 use crate::replica::Replica;
 use crate::roster::{MEMBER, REMOVED};
 use crate::swim::Liveness;
-use crate::transport::{CloseReason, Ended, Link, Purpose, Stream, Unreachable};
+use crate::transport::{CloseReason, Ended, Link, Purpose, Stream, TrackedStream, Unreachable};
 use crate::wire::{
     self, Durable, Hello, MemberUpdates, Opened, Opening, Records, Report, SeenAt, WireError,
 };
@@ -253,6 +252,8 @@ async fn run_link(context: LinkContext, mut frames: mpsc::Receiver<Arc<Vec<u8>>>
         }
         // No failure: the link was not needed, or another one is in use.
         Ended::ByPeer(CloseReason::Redundant) | Ended::Here => {}
+        // A busy peer has given up on the handshake. The probes of the failure detector find one that is down.
+        Ended::Lost if !*context.greeted.borrow() => {}
         Ended::ByPeer(CloseReason::NotMember | CloseReason::Protocol) | Ended::Lost => {
             mesh.notify_detector(Input::Lost(peer));
         }

@@ -13,7 +13,6 @@ mod silence;
 mod skew;
 mod sync;
 mod tasks;
-mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

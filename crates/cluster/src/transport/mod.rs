@@ -13,6 +13,7 @@ mod nearby;
 mod quic;
 mod relay;
 mod runtime;
+mod tracked;
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -30,6 +31,7 @@ pub use frame::FRAME_HEADER_BYTES;
 pub use host_addresses::own_addresses;
 pub use quic::{BindError, Listen, QuicTransport};
 pub use relay::{Neighbour, RelaySocket};
+pub(crate) use tracked::TrackedStream;
 
 /// A boxed future.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -29,7 +29,7 @@ use super::relay::{Neighbour, RelaySocket, canonical, enlarge_receive_buffer};
 use super::runtime::FixedRuntime;
 use super::{
     BoxFuture, CloseReason, Ended, Link, LinkStats, MAX_DATAGRAM_BYTES, PeerPolicy, Purpose,
-    Stream, Transport, Unreachable,
+    Stream, TrackedStream, Transport, Unreachable,
 };
 use crate::id::NodeId;
 use crate::swim::Timing;
@@ -69,6 +69,8 @@ const MAX_STREAMS: u32 = 4_096;
 /// Limit of open streams until the handshake is complete. quinn allocates an entry for each stream in advance, and most
 /// attempts to connect to the private addresses of other sites get no answer.
 const FIRST_STREAMS: u32 = 64;
+/// The limit from then on, until the peer has more than [`FIRST_STREAMS`] open. The entries for all take half a MiB per link.
+const USUAL_STREAMS: u32 = 400;
 /// Precision of the search for the MTU of a path, in bytes.
 const MTU_PRECISION_BYTES: u16 = 8;
 
@@ -475,18 +477,21 @@ struct QuicLink {
     purpose: Purpose,
     /// The first stream from the peer, which proved that it uses this link.
     first_stream: Mutex<Option<(SendStream, RecvStream)>>,
+    /// Each open stream from the peer holds a reference.
+    accepted: Arc<()>,
 }
 
 impl QuicLink {
     fn new(connection: Connection, peer: NodeId, purpose: Purpose) -> Self {
         if purpose == Purpose::Member {
-            connection.set_max_concurrent_bi_streams(VarInt::from_u32(MAX_STREAMS));
+            connection.set_max_concurrent_bi_streams(VarInt::from_u32(USUAL_STREAMS));
         }
         Self {
             connection,
             peer,
             purpose,
             first_stream: Mutex::default(),
+            accepted: Arc::default(),
         }
     }
 
@@ -594,7 +599,14 @@ impl Link for QuicLink {
                 Some(first) => first,
                 None => self.connection.accept_bi().await.map_err(|e| ended(&e))?,
             };
-            Ok(Box::new(tokio::io::join(receive, send)) as Stream)
+            if Arc::strong_count(&self.accepted) > FIRST_STREAMS as usize
+                && self.purpose == Purpose::Member
+            {
+                self.connection
+                    .set_max_concurrent_bi_streams(VarInt::from_u32(MAX_STREAMS));
+            }
+            let stream = Box::new(tokio::io::join(receive, send));
+            Ok(Box::new(TrackedStream::new(stream, Arc::clone(&self.accepted))) as Stream)
         })
     }
 

@@ -1,4 +1,4 @@
-//! A stream that marks its link as in use, so that the link does not count as idle.
+//! A stream that holds a reference while it is open, so that open streams can be counted.
 
 use std::io;
 use std::pin::Pin;
@@ -7,15 +7,15 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::transport::Stream;
+use super::Stream;
 
-pub(super) struct TrackedStream {
+pub(crate) struct TrackedStream {
     stream: Stream,
     _held: Arc<()>,
 }
 
 impl TrackedStream {
-    pub(super) fn new(stream: Stream, held: Arc<()>) -> Self {
+    pub(crate) fn new(stream: Stream, held: Arc<()>) -> Self {
         Self {
             stream,
             _held: held,

@@ -20,6 +20,9 @@ const MESH: &str = "mesh";
 const DNS: &str = "dns";
 /// The stack size that a process's first thread usually has. Futures are large in a debug build.
 const STACK_BYTES: usize = 8 << 20;
+/// How long an unused thread for blocking work stays. Tokio uses them in turn, so with its default the periodic checks would keep
+/// all threads of a burst alive, each with a heap of its own.
+const BLOCKING_THREAD_LIFETIME: Duration = Duration::from_secs(1);
 /// Interval of the timer whose delay is the lag.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Number of probes whose largest lag is the metric: a minute's worth.
@@ -91,6 +94,7 @@ impl Executors {
             let runtime = Builder::new_multi_thread()
                 .worker_threads(1)
                 .thread_name(name)
+                .thread_keep_alive(BLOCKING_THREAD_LIFETIME)
                 .thread_stack_size(STACK_BYTES)
                 .enable_all()
                 .build()?;

@@ -199,8 +199,8 @@ struct EndpointChanges<'a> {
     created: Vec<&'a Overlay>,
 }
 
-/// Returns the changes if only endpoints differ, or overlays are new. Then the kernel's other entries need no check. The result is
-/// `None` if a removed endpoint shares an address with a present one, because its removal would delete the
+/// Returns the changes if only endpoints differ, or overlays are new. Then the kernel's other entries need no check. The
+/// result is `None` if a removed endpoint shares an address with a present one, because its removal would delete the
 /// entry of both.
 fn endpoint_changes<'a>(old: &'a [Overlay], new: &'a [Overlay]) -> Option<EndpointChanges<'a>> {
     let mut changes = EndpointChanges::default();

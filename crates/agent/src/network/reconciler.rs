@@ -245,9 +245,14 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
             pause = pause.min(RETRY_DELAY);
         }
 
+        // A firewall may have to drop the packets of a new container.
+        let rested = if desired.firewalls.is_empty() {
+            manager.context.rested_at(began)
+        } else {
+            began
+        };
         // The cache has to copy the objects for a change as long as this refers to them.
         drop(desired);
-        let rested = manager.context.rested_at(began);
         tokio::select! {
             () = manager.context.notify.networks.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
             () = pids.wait() => {}

@@ -90,7 +90,7 @@ pub(crate) fn check_project(project: &Project) -> Option<(String, String)> {
     let owner_of = |service: &Service| project.any_service(crate::pod::pod_owner(service)?);
     let services = project.services.values().map(|service| {
         let owner = owner_of(service).unwrap_or(service);
-        let deploy = owner.deploy.as_ref();
+        let deploy = owner.deploy.as_deref();
         let tasks = match deploy.is_some_and(|d| d.mode.starts_with("global")) {
             true => 1,
             false => u64::try_from(owner.replicas()).unwrap_or(0),

@@ -190,7 +190,7 @@ fn stack(i: u32, tasks: u32) -> Stack {
     let service = Service {
         name: "web".to_owned(),
         image: format!("image{}", i % 40),
-        deploy: Some(deploy),
+        deploy: Some(Box::new(deploy)),
         ..Service::default()
     };
     Stack {

@@ -239,7 +239,7 @@ pub fn share(
 fn starts_first(stack: &Stack, service: &str) -> bool {
     let service = pod::owner(&stack.project, service);
     let service = stack.project.any_service(service);
-    let deploy = service.and_then(|s| s.deploy.as_ref());
+    let deploy = service.and_then(|s| s.deploy.as_deref());
     let update = deploy.and_then(|d| d.update_config.as_ref());
     update.is_some_and(|u| u.order == "start-first")
 }

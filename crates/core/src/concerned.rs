@@ -145,7 +145,7 @@ pub fn waits_for_room(entry: &StackEntry) -> bool {
     let stack = &entry.stack;
     stack.active.iter().any(|name| {
         let service = stack.project.any_service(name);
-        let deploy = service.and_then(|service| service.deploy.as_ref());
+        let deploy = service.and_then(|service| service.deploy.as_deref());
         let assigned = entry.assignments.get(name).map_or(0, |a| a.tasks.len());
         deploy.is_some_and(|d| d.mode.starts_with("global"))
             || assigned < stack.count(name) as usize

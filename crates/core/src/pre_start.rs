@@ -136,7 +136,7 @@ pub(crate) fn as_service(
             .collect(),
         volumes: volumes.filter(|m| !is_anonymous(m)).cloned().collect(),
         restart: "no".to_owned(),
-        deploy: placed,
+        deploy: placed.map(Box::new),
         extensions,
         build: None,
         container_name: String::new(),

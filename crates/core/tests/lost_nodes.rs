@@ -34,10 +34,10 @@ impl Scenario {
     fn new(nodes: &[&'static str], settings: Value) -> Self {
         let web = Service {
             name: "web".to_owned(),
-            deploy: Some(Deploy {
+            deploy: Some(Box::new(Deploy {
                 replicas: Some(nodes.len() as i64),
                 ..Deploy::default()
-            }),
+            })),
             extensions: [("x-wharfie".to_owned(), settings)].into(),
             ..Service::default()
         };

@@ -229,13 +229,13 @@ fn restart_true_stops_dependents_first() {
 
     // A service that is never down stops no dependents.
     project.services.get_mut("app").unwrap().hostname.clear();
-    project.services.get_mut("db").unwrap().deploy = Some(Deploy {
+    project.services.get_mut("db").unwrap().deploy = Some(Box::new(Deploy {
         update_config: Some(UpdateConfig {
             order: "start-first".to_owned(),
             ..UpdateConfig::default()
         }),
         ..Deploy::default()
-    });
+    }));
     let plan = up(&project, &seen, &UpOptions::default()).unwrap();
     assert_eq!(
         lines(&plan).last().unwrap(),
@@ -422,7 +422,7 @@ fn a_missing_external_network_is_reported() {
 #[test]
 fn a_step_takes_the_image_that_its_service_builds() {
     let mut web = service("web");
-    web.build = Some(wharfie_compose::model::Build::default());
+    web.build = Some(Box::default());
     web.pre_start = vec![wharfie_compose::model::PreStart::default()];
     let mut project = project(vec![web]);
     wharfie_core::pre_start::expand(&mut project).unwrap();

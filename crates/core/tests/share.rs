@@ -8,10 +8,10 @@ use wharfie_core::{Container, Stack, State};
 fn stack() -> Stack {
     let web = Service {
         name: "web".to_owned(),
-        deploy: Some(Deploy {
+        deploy: Some(Box::new(Deploy {
             replicas: Some(1),
             ..Deploy::default()
-        }),
+        })),
         ..Service::default()
     };
     let project = Project {

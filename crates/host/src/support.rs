@@ -390,7 +390,7 @@ pub fn check_builds(project: &Project, plan: &Plan, builder: Builder) -> Finding
         let Operation::BuildImage { service: name, .. } = &step.operation else {
             continue;
         };
-        let Some(build) = project.any_service(name).and_then(|s| s.build.as_ref()) else {
+        let Some(build) = project.any_service(name).and_then(|s| s.build.as_deref()) else {
             continue;
         };
         let unsupported = crate::build::unsupported(name, build, builder);

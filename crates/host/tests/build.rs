@@ -88,7 +88,7 @@ impl Lab {
         };
         let service = Service {
             name: "web".into(),
-            build: Some(wanted),
+            build: Some(Box::new(wanted)),
             ..Service::default()
         };
         let args = args

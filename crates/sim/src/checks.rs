@@ -259,7 +259,7 @@ impl Sim {
             let Some(definition) = after.project.any_service(service) else {
                 continue;
             };
-            let deploy = definition.deploy.as_ref();
+            let deploy = definition.deploy.as_deref();
             let Some(before) = before else {
                 if deploy.is_some_and(|d| d.replicas.is_some()) && !self.setup.faults {
                     let placement = (name.to_owned(), service.clone(), self.now);

@@ -44,10 +44,10 @@ fn stack(i: usize) -> Stack {
     let service = |s: usize| Service {
         name: format!("svc{s}"),
         image: format!("svc{s}:1"),
-        deploy: Some(Deploy {
+        deploy: Some(Box::new(Deploy {
             replicas: i64::try_from(REPLICAS).ok(),
             ..Deploy::default()
-        }),
+        })),
         ..Service::default()
     };
     let services = (0..SERVICES).map(service);

@@ -295,6 +295,6 @@ fn volume_holders<'v>(
 
 fn is_global(stack: &Stack, service: &str) -> bool {
     let definition = stack.project.any_service(service);
-    let deploy = definition.and_then(|s| s.deploy.as_ref());
+    let deploy = definition.and_then(|s| s.deploy.as_deref());
     deploy.is_some_and(|d| d.mode == "global")
 }

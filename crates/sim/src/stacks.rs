@@ -93,7 +93,7 @@ fn service_with_updates(name: &str, rng: &mut StdRng) -> Service {
         ..Resource::default()
     };
     Service {
-        deploy: Some(Deploy {
+        deploy: Some(Box::new(Deploy {
             replicas: Some(rng.random_range(1..=6)),
             update_config: Some(update),
             rollback_config: Some(back),
@@ -102,7 +102,7 @@ fn service_with_updates(name: &str, rng: &mut StdRng) -> Service {
                 ..Resources::default()
             },
             ..Deploy::default()
-        }),
+        })),
         healthcheck: Some(Healthcheck {
             test: vec!["CMD".to_owned(), "true".to_owned()],
             ..Healthcheck::default()
@@ -126,11 +126,11 @@ fn service_with_volume(name: &str) -> Service {
 
 fn replicated(service: Service, mode: &str, replicas: Option<i64>) -> Service {
     Service {
-        deploy: Some(Deploy {
+        deploy: Some(Box::new(Deploy {
             mode: mode.to_owned(),
             replicas,
             ..Deploy::default()
-        }),
+        })),
         ..service
     }
 }
@@ -183,14 +183,14 @@ pub(crate) fn volume_names<'p>(project: &'p Project, service: &'p Service) -> Ve
 
 /// Whether a new container of a service starts before the old one stops.
 pub(crate) fn is_start_first(service: &Service) -> bool {
-    let deploy = service.deploy.as_ref();
+    let deploy = service.deploy.as_deref();
     let update = deploy.and_then(|d| d.update_config.as_ref());
     update.is_some_and(|u| u.order == "start-first")
 }
 
 /// Largest number of tasks that a rollout of a service may take down at a time.
 pub(crate) fn max_missing(service: &Service) -> usize {
-    let deploy = service.deploy.as_ref();
+    let deploy = service.deploy.as_deref();
     let configs = deploy.map(|d| [&d.update_config, &d.rollback_config]);
     let each = configs.into_iter().flatten().flatten();
     let parallelism = each.filter_map(|c| c.parallelism).max();

@@ -17,7 +17,7 @@ fn stack(image: &str) -> Stack {
     let web = Service {
         name: "web".to_owned(),
         image: image.to_owned(),
-        deploy: Some(deploy),
+        deploy: Some(Box::new(deploy)),
         ..Service::default()
     };
     Stack {

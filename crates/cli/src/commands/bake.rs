@@ -122,7 +122,7 @@ mod tests {
             name: "p".into(),
             ..Project::default()
         };
-        let build = service.build.as_ref().unwrap();
+        let build = service.build.as_deref().unwrap();
         let file = file(&project, std::iter::once((&service, build)));
         assert_eq!(file["group"]["default"]["targets"], json!(["web"]));
         let target = &file["target"]["web"];

@@ -81,12 +81,12 @@ impl Build {
             .map_err(|r| Failure::usage(r.to_string()))?;
         if self.print {
             let built = selection.into_values();
-            let built = built.filter_map(|s| Some((s, s.build.as_ref()?)));
+            let built = built.filter_map(|s| Some((s, s.build.as_deref()?)));
             let file = super::bake::file(project, built);
             return Ok(output::lines([format!("{file:#}")])?);
         }
         let mut plan = Plan::default();
-        let mut built: Vec<(String, &Option<model::Build>)> = Vec::new();
+        let mut built: Vec<(String, &Option<Box<model::Build>>)> = Vec::new();
         for service in selection.into_values().filter(|s| s.build.is_some()) {
             let same = (names::image(project, service), &service.build);
             if built.contains(&same) {
@@ -145,7 +145,7 @@ impl Build {
     async fn push(
         &self,
         control: &Control,
-        built: &[(String, &Option<model::Build>)],
+        built: &[(String, &Option<Box<model::Build>>)],
         progress: &Progress,
     ) -> Result<(), Failure> {
         for (image, build) in built {

@@ -96,7 +96,7 @@ impl Push {
 
 /// The names to push a service's image under. `None` if it is not built or has no name.
 fn references_of(service: &Service) -> Option<Vec<String>> {
-    let build = service.build.as_ref()?;
+    let build = service.build.as_deref()?;
     if service.image.is_empty() {
         return None;
     }

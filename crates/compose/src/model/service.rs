@@ -26,7 +26,7 @@ pub struct Service {
     pub attach: Option<bool>,
     /// How the image is built.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub build: Option<Build>,
+    pub build: Option<Box<Build>>,
     /// What happens when sources change.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub develop: Option<Develop>,
@@ -89,7 +89,7 @@ pub struct Service {
     pub depends_on: BTreeMap<String, Dependency>,
     /// How the service is deployed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub deploy: Option<Deploy>,
+    pub deploy: Option<Box<Deploy>>,
     /// Rules of the device cgroup.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub device_cgroup_rules: Vec<String>,

@@ -67,7 +67,7 @@ impl Policy {
             "on-failure" => return Self::OnFailure(count.parse().ok()),
             _ => return Self::Never,
         }
-        let deploy = service.deploy.as_ref();
+        let deploy = service.deploy.as_deref();
         match deploy.and_then(|d| d.restart_policy.as_ref()) {
             None => Self::Unset,
             Some(p) => match p.condition.as_str() {

@@ -74,7 +74,7 @@ impl UpdatePolicy {
     /// of the definition that it restores.
     pub(super) fn of(stack: &Stack, service: &str, rollout: &Rollout) -> Self {
         fn deploy<'a>(stack: &'a Stack, service: &str) -> Option<&'a Deploy> {
-            stack.project.any_service(service)?.deploy.as_ref()
+            stack.project.any_service(service)?.deploy.as_deref()
         }
         let desired = deploy(stack, service);
         if rollout.back.is_none() {

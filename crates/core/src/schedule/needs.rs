@@ -37,7 +37,7 @@ impl Needs {
             needs.generic.extend(kind.map(|k| (k, amount(request))));
         };
         service.gpus.iter().for_each(&mut device);
-        let deploy = service.deploy.as_ref();
+        let deploy = service.deploy.as_deref();
         let Some(reserved) = deploy.and_then(|d| d.resources.reservations.as_ref()) else {
             return needs;
         };

@@ -53,7 +53,7 @@ pub(super) struct ServiceSpec<'s> {
 impl<'s> ServiceSpec<'s> {
     fn of(stack: &'s Stack, name: &'s str, service: &'s Service, cluster: &'s Cluster<'_>) -> Self {
         let project = &stack.project;
-        let deploy = service.deploy.as_ref();
+        let deploy = service.deploy.as_deref();
         let placement = deploy.map(|d| &d.placement);
         let mut malformed = None;
         let mut constraints = Vec::new();

@@ -95,7 +95,7 @@ impl TestCluster {
             endpoint_mode: "dnsrr".to_owned(),
             ..Deploy::default()
         };
-        self.service(stack, service).deploy = Some(deploy);
+        self.service(stack, service).deploy = Some(Box::new(deploy));
     }
 
     pub(crate) fn attach(&mut self, stack: &str, service: &str, key: &str, to: ServiceNetwork) {

@@ -17,12 +17,12 @@ pub fn stack(image: &str, count: i64, update: &UpdateConfig, back: Option<&Updat
     let web = Service {
         name: "web".to_owned(),
         image: image.to_owned(),
-        deploy: Some(Deploy {
+        deploy: Some(Box::new(Deploy {
             replicas: Some(count),
             update_config: Some(update.clone()),
             rollback_config: back.cloned(),
             ..Deploy::default()
-        }),
+        })),
         ..Service::default()
     };
     let project = Project {

@@ -197,7 +197,7 @@ fn each(state: &State) -> impl Iterator<Item = ((usize, &str, u32), &str)> {
 }
 
 fn reserved(service: &Service) -> (f64, u64) {
-    let deploy = service.deploy.as_ref();
+    let deploy = service.deploy.as_deref();
     let reserved = deploy.and_then(|d| d.resources.reservations.as_ref());
     reserved.map_or((0.0, 0), |r| {
         (f64::from(r.cpus.0) * 1000.0, r.memory.0 as u64)
@@ -309,7 +309,7 @@ fn check_all_run(nodes: &[Node], stacks: &[Stack], state: &State) -> Result<(), 
 /// Whether nothing prevents a service from being spread evenly.
 fn is_free(stack: &Stack, name: &str, pinned: &BTreeSet<&str>) -> bool {
     let service = &stack.project.services[name];
-    let deploy = service.deploy.as_ref();
+    let deploy = service.deploy.as_deref();
     !pinned.contains(name)
         && reserved(service) == (0.0, 0)
         && service.ports.is_empty()

@@ -55,7 +55,7 @@ pub(crate) fn with_deploy(name: &str, change: impl FnOnce(&mut Deploy)) -> Servi
     };
     change(&mut deploy);
     Service {
-        deploy: Some(deploy),
+        deploy: Some(Box::new(deploy)),
         ..service(name)
     }
 }

@@ -33,9 +33,11 @@ pub(crate) const HOST: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 1));
 pub(crate) fn service(networks: &[&str], dnsrr: bool) -> Service {
     Service {
         networks: networks.iter().map(|n| ((*n).to_owned(), None)).collect(),
-        deploy: dnsrr.then(|| Deploy {
-            endpoint_mode: "dnsrr".to_owned(),
-            ..Deploy::default()
+        deploy: dnsrr.then(|| {
+            Box::new(Deploy {
+                endpoint_mode: "dnsrr".to_owned(),
+                ..Deploy::default()
+            })
         }),
         ports: vec![Port {
             name: "http".to_owned(),

@@ -325,7 +325,7 @@ mod tests {
         };
         let service = Service {
             name: "web".into(),
-            build: Some(build.clone()),
+            build: Some(Box::new(build.clone())),
             ..Service::default()
         };
         test(&BuildRequest {

@@ -65,7 +65,8 @@ pub(super) fn build<'a>(
                 continue;
             };
             let service = request.project.any_service(other);
-            let Some((service, inner)) = service.and_then(|s| Some((s, s.build.as_ref()?))) else {
+            let Some((service, inner)) = service.and_then(|s| Some((s, s.build.as_deref()?)))
+            else {
                 continue;
             };
             if above.contains(&other) {

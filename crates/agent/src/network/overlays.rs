@@ -128,7 +128,10 @@ impl NodeOverlays {
             if desired == self.applied {
                 return Ok(());
             }
-            if let Some(changes) = endpoint_changes(&self.applied, &desired) {
+            // After a failure the list is empty, and the kernel's state is unknown.
+            if !self.applied.is_empty()
+                && let Some(changes) = endpoint_changes(&self.applied, &desired)
+            {
                 let mut added = changes.added.into_iter();
                 let mut created = changes.created.into_iter();
                 if added.all(|(vni, e)| kernel.add(vni, e).is_ok())

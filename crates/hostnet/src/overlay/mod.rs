@@ -162,6 +162,11 @@ impl Overlays {
     /// other overlays. After an error, that function repairs the rest, or names the cause.
     pub fn create(&mut self, overlay: &Overlay) -> Result<(), Error> {
         validate(std::slice::from_ref(overlay))?;
+        let name = device::name(overlay.vni);
+        if self.rtnetlink.link(&name)?.is_some() {
+            // Going on would drop the neighbour entries of its bridge.
+            return Err(Error::Invalid(format!("the device {name} exists already")));
+        }
         let bridge = self.rtnetlink.link(&overlay.bridge)?;
         let links = Links(bridge.iter().map(device::Link::from_message).collect());
         let (device, _) = device::ensure(&mut self.rtnetlink, &links, overlay)?;

@@ -55,6 +55,8 @@ def print_figures(cluster: Cluster, idle_seconds: int) -> None:
             web = service(stack, 1, f"node.hostname == {cluster.first.name}")
             cluster.up(stack, {"web": web | route(stack) if kind == "routed" else web})
             time.sleep(SECONDS_PER_UP)
+        # All agents share the processors, so many need longer for their parts.
+        time.sleep(len(pids) / 5)
 
     used, elapsed = measure(lambda: time.sleep(idle_seconds))
     idle = used / elapsed

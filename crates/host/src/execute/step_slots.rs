@@ -11,15 +11,15 @@ use tokio::time::Instant;
 const DEFAULT_PARALLEL_STEPS: usize = 16;
 
 /// If no container has ended for this time, the Engine does not work on the stops, but waits for the containers.
-const STOP_WORK: Duration = Duration::from_millis(300);
+const STOP_WORK: Duration = Duration::from_secs(1);
 
 /// Slots for steps. A step that only waits releases its slot, unless the user chose the number of
 /// slots.
 pub(super) struct StepSlots {
     free: Semaphore,
     lends: bool,
-    /// When a container was last stopped.
-    last_stop: Mutex<Instant>,
+    /// Since when stops have been pending without one of them ending.
+    quiet_since: Mutex<Option<Instant>>,
 }
 
 impl StepSlots {
@@ -33,7 +33,7 @@ impl StepSlots {
         Self {
             free: Semaphore::new(number.min(1024)),
             lends: wanted == 0,
-            last_stop: Mutex::new(Instant::now()),
+            quiet_since: Mutex::default(),
         }
     }
 
@@ -58,20 +58,22 @@ impl StepSlots {
     /// Stops a container. The caller's slot is released once the Engine only waits for containers to end. If it were
     /// released at once, the Engine would work on all stops at the same time, which takes longer.
     pub(super) async fn release_if_waiting<T>(&self, stop: impl Future<Output = T>) -> T {
-        let mut stop = std::pin::pin!(stop);
-        let began = Instant::now();
-        loop {
-            let last = *self
-                .last_stop
+        let quiet_since = || {
+            self.quiet_since
                 .lock()
-                .unwrap_or_else(PoisonError::into_inner);
-            let patience = last.max(began) + STOP_WORK;
-            if patience <= Instant::now() {
+                .unwrap_or_else(PoisonError::into_inner)
+        };
+        let mut stop = std::pin::pin!(async {
+            let result = stop.await;
+            *quiet_since() = None;
+            result
+        });
+        loop {
+            let deadline = *quiet_since().get_or_insert_with(Instant::now) + STOP_WORK;
+            if deadline <= Instant::now() {
                 return self.release_while(stop).await;
             }
-            if let Ok(result) = tokio::time::timeout_at(patience, stop.as_mut()).await {
-                let last = self.last_stop.lock();
-                *last.unwrap_or_else(PoisonError::into_inner) = Instant::now();
+            if let Ok(result) = tokio::time::timeout_at(deadline, stop.as_mut()).await {
                 return result;
             }
         }
@@ -136,7 +138,25 @@ mod tests {
             step_slots.release_if_waiting(slow).await,
             DEFAULT_PARALLEL_STEPS
         );
-        assert_eq!(free(), DEFAULT_PARALLEL_STEPS - 1);
+        // A stop that ends without its slot also shows that the Engine is at work.
+        assert_eq!(
+            step_slots.release_if_waiting(async { free() }).await,
+            DEFAULT_PARALLEL_STEPS - 1
+        );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn containers_that_ignore_the_signal_delay_the_others_only_once() {
+        let (step_slots, began) = (StepSlots::new(0), Instant::now());
+        let grace = 10 * STOP_WORK;
+        let step = || async {
+            let _place = step_slots.acquire().await;
+            step_slots
+                .release_if_waiting(tokio::time::sleep(grace))
+                .await;
+        };
+        join_all((0..10 * DEFAULT_PARALLEL_STEPS).map(|_| step())).await;
+        assert_eq!(began.elapsed(), STOP_WORK + grace);
     }
 
     #[tokio::test]

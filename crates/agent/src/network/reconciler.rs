@@ -90,7 +90,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     let (catalog, catalogs) = watch::channel(Arc::new(Catalog::default()));
     let settings = dns::Settings {
         runtime: Some(manager.context.executors.dns.handle.clone()),
-        // That runtime has one thread.
+        // The DNS executor has one thread.
         sockets: 1,
         ..dns::Settings::default()
     };

@@ -148,7 +148,7 @@ async fn observe_loop(
     let mut handled = ReportChanges::default();
     let mut rechecks = 0;
     let started = Instant::now();
-    let mut next_resync = started;
+    let mut last_resync: Option<Instant> = None;
     let mut resynced = Arc::<Report>::default();
     // Time of the next observation, and the earliest time that the pause after the last one allows.
     let (mut next, mut earliest) = (Instant::now(), Instant::now());
@@ -178,11 +178,11 @@ async fn observe_loop(
             continue;
         }
         let resync = Duration::from_millis(context.settings.borrow().resync);
-        let is_resync = Instant::now() >= next_resync;
+        let is_resync = last_resync.is_none_or(|at| at.elapsed() >= resync);
         if is_resync {
             // An event may have been missed, so images and volumes are listed again.
             (cache.images, cache.volumes, cache.disks) = (None, None, None);
-            next_resync = Instant::now() + resync;
+            last_resync = Some(Instant::now());
         }
         let Some(engine) = engines.borrow_and_update().clone() else {
             // The containers are not known yet. The other nodes still have the previous report.
@@ -269,7 +269,7 @@ async fn observe_loop(
         earliest = observed + DEBOUNCE.max(began.elapsed() * REST_FACTOR).min(MAX_REST);
         let pause = match rechecks {
             _ if failed || report.borrow().unwritable => Duration::from_secs(1),
-            0 => next_resync.saturating_duration_since(observed),
+            0 => last_resync.map_or(resync, |at| resync.saturating_sub(at.elapsed())),
             left => RECHECK_PAUSES.pause(END_RECHECKS - left + 1),
         };
         let loop_end = observer.stacks.crashes().next_end(now());

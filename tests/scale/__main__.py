@@ -5,6 +5,7 @@ Three hosts have real Engines, and the others a stand-in. No node that works may
 
 import argparse
 import contextlib
+import json
 import logging
 import re
 import signal
@@ -20,9 +21,9 @@ MAX_NODES = 100
 
 
 @contextlib.contextmanager
-def no_false_alarm(hosts: Collection[LabHost]) -> Iterator[None]:
-    """None of these hosts logs that another of them is down, or that two nodes have edited one object."""
-    offsets = {host: host.log.stat().st_size for host in hosts}
+def no_false_alarm(hosts: Collection[LabHost], witnesses: Collection[LabHost] = ()) -> Iterator[None]:
+    """No host or witness logs that one of the hosts is down, or that two nodes have edited one object."""
+    offsets = {host: host.log.stat().st_size for host in (*hosts, *witnesses)}
     yield
     names = "|".join(host.name for host in hosts)
     pattern = re.compile(rf"^.*(?:node (?:{names}) is down:|concurrent edit|panicked).*", re.MULTILINE)
@@ -84,11 +85,35 @@ def deploy(cluster: Cluster, stacks: int) -> None:
         cluster.wait_until_well()
 
 
+def miss_an_event(cluster: Cluster) -> None:
+    """A task returns although its Engine has not reported its end."""
+    host = cluster.stand_ins[0]
+    host.ask_engine(f"/lose/{host.containers()[0].id}")
+    eventually(lambda: cluster.check_tasks(list(cluster.lab.hosts.values())), pause=3)
+
+
+def cut_between_idle_nodes(cluster: Cluster) -> None:
+    """A node loses its links to three others. It has only two neighbours, so it does not ping all of them."""
+    one, *others = list(cluster.lab.hosts.values())[-4:]
+
+    def check() -> None:
+        paths = {node["name"]: node.get("path", {}) for node in json.loads(one.ask_agent("/v1/nodes"))}
+        direct = [host.name for host in others if not paths[host.name].get("relay")]
+        expect(not direct, f"{one.name} has no relay to {direct}")
+
+    try:
+        run(cluster.lab.command("partition", one.name, ",".join(host.name for host in others)))
+        eventually(check)
+        cluster.wait_until_up(list(cluster.lab.hosts.values()))
+    finally:
+        heal(cluster)
+
+
 def lose_a_tenth(cluster: Cluster) -> None:
     hosts = list(cluster.lab.hosts.values())
     lost = cluster.stand_ins[: max(1, len(hosts) // 10)]
     others = [host for host in hosts if host not in lost]
-    with no_false_alarm(others):
+    with no_false_alarm(others, witnesses=lost):
         for host in lost:
             # An agent that is cut off would start the tasks of all others.
             host.kill_agent()
@@ -134,12 +159,14 @@ def main() -> int:
         steps: dict[str, Callable[[], None]] = {}
         if not options.no_faults:
             steps["cut-one-off"] = lambda: cut_one_off(cluster)
+            steps["cut-between-idle-nodes"] = lambda: cut_between_idle_nodes(cluster)
         if not options.no_faults and options.nodes % 2 == 0:
             steps["issue-in-both-halves"] = lambda: issue_in_both_halves(cluster)
         steps["deploy"] = lambda: deploy(cluster, options.stacks)
         if options.measure:
             steps["figures"] = lambda: print_figures(cluster, options.measure)
         if not options.no_faults:
+            steps["miss-an-event"] = lambda: miss_an_event(cluster)
             steps |= {"lose-a-tenth": lambda: lose_a_tenth(cluster), "start-at-once": lambda: start_at_once(cluster)}
         code = run_scenarios(steps, lambda name: steps[name]())
         if options.hold:

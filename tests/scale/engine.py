@@ -113,6 +113,7 @@ class Engine:
             "POST /containers/(.+)/(?:stop|kill)": self.stop,
             "POST /containers/(.+)/rename": lambda name: self.rename(name, query["name"]),
             "DELETE /containers/(.+)": self.remove,
+            "GET /lose/(.+)": self.lose,
         }
         for pattern, route in routes.items():
             if found := re.fullmatch(pattern, f"{method} {path}"):
@@ -231,6 +232,14 @@ class Engine:
         self.stop(name)
         self.emit("container", "destroy", self.containers.pop(find(self.containers, name)["Id"]))
 
+    def lose(self, short_id: str) -> Object:
+        """Removes a container without an event. A real Engine drops the events of a slow subscriber."""
+        (full_id,) = (key for key in self.containers if key.startswith(short_id))
+        subscribers, self.subscribers = self.subscribers, []
+        self.remove(full_id)
+        self.subscribers = subscribers
+        return {}
+
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
@@ -256,7 +265,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def stream_events(self) -> None:
         events: queue.SimpleQueue[Object] = queue.SimpleQueue()
-        self.engine.subscribers.append(events)
+        with self.engine.lock:
+            self.engine.subscribers.append(events)
         self.close_connection = True
         with contextlib.suppress(OSError):
             self.wfile.write(b"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n")

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::desired::Stack;
+use crate::desired::{Stack, task};
 use crate::extension::{self, WhenIsolated};
 use crate::observed::{Container, State};
 use crate::pod;
@@ -223,7 +223,7 @@ pub fn share(
                 use crate::observed::Health::{Healthy, None};
                 r.container.is_running() && matches!(r.container.health, None | Healthy)
             });
-            if first && !ready && runs {
+            if first && !ready && runs && !is_stopped(stack, service, number) {
                 let aside = share.aside.entry(service.clone()).or_default();
                 aside.insert(number);
             }
@@ -233,6 +233,13 @@ pub fn share(
         }
     }
     share
+}
+
+/// Whether a user has stopped a task or the owner of its pod. No successor of its container will become ready then.
+fn is_stopped(stack: &Stack, service: &str, number: u32) -> bool {
+    [service, pod::owner(&stack.project, service)]
+        .iter()
+        .any(|name| stack.halted.contains(&task(name, number)))
 }
 
 /// Whether a new container of a service runs before the old one stops.

@@ -175,6 +175,20 @@ fn the_only_task_of_a_service_waits_for_move_after() {
 }
 
 #[test]
+fn a_task_that_was_stopped_meanwhile_waits_for_no_successor() {
+    for order in ["stop-first", "start-first"] {
+        let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+        let web = scenario.stack.project.services.get_mut("web").unwrap();
+        let deploy = web.deploy.as_mut().unwrap();
+        deploy.update_config.get_or_insert_default().order = order.to_owned();
+        assert!(scenario.runs_on("c", 5_000), "{order}");
+        scenario.stack.halted.insert("web/1".to_owned());
+        assert_eq!(scenario.place(5_000), successor, "{order}");
+        assert!(!scenario.runs_on("c", 5_000), "{order}");
+    }
+}
+
+#[test]
 fn a_host_that_shut_down_is_not_awaited() {
     let mut single = Scenario::new(&["c"], json!({}));
     single.reports.get_mut("c").unwrap().going = true;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use wharfie_cluster::mesh::{Mesh, Services, Setup, now_millis};
 use wharfie_cluster::roster::{MEMBER, Member, Membership};
-use wharfie_cluster::swim::{Life, Liveness};
+use wharfie_cluster::swim::{self, Life, Liveness};
 use wharfie_cluster::transport::memory::Network;
 use wharfie_cluster::transport::{BoxFuture, CloseReason, Ended, Link, Purpose, Stream, Transport};
 use wharfie_cluster::wire::{self, ClusterId, Hello, Opened, Opening};
@@ -382,13 +382,13 @@ async fn late_streams_on_a_replaced_link_are_served() {
     let played = network.plug(id(0), Arc::new(|_, _| Ok(())));
     let node = start(&network, 1, 2, replica(1, 2));
     let first = played.accept().await.unwrap();
-    greet(&*first).await;
+    greet(&*first, &[]).await;
     let deaf = Arc::clone(&first);
     // The simulated peer answers none of the node's streams.
     tokio::spawn(async move { while deaf.accept().await.is_ok() {} });
     let second = played.connect(id(1), Vec::new(), Purpose::Member).await;
     let second = second.unwrap();
-    greet(&*second).await;
+    greet(&*second, &[]).await;
     // The node greets on the second link too, so it now uses that one.
     second.accept().await.unwrap();
     let mut stream = first.open().await.unwrap();
@@ -409,8 +409,23 @@ async fn late_streams_on_a_replaced_link_are_served() {
     drop(node);
 }
 
-/// Greets the node as a member does.
-async fn greet(link: &dyn Link) {
+#[tokio::test(flavor = "multi_thread")]
+async fn a_peer_gets_the_failure_timeout_for_its_first_link() {
+    let network = Network::default();
+    let played = network.plug(id(0), Arc::new(|_, _| Ok(())));
+    let node = start(&network, 1, 3, replica(1, 3));
+    let link = played.accept().await.unwrap();
+    let told = now_millis();
+    greet(&*link, &[id(2)]).await;
+    let liveness = || node.presence().get(&id(2)).map(|p| p.liveness);
+    eventually("the peer is down", || liveness() == Some(Liveness::Down)).await;
+    let waited = Duration::from_millis(node.presence()[&id(2)].since - told);
+    assert!(waited >= setup(3).timing.failure_timeout, "{waited:?}");
+}
+
+/// Greets the node as a member does that knows others to be up.
+async fn greet(link: &dyn Link, others: &[NodeId]) {
+    let alive = |&node| swim::Member::alive(Life { node, epoch: 1 });
     let mut stream = link.open().await.unwrap();
     let service = "push".to_owned();
     wire::send(&mut stream, &Opening { service }).await.unwrap();
@@ -426,7 +441,7 @@ async fn greet(link: &dyn Link) {
         stale: false,
         reads_patches: false,
         seen_at: None,
-        known: Vec::new(),
+        known: others.iter().map(alive).collect(),
     };
     wire::send(&mut stream, &hello).await.unwrap();
     // Keep the stream open as long as the link.

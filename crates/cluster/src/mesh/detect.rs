@@ -64,7 +64,12 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
             PUBLISH_DELAY
         };
         let publish_at = changed.then(|| published + delay);
-        let next = swim.next().into_iter().chain(publish_at).min();
+        let grace_ends = observed.graces.values().copied().min();
+        let next = swim
+            .next()
+            .into_iter()
+            .chain(publish_at.or(grace_ends))
+            .min();
         let sleep = async {
             match next {
                 Some(at) => tokio::time::sleep_until(at.into()).await,
@@ -88,6 +93,7 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
         for (to, datagram) in outgoing {
             mesh.send_datagram(to, datagram);
         }
+        observed.note_ended_graces(Instant::now());
         changed |= swim.has_changed() || !observed.changed.is_empty();
         // In a large cluster many nodes come up at once. Publish them together.
         if changed && published.elapsed() >= delay {
@@ -109,6 +115,8 @@ struct Observed {
     verdicts: BTreeMap<NodeId, (Life, Liveness)>,
     /// How this node lost contact with a peer itself, until the peer is up again.
     losses: BTreeMap<NodeId, Loss>,
+    /// Until when peers remain suspects that SWIM has declared down before they had a link.
+    graces: BTreeMap<NodeId, Instant>,
     /// Nodes whose presence has to be published again.
     changed: BTreeSet<NodeId>,
 }
@@ -130,10 +138,20 @@ impl Observed {
         }
     }
 
+    fn note_ended_graces(&mut self, now: Instant) {
+        let ended = self.graces.iter().filter(|(_, end)| **end <= now);
+        self.changed.extend(ended.map(|(node, _)| *node));
+    }
+
+    fn note_loss(&mut self, node: NodeId, loss: Loss) {
+        self.losses.insert(node, loss);
+        self.changed.insert(node);
+    }
+
     fn note(&mut self, input: &Input) {
         match *input {
-            Input::Lost(node) => drop(self.losses.insert(node, Loss::Silent)),
-            Input::Left(node) => drop(self.losses.insert(node, Loss::Left)),
+            Input::Lost(node) => self.note_loss(node, Loss::Silent),
+            Input::Left(node) => self.note_loss(node, Loss::Left),
             Input::Linked(Life { node, .. }, _) | Input::Resumed(node) => {
                 self.losses.remove(&node);
                 self.changed.insert(node);
@@ -179,19 +197,32 @@ fn handle_input(swim: &mut Swim, observed: &mut Observed, input: Input) -> Vec<O
 fn publish(mesh: &Mesh, observed: &mut Observed) {
     let before = mesh.presence();
     let mut presence = BTreeMap::clone(&before);
-    let mut came_up = false;
+    let (now, mut came_up) = (Instant::now(), false);
     for node in std::mem::take(&mut observed.changed) {
         let Some(&(life, verdict)) = observed.verdicts.get(&node).filter(|_| node != mesh.me)
         else {
             continue;
         };
+        let last = before.get(&node);
+        let was_down = last.is_none_or(|p| p.liveness == Liveness::Down);
+        // In a large cluster, most peers never have a link.
+        let awaits_link = !was_down && !observed.losses.contains_key(&node) && !mesh.is_large();
+        let grace = observed.graces.remove(&node);
+        let grace = grace.unwrap_or(now + mesh.setup.timing.failure_timeout);
         let liveness = match verdict {
             // SWIM is quicker than the failure timeout, and other nodes may not reach a peer that
             // this one does.
             Liveness::Down if mesh.is_linked(node) => Liveness::Suspect,
+            // After a start, probes go unanswered until the handshakes are done.
+            Liveness::Down if awaits_link && now < grace => {
+                observed.graces.insert(node, grace);
+                Liveness::Suspect
+            }
             verdict => verdict,
         };
-        let last = before.get(&node);
+        if was_down && liveness == Liveness::Up {
+            observed.losses.remove(&node);
+        }
         let same = last.filter(|p| p.liveness == liveness);
         came_up |= same.is_none() && liveness == Liveness::Up;
         let known = Presence {

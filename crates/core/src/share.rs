@@ -44,6 +44,13 @@ impl LocalTasks {
         self.aside.get(service).is_some_and(|n| n.contains(&number))
     }
 
+    /// Whether a task has moved to another node, and its container here waits for the successor.
+    #[must_use]
+    pub fn is_leaving(&self, service: &str, number: u32) -> bool {
+        let others = self.elsewhere.get(service);
+        self.is_aside(service, number) && others.is_some_and(|tasks| tasks.contains_key(&number))
+    }
+
     /// Numbers of all tasks of a service, on any node.
     #[must_use]
     pub fn all(&self, service: &str) -> BTreeSet<u32> {

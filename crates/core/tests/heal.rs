@@ -14,13 +14,27 @@ use wharfie_core::presence::Partition;
 use wharfie_core::reconcile::{UpOptions, lifecycle, up};
 use wharfie_core::rollout::{self, Rollout};
 use wharfie_core::{
-    ClusterSnapshot, Health, Observed, Operation, Stack, StackController, State, labels,
+    ClusterSnapshot, Health, LocalTasks, Observed, Operation, Stack, StackController, State, labels,
 };
 
 use crate::model::{Model, any_project, images, project, running, service};
 
 fn stack(project: &Project) -> Stack {
     Stack::after_up(None, project, &UpOptions::default(), &Observed::default()).unwrap()
+}
+
+/// Repairs do not look at the cluster.
+fn empty_cluster() -> ClusterSnapshot {
+    ClusterSnapshot {
+        nodes: Vec::new(),
+        places: Vec::new(),
+        stored: Default::default(),
+        partition: Partition::Majority,
+        coordinators: Vec::new(),
+        expelled: false,
+        wake: None,
+        unsettled: false,
+    }
 }
 
 /// A node with its task history, pending Engine events and clock.
@@ -310,17 +324,7 @@ fn a_failed_task_of_a_rollout_is_repaired_after_its_verdict_or_a_timeout() {
         events: &EngineEvents::default(),
         backoff: RepairTiming::default(),
     };
-    // Repairs do not look at the cluster.
-    let snapshot = ClusterSnapshot {
-        nodes: Vec::new(),
-        places: Vec::new(),
-        stored: Default::default(),
-        partition: Partition::Majority,
-        coordinators: Vec::new(),
-        expelled: false,
-        wake: None,
-        unsettled: false,
-    };
+    let snapshot = empty_cluster();
     let step = |controller: &mut StackController, now| {
         controller.step(Event::Observed(&observation), &snapshot, now)
     };
@@ -339,6 +343,33 @@ fn a_failed_task_of_a_rollout_is_repaired_after_its_verdict_or_a_timeout() {
     assert!(controller.probation.has_verdict(&judged));
     controller.assignments = judged;
     assert!(matches!(step(&mut controller, 15_999), Action::Execute(_)));
+}
+
+#[test]
+fn a_sleeping_task_that_has_moved_waits_for_no_successor() {
+    let stack = stack(&project(vec![service("web")]));
+    let observation = Observation {
+        stack: &stack,
+        local: &LocalTasks {
+            aside: [("web".to_owned(), [1].into())].into(),
+            elsewhere: [("web".to_owned(), [(1, None)].into())].into(),
+            ..LocalTasks::default()
+        },
+        seen: &running(&stack.project),
+        events: &EngineEvents::default(),
+        backoff: RepairTiming::default(),
+    };
+    let mut controller = StackController::default();
+    let awake = controller.step(Event::Observed(&observation), &empty_cluster(), 0);
+    assert!(matches!(awake, Action::WaitUntil(_)), "{awake:?}");
+    controller.asleep.insert("web".to_owned());
+    let asleep = controller.step(Event::Observed(&observation), &empty_cluster(), 0);
+    let Action::Execute(repairs) = asleep else {
+        panic!("{asleep:?}");
+    };
+    let mut model = Model::new(observation.seen.clone());
+    model.execute(&stack.project, &repairs[0].healing.plan);
+    assert_eq!(tasks(&model.seen, State::Exited), [task("web", 1)].into());
 }
 
 #[test]

@@ -197,7 +197,7 @@ fn to_start_again(
     plan
 }
 
-/// Stops tasks that a request stopped while this node could not be reached.
+/// Stops tasks that sleep, or that a request stopped while this node could not be reached.
 fn to_stop(
     stack: &Stack,
     local: Option<&LocalTasks>,
@@ -207,7 +207,9 @@ fn to_stop(
     let due = |container: &Container| {
         let key = task(&container.service, container.number);
         let done = history.tasks.get(&key).is_some_and(|r| r.halted);
-        let here = local.is_none_or(|s| s.is_here(&container.service, container.number));
+        let (service, number) = (&container.service, container.number);
+        let here =
+            local.is_none_or(|s| s.is_here(service, number) || s.is_leaving(service, number));
         here && stack.halted.contains(&key) && !done
     };
     let due: BTreeSet<&str> = seen

@@ -228,6 +228,7 @@ impl Status {
                     stack.name
                 )
             }));
+            notes.extend(self.stopped_tasks_that_run(stack));
             let paused = paused.iter().filter(|c| c.project == stack.name);
             notes.extend(BTreeSet::from_iter(paused.map(|c| &c.service)).into_iter().map(|service| {
                 format!("stack {0}: {service} is paused; `wharfie -p {0} unpause {service}` resumes it", stack.name)

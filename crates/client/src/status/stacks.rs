@@ -171,6 +171,27 @@ impl Status {
         whole
     }
 
+    /// Notes about tasks that run although they were stopped, as after a `docker start`.
+    pub(super) fn stopped_tasks_that_run(&self, stack: &StackInfo) -> Vec<String> {
+        if stack.halted.is_empty() {
+            return Vec::new();
+        }
+        let (name, stopped) = (&stack.name, BTreeSet::from_iter(&stack.halted));
+        let mut notes = Vec::new();
+        for (node, report) in self.current_reports() {
+            for container in report.containers.iter().filter(|c| c.project == *name) {
+                let service = &container.service;
+                let key = task(service, container.number);
+                if container.is_task() && container.is_running() && stopped.contains(&key) {
+                    notes.push(format!(
+                        "stack {name}: {key} runs on {node} despite its stop; `wharfie -p {name} stop {service}` stops it again"
+                    ));
+                }
+            }
+        }
+        notes
+    }
+
     /// Notes about the rollouts that users have paused.
     pub(super) fn paused_rollouts(&self) -> impl Iterator<Item = String> {
         self.stacks.iter().flat_map(|stack| {
@@ -236,6 +257,25 @@ mod tests {
         assert_eq!(status.stack_conditions(20_000), []);
         status.stacks[0].troubles[0].attempts = 2;
         assert_eq!(status.stack_conditions(20_000).len(), 1);
+    }
+
+    #[test]
+    fn a_stopped_task_that_runs_is_named() {
+        let container = |number, state| json!({"project": "shop", "service": "web", "number": number, "state": state});
+        let containers = json!([
+            container(1, "exited"),
+            container(2, "running"),
+            container(3, "running")
+        ]);
+        let mut status = status(&containers, &json!([]));
+        status.stacks[0].halted = vec![task("web", 1), task("web", 2)];
+        assert_eq!(
+            status.derive_notes(),
+            [
+                "stack shop: web was stopped; `wharfie -p shop start web` starts it",
+                "stack shop: web/2 runs on h1 despite its stop; `wharfie -p shop stop web` stops it again"
+            ]
+        );
     }
 
     #[test]

@@ -22,6 +22,9 @@ OFFLINE_MODE = true
 DB_TYPE = sqlite3
 [security]
 INSTALL_LOCK = true
+[git.config]
+; As loose objects, the 140 MB of the shop's programs would be compressed again for each fetch.
+receive.unpackLimit = 1
 [webhook]
 ALLOWED_HOST_LIST = private
 [cron.update_checker]

@@ -50,7 +50,13 @@ def wait_for(host: LabHost, commit: str, state: str, name: str = "shop") -> dict
         )
         return stack
 
-    return eventually(check)
+    def progress() -> str:
+        """The output of the commit's deployment, while that runs."""
+        if (followed(host, name)["running"] or {}).get("id") != commit:
+            return ""
+        return host.wharfie("git", "logs", name, "--no-follow")
+
+    return eventually(check, progress=progress)
 
 
 def push(shop: Shop, version: str) -> str:

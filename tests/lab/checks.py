@@ -24,16 +24,23 @@ def expect(condition: object, problem: str) -> None:
         raise Failure(problem)
 
 
-def eventually(check: Callable[[], T], timeout: float = WAIT_TIMEOUT_SECONDS, pause: float = 0.5) -> T:
-    """Repeats a check until it raises no Failure."""
+def eventually(
+    check: Callable[[], T],
+    timeout: float = WAIT_TIMEOUT_SECONDS,
+    pause: float = 0.5,
+    progress: Callable[[], str] = lambda: "",
+) -> T:
+    """Repeats a check until it raises no Failure. The timeout begins again if the text of `progress` has grown."""
     deadline = time.monotonic() + timeout
-    reason = ""
+    reason, reached = "", 0
     while True:
         try:
             return check()
         except Failure as failure:
             if time.monotonic() > deadline:
-                raise Failure(f"still after {timeout} s: {failure}") from None
+                if (length := len(progress())) <= reached:
+                    raise Failure(f"still after {timeout} s: {failure}") from None
+                deadline, reached = time.monotonic() + timeout, length
             if reason != str(failure):
                 reason = str(failure)
                 logging.info("waiting: %s", reason)

@@ -426,8 +426,8 @@ def freeze_long(case: Case) -> None:
 
     eventually(copy)
     case.appears()
-    case.advises("`x-wharfie: {btrfs: 1g}`")
-    case.up(DATA | busy, volume(btrfs="1g"))
+    case.advises("`x-wharfie: {btrfs: 2g}`")
+    case.up(DATA | busy, volume(btrfs="2g"))
     eventually(lambda: expect("btrfs" in host.wharfie("exec", "-T", "app", "df", "-T", "/data"), "it is not migrated"))
 
 

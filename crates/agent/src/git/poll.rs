@@ -93,6 +93,8 @@ pub(super) struct Found {
     /// The latest commit that concerns each stack.
     pub(super) commits: BTreeMap<String, String>,
     pub(super) notes: Vec<String>,
+    /// Some stacks were left to the next poll, because the nodes or the settings have changed during this one.
+    pub(super) is_incomplete: bool,
 }
 
 impl GitManager {
@@ -116,6 +118,7 @@ impl GitManager {
             polled = self.poll_stacks(name).await;
         }
         let findings = match &polled {
+            Ok(found) if found.is_incomplete => return polled,
             Ok(found) => PollFindings {
                 error: None,
                 notes: found.notes.clone(),
@@ -133,7 +136,13 @@ impl GitManager {
                 .map(|why| why.replace(|c: char| c.is_ascii_digit(), ""))
         };
         let is_news = findings.notes != known.notes || words(&findings) != words(&known);
-        if is_news && self.repository(name).is_ok() && self.may_act(&self.context.snapshot()) {
+        if is_news && self.repository(name).is_ok() {
+            if !self.may_act(&self.context.snapshot()) {
+                return polled.map(|found| Found {
+                    is_incomplete: true,
+                    ..found
+                });
+            }
             findings
                 .error
                 .iter()
@@ -188,6 +197,7 @@ impl GitManager {
         let mut found = Found::default();
         found.commits.insert(name.to_owned(), polled.head.clone());
         if !self.is_current(&polled) {
+            found.is_incomplete = true;
             return Ok(found);
         }
         if polled.repository.settings.folders().is_some() {
@@ -276,10 +286,11 @@ impl GitManager {
             id: target.head,
             same_as: same_as.as_deref(),
         };
-        let step = || {
+        let mut step = || {
             if self.is_current(polled) {
                 self.step(Event::Found(head))
             } else {
+                found.is_incomplete = true;
                 Vec::new()
             }
         };

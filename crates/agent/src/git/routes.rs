@@ -21,11 +21,14 @@ use crate::error::AgentError;
 use crate::forward::{forward_counted, forward_long};
 use crate::handler::{Routes, reply};
 use crate::json::Json;
+use crate::kinds::{DEPLOYMENT, POLL};
 use crate::nodes::proxy::FORWARDED_BY;
 
 /// How long `sync` waits for a node that has just started or come back.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How often `sync` polls if nodes keep coming and going meanwhile.
+const SYNC_ATTEMPTS: u32 = 5;
 /// How often a poller that does not answer is asked, and the pause in between.
 const TRIGGER_ATTEMPTS: u32 = 5;
 const TRIGGER_PAUSE: Duration = Duration::from_secs(2);
@@ -155,7 +158,14 @@ async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> 
 async fn sync(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
     let poller = manager.poller(&manager.repository_name(&name));
     if !poller.me && !request.headers().contains_key(FORWARDED_BY) {
-        return forward_long(&manager.context, &poller, request).await;
+        let context = &manager.context;
+        let answer = forward_long(context, &poller, request).await;
+        // The client lists the stacks next. The poll's results are in the store, but may not be in the cache yet.
+        let is_result = |kind: &str| kind == DEPLOYMENT.name || kind == POLL.name;
+        return match context.cache.objects.reread(&context.replica, is_result) {
+            Ok(()) => answer,
+            Err(e) => reply::<()>(Err(e.into())),
+        };
     }
     // In a task of its own: a client that leaves must not cut a poll short.
     let polled = spawn(async move { manager.poll_now(&name).await }).await;
@@ -188,7 +198,21 @@ impl GitManager {
 
     async fn poll_now(self: &Arc<Self>, stack: &str) -> Result<String, AgentError> {
         let name = &self.repository_name(stack);
-        self.check_is_polled(name, stack)?;
+        for _ in 0..SYNC_ATTEMPTS {
+            self.check_is_polled(name, stack)?;
+            self.wait_until_settled().await?;
+            let found = self.poll(name).await?;
+            self.wake.notify_one();
+            if !found.is_incomplete {
+                let commit = found.commits.get(stack).or_else(|| found.commits.get(name));
+                return Ok(commit.cloned().unwrap_or_default());
+            }
+        }
+        let what = format!("the nodes or the settings kept changing while {name} was polled");
+        Err(AgentError::failed(what).help("check the nodes with `wharfie status`, and try again"))
+    }
+
+    async fn wait_until_settled(&self) -> Result<(), AgentError> {
         let settled = async {
             while !self.may_act(&self.context.snapshot()) {
                 tokio::time::sleep(SETTLE_INTERVAL).await;
@@ -199,12 +223,6 @@ impl GitManager {
             .map_err(|_| {
                 AgentError::failed("no commit is deployed while less than half of the nodes answer")
                     .help("`wharfie status` names the nodes that are down")
-            })?;
-        let mut commits = self.poll(name).await?.commits;
-        self.wake.notify_one();
-        Ok(commits
-            .remove(stack)
-            .or_else(|| commits.remove(name))
-            .unwrap_or_default())
+            })
     }
 }

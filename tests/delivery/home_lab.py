@@ -138,10 +138,8 @@ def home_lab(shop: Shop) -> None:
     shutil.rmtree(home.repository.directory / "app1")
     home.push("Third")
     with shop.untouched():
-        expect(
-            "folder app1 is gone" in h1.wharfie("git", "sync", "home", code=None),
-            "the stack of a removed folder is not named",
-        )
+        output = h1.wharfie("git", "sync", "home", code=None)
+        expect("folder app1 is gone" in output, f"the stack of a removed folder is not named:\n{output}")
     h1.wharfie("git", "rm", "home")
     for name in home.checks:
         h1.wharfie("-p", name, "down", "--volumes", "--timeout", "0")

@@ -324,22 +324,28 @@ fn rules_from_outside(isolation: &Isolation) -> Vec<Rule> {
 }
 
 /// Drops VXLAN packets to encrypted hosts that would leave by another device than the encryption
-/// device, whatever the routing table says.
+/// device, whatever the routing table says. Also drops ICMP errors about their VXLAN packets, which
+/// quote what was decrypted. The kernel sends one while no overlay listens, or if a firewall rejects the packet.
 fn output(isolation: &Isolation) -> Vec<Rule> {
     let Some(device) = isolation.encryption_device() else {
         return Vec::new();
     };
-    let rule = |ipv6| {
-        let rule = our_vxlan().family(ipv6);
-        let rule = rule.in_set(
-            &[load_destination(ipv6)],
-            &set_name("encrypted", ipv6),
-            true,
-        );
-        let rule = rule.not_out_interface(device);
-        rule.counter().drop().note("VXLAN in clear")
-    };
-    vec![rule(false), rule(true)]
+    let mut rules = Vec::new();
+    for ipv6 in [false, true] {
+        let drop_in_clear = |rule: Rule| {
+            let encrypted = set_name("encrypted", ipv6);
+            let rule = rule
+                .family(ipv6)
+                .in_set(&[load_destination(ipv6)], &encrypted, true);
+            rule.not_out_interface(device).counter().drop()
+        };
+        rules.push(drop_in_clear(our_vxlan()).note("VXLAN in clear"));
+        for port in &isolation.ports {
+            let error = Rule::new().icmp_error_about_udp(ipv6, *port);
+            rules.push(drop_in_clear(error).note("a quote of VXLAN in clear"));
+        }
+    }
+    rules
 }
 
 fn forward(isolation: &Isolation) -> Vec<Rule> {

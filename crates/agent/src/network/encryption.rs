@@ -307,17 +307,25 @@ impl OverlayEncryption {
         self.encrypter.is_none()
     }
 
-    /// Applies the plans. `is_used` tells whether overlays still send packets to an address.
-    pub(super) fn apply(
+    /// Takes over new plans. `is_used` tells whether overlays still send packets to an address.
+    pub(super) fn set_plans(
         &mut self,
-        (state, plans): (&NetworkState, &PeerPlans),
+        state: &NetworkState,
+        plans: &PeerPlans,
         is_used: impl Fn(&IpAddr) -> bool,
-        device: Option<&DeviceSettings>,
-        repair: bool,
-    ) -> Result<(), net::Error> {
+    ) {
         let is_member = |id: &str| state.nodes().any(|n| n.id == id);
         self.plans = remaining_plans(&self.plans, plans, is_member, is_used);
         self.plans.extend(plans.clone());
+    }
+
+    /// Applies the plans.
+    pub(super) fn apply(
+        &mut self,
+        state: &NetworkState,
+        device: Option<&DeviceSettings>,
+        repair: bool,
+    ) -> Result<(), net::Error> {
         let is_needed = self.plans.values().any(|peer| peer.plan != Plan::Clear);
         // Without any plan, as before the addresses are known, a previous agent's sessions may be in use.
         let is_undecided = self.plans.is_empty() && state.nodes().nth(1).is_some();

@@ -379,29 +379,32 @@ impl Reconciler {
             }
         };
         // Encryption comes before the overlays, so that no packet leaves in clear text that should be encrypted.
-        let encrypted = match has_bridges {
-            true => {
-                let overlays = &self.overlays;
-                let is_used = |address: &IpAddr| overlays.may_send_to(*address);
-                let device = encryption_device.as_ref();
-                let plans = (state, peer_plans);
-                self.encryption.apply(plans, is_used, device, repair)
+        let device = encryption_device.as_ref();
+        let mut isolated = None;
+        let encrypted = if has_bridges {
+            let is_used = |address: &IpAddr| self.overlays.may_send_to(*address);
+            self.encryption.set_plans(state, peer_plans, is_used);
+            // The isolation keeps decrypted packets on this host, so it begins before the device and ends after it.
+            if device.is_some() {
+                isolated = Some(self.isolate_networks(state, peer_plans, repair));
             }
-            false => self.encryption.purge(encryption_device.as_ref()),
+            self.encryption.apply(state, device, repair)
+        } else {
+            self.encryption.purge(device)
         };
-        self.timings.record("encryption");
         let mut is_protected = encrypted.is_ok();
         match (encrypted, encryption_device) {
             (Err(e), _) => failed.push(e.to_string()),
             (Ok(()), Some(device)) => manager.report_key(device),
             (Ok(()), None) => {}
         }
-        if let Err(e) = self.isolate_networks(state, peer_plans, repair) {
+        if let Err(e) = isolated.unwrap_or_else(|| self.isolate_networks(state, peer_plans, repair))
+        {
             // A kernel without nftables cannot isolate networks. Its overlays work nevertheless.
             is_protected &= matches!(e, NetError::NotSupported { .. });
             failed.push(describe_error(e));
         }
-        self.timings.record("isolation");
+        self.timings.record("protection");
         let mut is_complete = true;
         // After an error above, packets could leave in clear text, so overlays get no new endpoints.
         if is_protected && let Err(e) = self.overlays.apply(state, repair) {

@@ -36,6 +36,7 @@ const STATUS_DNAT: u32 = 1 << 5;
 /// Limit for notes, in bytes, at four bytes per character.
 const MAX_NOTE_BYTES: usize = 200;
 
+const ICMP: u8 = 1;
 pub(crate) const TCP: u8 = 6;
 pub(crate) const UDP: u8 = 17;
 pub(crate) const ICMPV6: u8 = 58;
@@ -145,14 +146,36 @@ impl Rule {
 
     /// Matches ICMPv6 messages with a type in a range, both ends included.
     pub(crate) fn icmpv6_types(self, low: u8, high: u8) -> Self {
-        let load = Expr::Payload {
-            base: Base::Transport,
-            offset: 0,
-            length: 1,
-            to: SCRATCH,
+        self.icmp_types(ICMPV6, low, high)
+    }
+
+    /// Matches ICMP errors that quote a UDP packet to a port. That packet must have no IP options or
+    /// extension headers.
+    pub(crate) fn icmp_error_about_udp(self, ipv6: bool, port: u16) -> Self {
+        const QUOTE: u32 = 8;
+        // From "destination unreachable" to "parameter problem" (RFC 4443, RFC 792). With IPv4, echo
+        // requests lie in between.
+        let (rule, protocol_offset, header_bytes) = if ipv6 {
+            (self.icmp_types(ICMPV6, 1, 4), 6, 40)
+        } else {
+            let no_echo = Expr::Cmp {
+                from: SCRATCH,
+                op: Compare::NotEqual,
+                value: vec![8],
+            };
+            let rule = self.icmp_types(ICMP, 3, 12);
+            (rule.expressions([transport_load(0, 1), no_echo]), 9, 20)
         };
-        self.protocol(ICMPV6)
-            .expression(load)
+        rule.equals(transport_load(QUOTE + protocol_offset, 1), [UDP])
+            .equals(
+                transport_load(QUOTE + header_bytes + 2, 2),
+                port.to_be_bytes(),
+            )
+    }
+
+    fn icmp_types(self, protocol: u8, low: u8, high: u8) -> Self {
+        self.protocol(protocol)
+            .expression(transport_load(0, 1))
             .expression(Expr::Range {
                 from: SCRATCH,
                 low: vec![low],
@@ -658,6 +681,15 @@ fn address_load(end: End, ipv6: bool, to: Register) -> Expr {
         offset,
         length,
         to,
+    }
+}
+
+fn transport_load(offset: u32, length: u32) -> Expr {
+    Expr::Payload {
+        base: Base::Transport,
+        offset,
+        length,
+        to: SCRATCH,
     }
 }
 

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use wharfie_hostnet::{IsolatedNetwork, Isolation, Isolator, Overlay, Overlays};
 
-use crate::clients::{ask, ask_udp, ask_vxlan, opens, serve};
+use crate::clients::{Client, ask, ask_udp, ask_vxlan, opens, serve};
 use crate::lab::{Host, Lan, Space, possible};
 
 /// The VNI of one of our networks, and one of another program.
@@ -230,4 +230,55 @@ fn overlays_of_other_programs_keep_working() {
     assert!(listed.contains("12:34:56"), "{listed}");
     member.space.nft("list ruleset");
     assert!(isolator.is_intact().unwrap());
+}
+
+/// An ICMP error quotes the packet that caused it, and does not take the way through the tunnel.
+#[test]
+fn icmp_errors_quote_no_decrypted_packets() {
+    if !possible() {
+        return;
+    }
+    let mut lan = Lan::new();
+    let (sender, receiver) = (lan.host(), lan.host());
+    receiver.space.sysctl("net.ipv4.icmp_ratelimit", "0");
+    receiver.space.sysctl("net.ipv6.icmp.ratelimit", "0");
+    let addresses = |host: &Host| {
+        let ipv6 = format!("2001:db8::{}", host.number);
+        [host.address(), ipv6.parse().unwrap()]
+    };
+    let refusals = |port| {
+        addresses(&receiver).map(|address| {
+            let client = Client::new(&sender.space, address.is_ipv6());
+            client.connect(address, port);
+            client.refusal().is_some()
+        })
+    };
+    let mut isolation = Isolation {
+        ports: vec![4789],
+        peers: addresses(&sender).into(),
+        underlay: Some("wg0".into()),
+        ..Isolation::default()
+    };
+    let mut isolator = Isolator::open(&receiver.space.namespace()).unwrap();
+    isolator.apply(&isolation).unwrap();
+    assert_eq!(refusals(4789), [true; 2], "without encryption");
+
+    isolation.encrypted.clone_from(&isolation.peers);
+    isolator.apply(&isolation).unwrap();
+    assert_eq!(refusals(4789), [false; 2], "no overlay listens");
+    assert_eq!(refusals(4000), [true; 2], "another port");
+    receiver.space.nft(
+        "table inet firewall { chain c { type filter hook input priority 0; \
+         meta l4proto udp reject with icmpx admin-prohibited; }; }",
+    );
+    assert_eq!(refusals(4789), [false; 2], "a firewall rejects them");
+    assert_eq!(refusals(4000), [true; 2], "another port");
+    let listed = receiver
+        .space
+        .nft("list chain inet wharfie_isolation output");
+    receiver
+        .space
+        .nft("flush chain inet wharfie_isolation output");
+    assert_eq!(refusals(4789), [true; 2], "without the rules");
+    assert_eq!(listed.matches("a quote of VXLAN").count(), 2, "{listed}");
 }

@@ -48,11 +48,6 @@ struct Cluster {
 fn cluster(name: &str, health: &[Health]) -> Cluster {
     let (nodes, store) = (FakeNodes::new(health), TestStore::new(name));
     let service = Service::new(Arc::clone(&nodes) as _, store.1.clone());
-    let service = service.with_timeouts(Timeouts {
-        query: Duration::from_secs(1),
-        create: Duration::from_secs(1),
-        change: Duration::from_secs(1),
-    });
     Cluster {
         service,
         nodes,
@@ -84,7 +79,7 @@ fn instances(reply: &Value) -> Vec<&str> {
         .collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn replies_are_the_engines_answers_with_their_headers() {
     let cluster = cluster("replies", &[Healthy]);
     let id = id('a');
@@ -132,7 +127,7 @@ async fn replies_are_the_engines_answers_with_their_headers() {
     assert_eq!(keys[keys.len() - 2..], ["Response", "dockerInstance"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_missing_image_is_fetched_from_another_node() {
     let cluster = cluster("images", &[Healthy]);
     let create = json!({"action": "create-container", "image": "elsewhere"});
@@ -141,7 +136,7 @@ async fn a_missing_image_is_fetched_from_another_node() {
     assert_eq!(cluster.nodes.counts(), [1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_stop_has_grace_unless_a_kill_is_asked_for() {
     let cluster = cluster("stop", &[Healthy]);
     let id = id('a');
@@ -160,7 +155,7 @@ async fn a_stop_has_grace_unless_a_kill_is_asked_for() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_shutdown_stops_and_removes() {
     let cluster = cluster("shutdown", &[Healthy, Healthy]);
     cluster.nodes.add(2, &id('a'), "web");
@@ -179,7 +174,7 @@ async fn a_shutdown_stops_and_removes() {
     assert_eq!(cluster.nodes.counts(), [0, 0]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn instances_are_spread_evenly() {
     for count in 1..=7 {
         let cluster = cluster(&format!("spread{count}"), &[Healthy, Healthy, Healthy]);
@@ -203,7 +198,7 @@ async fn instances_are_spread_evenly() {
     assert_eq!(cluster.nodes.counts(), [2, 2, 2]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dead_node_blocks_nothing() {
     let kinds = [
         ("refuses", Refuses),
@@ -274,7 +269,7 @@ async fn a_full_id_does_not_wait_for_silent_nodes() {
     assert_eq!(reply["dockerInstance"], "h2");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_name_on_a_dead_node_is_not_taken_for_an_id() {
     let cluster = cluster("name", &[Healthy, Healthy]);
     cluster
@@ -288,7 +283,7 @@ async fn a_name_on_a_dead_node_is_not_taken_for_an_id() {
     assert_eq!(cluster.nodes.counts(), [1, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ambiguous_ids_are_refused() {
     let cluster = cluster("several", &[Healthy, Healthy]);
     let (one, two) = (
@@ -310,7 +305,7 @@ async fn ambiguous_ids_are_refused() {
     assert_eq!(cluster.nodes.counts(), [0, 1]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn templates_and_raw_bodies_reach_the_engine() {
     let cluster = cluster("templates", &[Healthy]);
     let template = json!({"Image": "a", "Cmd": ["x"], "PortSpecs": ["80"], "VolumesFrom": ""});
@@ -340,7 +335,7 @@ async fn templates_and_raw_bodies_reach_the_engine() {
     assert_eq!(cluster.ask(create).await, error);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unregistered_nodes_get_no_containers_and_keep_theirs() {
     let cluster = cluster("register", &[Healthy, Healthy]);
     cluster.nodes.add(2, &id('a'), "web");

@@ -140,6 +140,13 @@ impl UpdateManager {
             && !self.context.is_closing()
     }
 
+    /// Waits for the moment in which a node that has regained the majority learns what the others have done.
+    async fn catch_up(&self) {
+        while self.context.confidence() == Confidence::Rejoined {
+            tokio::time::sleep(WATCH_INTERVAL).await;
+        }
+    }
+
     /// The next step of a controller, with the stack that it has seen.
     fn step(
         &self,
@@ -181,6 +188,7 @@ impl UpdateManager {
     ) -> Result<Vec<News>, AgentError> {
         let (mut event, mut told) = (Event::Tick, Vec::new());
         loop {
+            self.catch_up().await;
             let (
                 entry,
                 Step {

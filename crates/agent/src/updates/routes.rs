@@ -183,7 +183,16 @@ impl UpdateManager {
                 .await;
             drop(held);
             self.run_ended.notify_one();
-            if is_ready() { news } else { Err(unable()) }
+            if is_ready() {
+                news
+            } else {
+                let node = self.context.nodes.me().name;
+                let what = format!(
+                    "the updates of stack {name} may be incomplete: node {node} has lost its Engine, or nodes have left or returned"
+                );
+                Err(AgentError::failed(what)
+                    .help("check `wharfie status`, and run the command again"))
+            }
         };
         spawn(run)
             .await

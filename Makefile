@@ -23,7 +23,11 @@ prerequisites:
 # Without a test among the targets, libraries would get other features, and everything would be built again.
 programs:
 	@scripts/prerequisites build
-	$(if $(filter-out dev,$(PROFILE)),$(CARGO) build --profile $(PROFILE),$(TEST_CARGO) build --test e2e) --locked --workspace --bins
+	$(if $(filter-out dev dist,$(PROFILE)),$(CARGO) build --profile $(PROFILE),$(TEST_CARGO) build --test e2e) --locked --workspace --bins
+ifeq ($(PROFILE),dist)
+	@scripts/prerequisites package
+	program=$$(scripts/package-binary) && install -CD -t $(TARGET)/dist "$$program" $(TARGET)/debug/wharfie-lab
+endif
 
 demo: ## bring up examples/three-tier and show it
 	@scripts/prerequisites demo

@@ -6,6 +6,7 @@ mod accept;
 mod access;
 mod agent;
 mod ambassadors;
+mod birth_time;
 mod boot;
 mod boot_id;
 mod bundles;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use notify::event::{AccessKind, AccessMode, EventKind, ModifyKind};
 use notify::{RecommendedWatcher, RecursiveMode, Watcher};
@@ -11,6 +11,8 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tracing::warn;
 use wharfie_core::boot::files::stack_of_file;
+
+use crate::birth_time::birth_time;
 
 /// Debounce: an editor saves a file in several steps.
 const DEBOUNCE: Duration = Duration::from_millis(500);
@@ -23,7 +25,7 @@ pub(super) struct DirectoryWatcher {
     /// Dropping it ends the watch.
     inotify: Option<RecommendedWatcher>,
     /// Device, inode and creation time of the watched directory. A new directory often gets the inode of the old one.
-    watched: Option<(u64, u64, Option<SystemTime>)>,
+    watched: Option<(u64, u64, Option<u64>)>,
     /// Changed files, with the time from which each counts as complete.
     pub(super) changes: watch::Sender<BTreeMap<PathBuf, Instant>>,
 }
@@ -32,7 +34,7 @@ impl DirectoryWatcher {
     /// Watches the directory that a path leads to now. It may have been created, replaced or mounted.
     pub(super) fn watch(&mut self, dir: &Path) {
         let found = std::fs::metadata(dir).ok();
-        let found = found.map(|m| (m.dev(), m.ino(), m.created().ok()));
+        let found = found.map(|m| (m.dev(), m.ino(), birth_time(dir).ok().flatten()));
         if found == self.watched {
             return;
         }

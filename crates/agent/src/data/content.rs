@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::SystemTime;
 
 use wharfie_core::condition::Code;
 use wharfie_core::data::content::{self, Change, Content, Known};
@@ -14,6 +13,7 @@ use wharfie_core::volumes::is_anonymous;
 use super::capture::locate;
 use super::link::{Priority, on_thread};
 use super::{DataManager, Progress};
+use crate::birth_time::birth_time;
 use crate::error::AgentError;
 
 /// Prefix of the local keys of [`Known`], which end with a volume or a path.
@@ -54,11 +54,13 @@ pub(super) fn has_files(root: &Path) -> io::Result<bool> {
 
 fn read(path: &Path) -> io::Result<Content> {
     // Editors replace a file when they save it.
-    let directory = Some(path.metadata()?).filter(std::fs::Metadata::is_dir);
-    let created = directory.and_then(|found| found.created().ok());
-    let created = created.and_then(|time| time.duration_since(SystemTime::UNIX_EPOCH).ok());
+    let created = if path.metadata()?.is_dir() {
+        birth_time(path)?
+    } else {
+        None
+    };
     Ok(Content {
-        created: created.map(|time| time.as_nanos() as u64),
+        created,
         has_files: has_files(path)?,
     })
 }

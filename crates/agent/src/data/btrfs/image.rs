@@ -222,7 +222,7 @@ impl Image {
         btrfs_growth(size, free).map_or(Ok(()), |size| self.grow(size))
     }
 
-    /// The space of the writes that are still in the page cache. `statvfs` counts it as free.
+    /// The space of the writes that are still in the page cache, or whose transaction is still open. `statvfs` counts it as free.
     fn promised_bytes(&self) -> Option<u64> {
         let entries = |directory: &Path| fs::read_dir(directory).into_iter().flatten().flatten();
         let read = |file: PathBuf| fs::read_to_string(file).unwrap_or_default();
@@ -233,10 +233,13 @@ impl Image {
         };
         let mut all = entries(Path::new("/sys/fs/btrfs")).map(|entry| entry.path());
         let own = all.find(|one| entries(&one.join("devices")).any(&is_own))?;
-        read(own.join("allocation/data/bytes_may_use"))
-            .trim_end()
-            .parse()
-            .ok()
+        let counter = |name| {
+            read(own.join("allocation/data").join(name))
+                .trim_end()
+                .parse::<u64>()
+                .ok()
+        };
+        Some(counter("bytes_may_use")? + counter("bytes_reserved")?)
     }
 
     /// Removes an image that no volume leads to: that of a migration that has failed, or of a volume that the Engine has

@@ -25,6 +25,14 @@ struct Wanted<'a> {
     is_current: bool,
 }
 
+/// How a build comes here from another site.
+#[derive(Clone, Copy)]
+pub(super) enum Way {
+    BySupplier,
+    /// A supplier passes no order on: two nodes may take each other for the supplier.
+    Direct,
+}
+
 impl ImageManager {
     /// Makes sure that the Engine has the builds of some services. `seen` is a recent observation.
     /// Returns why a build is not available, by service. Services without a build are left out.
@@ -102,6 +110,7 @@ impl ImageManager {
         &self,
         name: &str,
         build: &ImageBuild,
+        way: Way,
     ) -> Result<String, AgentError> {
         let (engine, mut reasons) = (self.context.engine()?, Vec::new());
         if let Some(image) = self.find_here(&engine, name, build).await? {
@@ -109,7 +118,13 @@ impl ImageManager {
             return Ok(image.id);
         }
         self.spares().insert(build.fingerprint.clone());
-        let image = self.fetch_build(&engine, name, build, &mut reasons).await?;
+        let mut image = match way {
+            Way::BySupplier => self.fetch_from_supplier(&engine, name, build).await?,
+            Way::Direct => None,
+        };
+        if image.is_none() {
+            image = self.fetch_build(&engine, name, build, &mut reasons).await?;
+        }
         let image = image.ok_or_else(|| unavailable(name, build, &reasons))?;
         self.claim(&image.id, name).await;
         engine.keep_image(&image.id, &image.fingerprint).await?;

@@ -8,6 +8,7 @@ use tracing::{info, warn};
 use wharfie_core::{builds, names};
 
 use super::ImageManager;
+use super::provide::Way;
 
 /// Pause after a change of a stack. Its own tasks fetch their images first, and often make the second copy.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -46,7 +47,7 @@ impl ImageManager {
                     continue;
                 }
                 let image = names::image(project, service);
-                match self.provide_spare(&image, build).await {
+                match self.provide_spare(&image, build, Way::BySupplier).await {
                     Ok(_) => info!(
                         stack,
                         image, "keeping a spare copy, since no registry has it"

@@ -13,6 +13,7 @@ use wharfie_compose::model::ImageBuild;
 use wharfie_core::site::SITES_LEVEL;
 
 use super::ImageManager;
+use super::provide::Way;
 use crate::handler::reply;
 use crate::json::Json;
 
@@ -29,7 +30,11 @@ pub(super) async fn supply(
     State(manager): State<Arc<ImageManager>>,
     Json(request): Json<SupplyRequest>,
 ) -> Response {
-    reply(manager.provide_spare(&request.name, &request.build).await)
+    reply(
+        manager
+            .provide_spare(&request.name, &request.build, Way::Direct)
+            .await,
+    )
 }
 
 impl ImageManager {

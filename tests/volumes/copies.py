@@ -188,11 +188,10 @@ def btrfs(hosts: list[LabHost]) -> None:
     up(h1, "big", btrfs="256m")
     wait_for_size(h1, 1000)
     process = pid(h1, "big")
-    # Until btrfs commits, `df` counts neither what is written to the disk nor what is in the page cache.
+    # Until btrfs commits, `df` does not count a few large writes.
     (point,) = filter(Path.is_dir, images())
     h1.run("mount", "-o", "remount,commit=3600", str(point))
-    h1.run("dd", "if=/dev/zero", f"of={point}/data/part", "bs=1M", "count=300", "oflag=direct")
-    shell(h1, "dd if=/dev/zero bs=1M count=270 >>/data/part")
+    h1.run("dd", "if=/dev/zero", f"of={point}/data/part", "bs=30M", "count=19", "oflag=direct")
     wait_for_size(h1, 1700)
     shell(h1, "rm /data/part")
     up(h1, "big", btrfs="3g")

@@ -13,6 +13,7 @@ use crate::conditions::ConditionManager;
 use crate::context::{Context, refusal_of};
 use crate::http_client::Reach;
 use crate::kinds::{CONDITION, RECEIVER};
+use crate::locks::Locks;
 use crate::secrets::SecretManager;
 use crate::transmit;
 
@@ -22,6 +23,8 @@ pub(crate) struct NotificationManager {
     context: Arc<Context>,
     secrets: Arc<SecretManager>,
     conditions: Arc<ConditionManager>,
+    /// Held while a receiver is read and written again.
+    edits: Locks,
 }
 
 /// An operator's receiver must not reach what only listens to the host itself.
@@ -47,6 +50,7 @@ impl NotificationManager {
             context,
             secrets,
             conditions,
+            edits: Locks::default(),
         })
     }
 

@@ -161,6 +161,14 @@ impl NotificationManager {
         sent.map_err(|refusal| {
             refused(name, &refusal).help("nothing was stored: correct the address, or the receiver")
         })?;
+        let _edit = self.edits.of(name).lock_owned().await;
+        // The test takes as long as the receiver likes, so the name may have another owner by now.
+        if context.cache.objects.of(&RECEIVER).get(name) != before {
+            return Err(AgentError::failed(format!(
+                "another command has changed {name} during the test message"
+            ))
+            .help("nothing was stored: check `wharfie notify ls`, and run the command again"));
+        }
         let address = serde_json::to_vec(&request.address)
             .map_err(|e| AgentError::internal(e.to_string()))?;
         self.secrets
@@ -209,6 +217,7 @@ impl NotificationManager {
         name: &str,
         request: MuteReceiver,
     ) -> Result<(), AgentError> {
+        let _edit = self.edits.of(name).lock_owned().await;
         let mut receiver = self.receiver(who, name)?;
         let MuteReceiver {
             seconds,
@@ -280,6 +289,7 @@ async fn remove(
     Extension(caller): Extension<Caller>,
     Path(name): Path<String>,
 ) -> Response {
+    let _edit = manager.edits.of(&name).lock_owned().await;
     match manager.receiver(&caller.principal, &name) {
         Ok(_) => reply(
             manager

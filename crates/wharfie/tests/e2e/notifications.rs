@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, Node};
 use crate::jobs::wait_for_output;
-use crate::stack::{agent_env, text, wait_until};
+use crate::stack::{agent_env, text, wait_until, wharfie};
 use crate::user::User;
 
 const DATABASE: &str = "
@@ -244,6 +244,13 @@ fn conditions_stay_until_their_printed_fix_is_followed() {
         .says(["needs a name"]);
     h1.fails(1, "secret rm notify:team")
         .says(["wharfie notify rm team"]);
+    // The receiver of the test message takes the name itself.
+    let rival = r#"WHARFIE_SOCKET=$1 "$0" notify add twice --code job-failed -- true"#;
+    let add = ["notify", "add", "twice", "--", "sh", "-c", rival];
+    h1.fails(1, &[&add[..], &[wharfie(), socket]].concat()[..])
+        .says(["another command has changed twice", "nothing was stored"]);
+    h1.ok("notify ls").says(["job-failed"]);
+    h1.ok("notify rm twice");
 
     h1.write(".env", "CODE=");
     h1.write(

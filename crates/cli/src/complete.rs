@@ -1,6 +1,7 @@
 //! Completion in shells. Their scripts run the program with [`VARIABLE`] set, and it prints the candidates.
 
 use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::io;
 use std::time::Duration;
 
@@ -85,6 +86,21 @@ fn with_names(command: Command, parent: &str) -> Command {
     command.mut_subcommands(|subcommand| with_names(subcommand, path))
 }
 
+/// Undoes how bash splits the words `--file=a.yaml` and `ssh://host`, at `=` and `:`.
+fn rejoin(words: impl Iterator<Item = OsString>) -> Vec<OsString> {
+    let mut joined: Vec<OsString> = Vec::new();
+    let mut follows_separator = false;
+    for word in words {
+        let is_separator = word == "=" || word == ":";
+        match joined.last_mut() {
+            Some(last) if is_separator || follows_separator => last.push(word),
+            _ => joined.push(word),
+        }
+        follows_separator = is_separator;
+    }
+    joined
+}
+
 /// The global options among the words that the user has typed, and the stack that follows `undo`.
 fn typed_options() -> Option<(Global, Option<String>)> {
     let words = std::env::args_os().skip_while(|word| word != "--").skip(1);
@@ -96,7 +112,7 @@ fn typed_options() -> Option<(Global, Option<String>)> {
             .and_then(|undo| undo.get_one("stack").cloned());
         Some((Global::from_arg_matches(&matches).ok()?, stack))
     };
-    parse(words.collect()).or_else(|| parse(vec!["wharfie".into()]))
+    parse(rejoin(words)).or_else(|| parse(vec!["wharfie".into()]))
 }
 
 fn candidates(names: Names) -> Option<BTreeSet<String>> {

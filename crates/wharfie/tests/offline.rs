@@ -202,6 +202,15 @@ fn a_shell_completes_commands_and_services() {
     assert_eq!(complete(&["logs", "w"]), ["web", "worker"]);
     assert_eq!(complete(&["scale", "d"]), ["db"]);
     assert_eq!(complete(&["-f", "missing.yaml", "logs", "w"]), [""; 0]);
+
+    std::fs::write(folder.0.join("a:b.yaml"), "services: {wiki: {image: a}}").expect("written");
+    let words_of_bash = ["wharfie", "--file", "=", "a", ":", "b.yaml", "logs", "w"];
+    let output = folder
+        .command(&[&["--"][..], &words_of_bash].concat())
+        .envs([("WHARFIE_COMPLETE", "bash"), ("_CLAP_COMPLETE_INDEX", "7")])
+        .output()
+        .expect("it runs");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "wiki");
 }
 
 #[test]

@@ -412,6 +412,14 @@ impl StackController {
         }
     }
 
+    /// Notes what a request has observed before its first step. Without containers no end was missed, so those that the
+    /// request starts do not count as lost with the host.
+    pub fn begin_request(&mut self, seen: &Observed) {
+        if seen.containers.is_empty() {
+            (self.interrupted, self.observed) = (false, true);
+        }
+    }
+
     /// Counts the attempts of a repair that is about to be executed.
     pub fn begin(&mut self, repair: &Repair, backoff: &RepairTiming, now: Millis) {
         for (task, reason) in &repair.healing.attempts {

@@ -254,6 +254,43 @@ fn the_cause_of_an_exit_is_determined_once_from_all_events() {
 }
 
 #[test]
+fn a_task_that_was_lost_before_its_first_observation_is_started_again() {
+    let project = project(vec![service("web")]);
+    let stack = stack(&project);
+    let local = LocalTasks {
+        here: [("web".to_owned(), [1].into())].into(),
+        ..LocalTasks::default()
+    };
+    let is_started = |mut controller: StackController, code| {
+        let mut node = Node::new(&project);
+        node.end_container(0, code);
+        let observation = Observation {
+            stack: &stack,
+            local: &local,
+            seen: &node.model.seen,
+            events: &EngineEvents::default(),
+            backoff: RepairTiming::default(),
+        };
+        let action = controller.step(Event::Observed(&observation), &empty_cluster(), 0);
+        matches!(action, Action::Execute(_))
+    };
+    for (interrupted, observed) in [(false, false), (true, false), (true, true)] {
+        let mut controller = StackController {
+            interrupted,
+            observed,
+            ..StackController::default()
+        };
+        assert!(is_started(controller.clone(), 255));
+        assert!(!is_started(controller.clone(), 0), "it has completed");
+        assert!(!is_started(controller.clone(), 1), "it has failed");
+        controller.begin_request(&running(&project));
+        assert!(is_started(controller.clone(), 255));
+        controller.begin_request(&Observed::default());
+        assert!(!is_started(controller, 255), "255 is its own exit code");
+    }
+}
+
+#[test]
 fn the_next_agent_starts_a_suspended_task_once_and_reports_no_crash() {
     for (restart, code) in [("", 0), ("", 1), ("no", 143), ("on-failure:2", 0)] {
         for is_still_stopping in [false, true] {

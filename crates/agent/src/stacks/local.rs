@@ -118,6 +118,8 @@ impl StackManager {
             .await;
         // The request may remove containers on purpose. The next repair observes those that are left.
         state.anonymous_volumes.clear();
+        worker.hand_over_outage(&mut state.controller);
+        state.controller.begin_request(&work.prepared.seen);
         let history = &mut state.controller.history;
         history.ask(work.reset);
         history.halt(work.stopped);

@@ -159,7 +159,7 @@ impl StackManager {
         {
             return Duration::from_secs(1);
         }
-        state.controller.interrupted |= worker.engine_was_away.swap(false, Ordering::SeqCst);
+        worker.hand_over_outage(&mut state.controller);
         let ends = worker.unobserved_ends();
         let planned = self
             .plan_repairs(worker, state, (&stack, &local), &snapshot, backoff)

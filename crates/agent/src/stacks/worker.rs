@@ -139,6 +139,11 @@ impl DerefMut for Locked<'_> {
 }
 
 impl StackWorker {
+    /// Tells the controller if the Engine was away since the last call.
+    pub(super) fn hand_over_outage(&self, controller: &mut StackController) {
+        controller.interrupted |= self.engine_was_away.swap(false, Ordering::SeqCst);
+    }
+
     pub(crate) fn new(name: &str, state: StackState, busy: BusyStacks) -> Self {
         Self {
             name: name.to_owned(),

@@ -317,11 +317,13 @@ impl Record {
             State::Exited | State::Dead => {
                 let code = container.exit_code.unwrap_or(0);
                 self.asked |= self.suspended.is_some();
+                // It may have started after the last observation, as during a request.
+                let is_lost = (events.resumed || events.fresh) && code == UNSEEN;
                 let cut = events.signalled.contains(&container.id)
                     || self.suspended.is_some()
                     || KILLED.contains(&code)
                     || (self.running && events.resumed)
-                    || (self.running && events.fresh && code == UNSEEN);
+                    || is_lost;
                 let end = if cut { End::Cut(code) } else { End::Own(code) };
                 if events.signalled.contains(&container.id) {
                     // The event may arrive after the container was first observed as ended.

@@ -378,6 +378,45 @@ fn a_stack_recovers_from_a_power_cut() {
     wait_until(|| check_complete(&stack));
 }
 
+/// The request lasts, since `db` does not become healthy.
+const SLOW_STACK: &str = "
+services:
+  db: {image: busybox, init: true, command: sleep 1000, healthcheck: {test: 'false', interval: 1h}}
+  web: {image: busybox, init: true, command: sleep 1000, depends_on: {db: {condition: service_healthy}}}
+";
+
+#[test]
+fn a_task_returns_after_a_power_cut_during_the_request_that_started_it() {
+    let Some(host) = own_host(EngineKind::default()) else {
+        return;
+    };
+    let stack = Stack::on(host, "early", SLOW_STACK);
+    let once = "services: {once: {image: busybox, command: [sh, -c, 'echo ran; exit 255']}}";
+    stack.write("once.yaml", once);
+    stack.ok("-p once -f once.yaml up -d");
+    let wait_for_db = || {
+        wait_until(|| {
+            let all = stack.containers();
+            let db = all.iter().find(|c| container_name(c).ends_with("-db-1"));
+            ensure!(db.is_some_and(|db| db["State"] == "running"), "{all:?}");
+            Ok(())
+        });
+    };
+    wait_until(|| {
+        let status = stack.run("status").stdout;
+        ensure!(status.contains("exited with code 255"), "{status}");
+        Ok(())
+    });
+    let _up = stack.start("up -d");
+    wait_for_db();
+    stack.host.power_off().unwrap();
+    stack.host.power_on().unwrap();
+    start_agent(&stack, &stack.host.engine().socket(), &[]);
+    wait_for_db();
+    let logs = stack.ok("-p once logs --no-log-prefix");
+    assert_eq!(logs.lines(), ["ran"], "255 was its own exit code");
+}
+
 #[test]
 fn a_full_or_read_only_disk_leaves_containers_running() {
     let Some(host) = own_host(EngineKind::default()) else {

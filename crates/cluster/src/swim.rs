@@ -140,6 +140,8 @@ type Core = Foca<Life, PostcardCodec, StdRng, NoCustomBroadcast>;
 /// In a large cluster members are probed less often by this factor. Most probes need a new link
 /// there, and a node that fails is first noticed by its linked peers.
 const LARGE_PROBE_FACTOR: u32 = 6;
+/// The same while the cluster is [calm](Swim::set_calm).
+const CALM_PROBE_FACTOR: u32 = 6;
 /// In a large cluster a suspect gets more time to refute by this factor, because suspicions and
 /// refutations travel over several links.
 const LARGE_SUSPICION_FACTOR: u32 = 3;
@@ -164,6 +166,9 @@ pub struct Swim {
     suspicion: Duration,
     changed: bool,
     large: bool,
+    is_calm: bool,
+    /// foca's timer for gossip, with its pause. It only runs while there are updates to spread.
+    paused_gossip: Option<(Duration, Timer<Life>)>,
     /// Extra time for the answers of distant peers.
     allowances: BTreeMap<NodeId, Duration>,
     /// How often the node has refuted a suspicion in this run.
@@ -189,6 +194,8 @@ impl Swim {
             suspicion: timing.suspicion(),
             changed: false,
             large: false,
+            is_calm: false,
+            paused_gossip: None,
             allowances: BTreeMap::new(),
             incarnation: Incarnation::default(),
             reported: HashMap::new(),
@@ -204,6 +211,12 @@ impl Swim {
     /// existing links, and few datagrams are sent, because they may need new links.
     pub fn set_large(&mut self, large: bool) {
         self.large = large;
+    }
+
+    /// Sets whether all links are healthy, and each node is pinged by its neighbours in the ring. They notice a failure
+    /// sooner than a probe does, so probes become rare.
+    pub fn set_calm(&mut self, is_calm: bool) {
+        self.is_calm = is_calm;
     }
 
     /// Sets the extra time that distant peers get to answer a probe, and to refute a suspicion.
@@ -459,13 +472,23 @@ impl Swim {
                 Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } if self.large => {
                     after * LARGE_PROBE_FACTOR
                 }
+                Timer::ProbeRandomMember(_) if self.is_calm => after * CALM_PROBE_FACTOR,
                 Timer::ChangeSuspectToDown { .. } if self.large => after * LARGE_SUSPICION_FACTOR,
+                Timer::PeriodicGossip(_) => {
+                    self.paused_gossip = Some((after, timer));
+                    continue;
+                }
                 _ => after,
             };
             self.schedule(
                 now + after + self.extension(&timer),
                 TimerAction::Foca(timer),
             );
+        }
+        if self.foca.updates_backlog() > 0
+            && let Some((after, timer)) = self.paused_gossip.take()
+        {
+            self.schedule(now + after, TimerAction::Foca(timer));
         }
         let mut outgoing = Vec::new();
         while let Some((to, datagram)) = self.runtime.to_send() {

@@ -58,6 +58,7 @@ pub(super) async fn run(mesh: Arc<Mesh>, mut inputs: mpsc::UnboundedReceiver<Inp
     loop {
         let large = mesh.is_large();
         swim.set_large(large);
+        swim.set_calm(*mesh.is_calm.borrow());
         let delay = if large {
             PUBLISH_DELAY_LARGE
         } else {

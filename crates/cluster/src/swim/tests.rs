@@ -114,6 +114,24 @@ fn a_lost_link_makes_a_suspect_that_can_refute() {
 }
 
 #[test]
+fn calm_nodes_seldom_wake_and_still_spread_a_loss() {
+    let mut swims = swims(12);
+    let mut now = Instant::now();
+    meet(&mut swims, now);
+    swims.iter_mut().for_each(|s| s.set_calm(true));
+    run(&mut swims, &[], &mut now, 30_000);
+    let timers = swims[0].timer_id;
+    run(&mut swims, &[], &mut now, 30_000);
+    // Two for each of ten probes, and seven for announcements.
+    assert_eq!(swims[0].timer_id - timers, 27);
+    swims[0].lost(NodeId([12; 32]), now);
+    run(&mut swims, &[11], &mut now, 2_500);
+    for swim in &swims[..11] {
+        assert_eq!(state(swim, 12), Some(Liveness::Down));
+    }
+}
+
+#[test]
 fn a_paused_node_suspects_nobody() {
     let mut swims = swims(3);
     let mut now = Instant::now();

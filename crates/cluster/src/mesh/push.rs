@@ -151,7 +151,9 @@ impl Mesh {
 
     /// Stores that this node has just compared its state with another one.
     pub(super) async fn mark_synced(&self) {
-        if let Some(Err(e)) = self.with_replica(|r| r.mark_synced(now_millis())).await {
+        if !self.replica.try_mark_synced(now_millis())
+            && let Some(Err(e)) = self.with_replica(|r| r.mark_synced(now_millis())).await
+        {
             tracing::warn!("{e}");
         }
     }

@@ -2,7 +2,8 @@
 //! changes that a node did not receive.
 //!
 //! The initiator sends a summary. The responder answers with its versions in the parts where the
-//! summaries differ. Then both send the records that the other one lacks.
+//! summaries differ. Then both send the records that the other one lacks. Nodes that agree need no
+//! thread for blocking work, whose start costs more than the comparison.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -15,7 +16,7 @@ use tracing::debug;
 use super::detect::Input;
 use super::{Mesh, links, now_millis, rng};
 use crate::id::NodeId;
-use crate::replica::Key;
+use crate::replica::{Difference, Key, Summary};
 use crate::transport::Stream;
 use crate::wire::{self, Compare, Differences, Missing, Opening, Records, Report, WireError};
 
@@ -60,6 +61,14 @@ impl Mesh {
         }
     }
 
+    async fn summary(&self) -> Result<Summary, WireError> {
+        if let Some(summary) = self.replica.try_summary(now_millis()) {
+            return Ok(summary);
+        }
+        let summary = self.with_replica(|r| r.summary(now_millis())).await;
+        summary.ok_or_else(|| connection_reset(()))
+    }
+
     fn random_peer(&self) -> Option<NodeId> {
         self.usable(&self.links()).into_keys().choose(&mut rng())
     }
@@ -83,10 +92,7 @@ async fn initiate(mesh: &Arc<Mesh>, peer: NodeId) -> Result<bool, WireError> {
     let service = links::SYNC.to_owned();
     wire::send(&mut stream, &Opening { service }).await?;
     let compare = Compare {
-        summary: mesh
-            .with_replica(|r| r.summary(now_millis()))
-            .await
-            .ok_or_else(|| connection_reset(()))?,
+        summary: mesh.summary().await?,
         reports: report_versions(mesh),
         lives: mesh.members_digest().await,
     };
@@ -100,8 +106,12 @@ async fn initiate(mesh: &Arc<Mesh>, peer: NodeId) -> Result<bool, WireError> {
     mesh.notify_detector(Input::MemberUpdates(theirs.known));
     receive_reports(mesh, &mut stream, theirs.reports, peer).await?;
     let (versions, buckets) = (theirs.versions, theirs.buckets);
-    let difference = mesh.with_replica(move |r| r.compare(&versions, &buckets, now_millis()));
-    let difference = difference.await.ok_or_else(|| connection_reset(()))?;
+    let difference = if buckets.is_empty() {
+        Difference::default()
+    } else {
+        let difference = mesh.with_replica(move |r| r.compare(&versions, &buckets, now_millis()));
+        difference.await.ok_or_else(|| connection_reset(()))?
+    };
     let batches = read_batches(mesh, difference.have).await;
     let reports = read_reports(mesh, &theirs.wanted);
     let missing = Missing {
@@ -141,12 +151,14 @@ pub(super) async fn respond(
         reports,
         lives,
     } = wire::expect(&mut stream).await?;
-    let found = mesh.with_replica(move |r| {
-        let buckets = r.summary(now_millis()).differing(&summary);
-        let versions = r.versions(&buckets, now_millis());
-        (buckets, versions)
-    });
-    let (buckets, versions) = found.await.ok_or_else(|| connection_reset(()))?;
+    let buckets = mesh.summary().await?.differing(&summary);
+    let versions = if buckets.is_empty() {
+        Vec::new()
+    } else {
+        let buckets = buckets.clone();
+        let versions = mesh.with_replica(move |r| r.versions(&buckets, now_millis()));
+        versions.await.ok_or_else(|| connection_reset(()))?
+    };
     let (newer, wanted) = compare_reports(mesh, &reports);
     let newer = read_reports(mesh, &newer);
     let differences = Differences {
@@ -228,6 +240,9 @@ async fn receive_reports(
 
 /// Reads records of objects and splits them into frames of limited size.
 async fn read_batches(mesh: &Mesh, keys: Vec<Key>) -> Vec<Records> {
+    if keys.is_empty() {
+        return Vec::new();
+    }
     let read = mesh.with_replica(move |r| {
         let mut batches = Vec::new();
         let mut rest = keys.as_slice();

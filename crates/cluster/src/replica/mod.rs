@@ -67,6 +67,8 @@ pub struct Replica {
     /// When this node last compared its state with another one, in milliseconds since 1970. 0 if
     /// never.
     last_synced: AtomicU64,
+    /// The value of `last_synced` that is in the store.
+    saved_synced: AtomicU64,
     incomplete: AtomicBool,
 }
 
@@ -95,8 +97,6 @@ impl HistoryLimits {
 struct Inner {
     clock: Clock,
     index: Index,
-    /// The time of the last contact that is in the store.
-    saved_synced: Option<u64>,
     /// Refused versions. The value is whether the refusal is permanent.
     refused: BTreeMap<(Key, Stamp), bool>,
     unstored: unstored::Unstored,
@@ -124,7 +124,6 @@ impl Replica {
             inner: Mutex::new(Inner {
                 clock: Clock::new(NodeId::NONE),
                 index: Index::default(),
-                saved_synced,
                 refused: BTreeMap::new(),
                 unstored: unstored::Unstored::default(),
             }),
@@ -134,6 +133,7 @@ impl Replica {
                 by_kind: Mutex::default(),
             },
             last_synced: AtomicU64::new(saved_synced.unwrap_or(0)),
+            saved_synced: AtomicU64::new(saved_synced.unwrap_or(0)),
             incomplete: AtomicBool::new(store.local(INCOMPLETE_KEY)?.is_some()),
             store,
         };
@@ -393,6 +393,13 @@ impl Replica {
         inner.index.summary()
     }
 
+    /// The same, if it is available without waiting for another thread.
+    pub(crate) fn try_summary(&self, now: u64) -> Option<Summary> {
+        let mut inner = self.inner.try_lock().ok()?;
+        inner.index.expire(now);
+        Some(inner.index.summary())
+    }
+
     /// The current versions in some buckets of the map.
     #[must_use]
     pub fn versions(&self, buckets: &[u8], now: u64) -> Vec<(Key, Stamp)> {
@@ -501,13 +508,18 @@ impl Replica {
     /// # Errors
     /// The store cannot be written.
     pub fn mark_synced(&self, now: u64) -> Result<(), Error> {
-        self.last_synced.store(now, Ordering::Relaxed);
-        let saved = self.lock().saved_synced;
-        if saved.is_none_or(|s| s.abs_diff(now) >= SYNCED_SAVE_INTERVAL_MS) {
+        if !self.try_mark_synced(now) {
             self.store.set_local(SYNCED_KEY, Some(&now.to_be_bytes()))?;
-            self.lock().saved_synced = Some(now);
+            self.saved_synced.store(now, Ordering::Relaxed);
         }
         Ok(())
+    }
+
+    /// The same without blocking. Returns false if the time is due to be stored, which only [`Self::mark_synced`] does.
+    pub(crate) fn try_mark_synced(&self, now: u64) -> bool {
+        self.last_synced.store(now, Ordering::Relaxed);
+        let saved = self.saved_synced.load(Ordering::Relaxed);
+        saved > 0 && saved.abs_diff(now) < SYNCED_SAVE_INTERVAL_MS
     }
 
     /// Whether this node has ever compared its state with another one.
@@ -594,7 +606,7 @@ impl Replica {
         inner.index = Index::default();
         kept.into_iter()
             .for_each(|(key, entry)| inner.index.insert(key, entry));
-        inner.saved_synced = Some(now);
+        self.saved_synced.store(now, Ordering::Relaxed);
         self.last_synced.store(now, Ordering::Relaxed);
         Ok(archived)
     }

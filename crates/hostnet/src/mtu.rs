@@ -6,7 +6,7 @@ use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::address::AddressMessage;
 use netlink_packet_route::link::{LinkAttribute, LinkFlags, LinkMessage};
 
-use super::rtnetlink::{Rtnetlink, own_address};
+use super::rtnetlink::{Rtnetlink, own_address, parse};
 use super::{Error, Namespace};
 
 /// The MTU of the device that has an address of this host. `None` if no device has it, or if it is
@@ -14,14 +14,24 @@ use super::{Error, Namespace};
 pub fn link_mtu(host: &Namespace, address: IpAddr) -> Result<Option<u32>, Error> {
     let mut rtnetlink = Rtnetlink::open(host)?;
     let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-    let addresses = rtnetlink.list("the addresses", &request)?;
-    let index = addresses.iter().find_map(|message| match message {
-        RouteNetlinkMessage::NewAddress(message) => {
-            (own_address(message) == Some(address)).then_some(message.header.index)
+    let octets = match address {
+        IpAddr::V4(address) => address.octets().to_vec(),
+        IpAddr::V6(address) => address.octets().to_vec(),
+    };
+    let index_if_own = |kind, body: &[u8]| {
+        // Each bridge has an address, and parsing all of them costs more than listing them.
+        if !body.windows(octets.len()).any(|bytes| bytes == octets) {
+            return None;
         }
-        _ => None,
-    });
-    let Some(index) = index else {
+        match parse(kind, body)? {
+            RouteNetlinkMessage::NewAddress(message) => {
+                (own_address(&message) == Some(address)).then_some(message.header.index)
+            }
+            _ => None,
+        }
+    };
+    let indexes = rtnetlink.list_with("the addresses", &request, &index_if_own)?;
+    let Some(&index) = indexes.first() else {
         return Ok(None);
     };
     let mut request = LinkMessage::default();

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use netlink_packet_core::{NetlinkDeserializable, NetlinkHeader, NetlinkSerializable};
 use netlink_packet_route::address::{AddressAttribute, AddressMessage};
 use netlink_packet_route::link::{
-    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkMessage,
+    AfSpecInet6, AfSpecUnspec, In6AddrGenMode, LinkAttribute, LinkExtentMask, LinkMessage,
 };
 use netlink_packet_route::route::{RouteAddress, RouteMessage};
 use netlink_packet_route::rule::RuleMessage;
@@ -27,7 +27,6 @@ const BATCH_SIZE: usize = 1_000;
 
 /// `linux/rtnetlink.h`.
 const RTM_NEWLINK: u16 = 16;
-const RTM_NEWNEIGH: u16 = 28;
 
 /// The protocol number that marks routes, rules and neighbours as ours; devices have an alias for
 /// that. (`RTPROT_*`; numbers up to 192 that are in use are in `/etc/iproute2/rt_protos`.)
@@ -41,15 +40,15 @@ const LINK_HEADER_BYTES: usize = 16;
 /// than everything else.
 const LINK_ATTRIBUTES: [u16; 7] = [1, 3, 4, 5, 10, IFLA_LINKINFO, 20];
 const IFLA_LINKINFO: u16 = 18;
-/// Within that: the kind of the device, and its options.
+/// Within that: the kind of the device and its options, then the same for the port that it is.
 const IFLA_INFO_KIND: u16 = 1;
 const IFLA_INFO_DATA: u16 = 2;
+const IFLA_INFO_SLAVE_KIND: u16 = 4;
+const IFLA_INFO_SLAVE_DATA: u16 = 5;
 /// The only options that we use: `IFLA_VXLAN_ID`, `_LOCAL`, `_LEARNING`, `_PORT` and `_LOCAL6`.
 const VXLAN_OPTIONS: [u16; 5] = [1, 4, 7, 15, 17];
-
-/// Size of `struct ndmsg` in bytes, and the attributes that we use: `NDA_DST`, `NDA_LLADDR`, `NDA_MASTER`, `NDA_PROTOCOL`.
-const NEIGHBOUR_HEADER_BYTES: usize = 12;
-const NEIGHBOUR_ATTRIBUTES: [u16; 4] = [1, 2, 9, 12];
+/// `IFLA_BRPORT_LEARNING`, `_UNICAST_FLOOD`, `_MCAST_FLOOD`, `_BCAST_FLOOD` and `_NEIGH_SUPPRESS`.
+const VXLAN_PORT_OPTIONS: [u16; 5] = [8, 9, 27, 30, 32];
 
 /// A change to an object, with the errors that do not count as failures.
 #[derive(Debug, Clone)]
@@ -154,6 +153,19 @@ impl Rtnetlink {
         about: &str,
         request: &RouteNetlinkMessage,
     ) -> Result<Vec<RouteNetlinkMessage>, Error> {
+        self.list_with(about, request, &|kind, body| match kind {
+            RTM_NEWLINK => parse(kind, &strip_link_attributes(body)),
+            _ => parse(kind, body),
+        })
+    }
+
+    /// Lists all objects of a type that `read` accepts. It gets the type and the body of each message.
+    pub(crate) fn list_with<T>(
+        &mut self,
+        about: &str,
+        request: &RouteNetlinkMessage,
+        read: &dyn Fn(u16, &[u8]) -> Option<T>,
+    ) -> Result<Vec<T>, Error> {
         for _ in 0..DUMP_ATTEMPTS {
             let mut bytes = Vec::new();
             let sequence = self.socket.next_sequence();
@@ -165,15 +177,7 @@ impl Rtnetlink {
             let mut objects = Vec::new();
             for response in responses.all {
                 match response.payload {
-                    Payload::Object {
-                        kind: kind @ RTM_NEWLINK,
-                        body,
-                    } => objects.extend(parse(kind, &strip_link_attributes(&body))),
-                    Payload::Object {
-                        kind: kind @ RTM_NEWNEIGH,
-                        body,
-                    } => objects.extend(parse(kind, &strip_neighbour_attributes(&body))),
-                    Payload::Object { kind, body } => objects.extend(parse(kind, &body)),
+                    Payload::Object { kind, body } => objects.extend(read(kind, &body)),
                     Payload::Ack => {}
                     Payload::Refused { errno, message } => {
                         let about = format!("to list {about}");
@@ -236,7 +240,10 @@ impl Rtnetlink {
     }
 
     pub(crate) fn links(&mut self) -> Result<Vec<LinkMessage>, Error> {
-        let request = RouteNetlinkMessage::GetLink(LinkMessage::default());
+        let mut request = LinkMessage::default();
+        // The kernel would add up the IPv6 counters of each device over all processors.
+        request.attributes = vec![LinkAttribute::ExtMask(vec![LinkExtentMask::SkipStats])];
+        let request = RouteNetlinkMessage::GetLink(request);
         let all = self.list("the network devices", &request)?;
         let link = |message| match message {
             RouteNetlinkMessage::NewLink(link) => Some(link),
@@ -376,28 +383,24 @@ fn strip_link_attributes(body: &[u8]) -> Vec<u8> {
     stripped
 }
 
-fn strip_neighbour_attributes(body: &[u8]) -> Vec<u8> {
-    let (header, rest) = body.split_at(NEIGHBOUR_HEADER_BYTES.min(body.len()));
-    let mut stripped = header.to_vec();
-    for (kind, value) in attributes(rest).filter(|(kind, _)| NEIGHBOUR_ATTRIBUTES.contains(kind)) {
-        Attributes(&mut stripped).bytes(kind, value);
-    }
-    stripped
-}
-
 fn strip_link_info(info: &[u8], out: &mut Attributes<'_>) {
     let is_vxlan = attribute(info, IFLA_INFO_KIND) == Some(b"vxlan\0");
+    let is_bridge_port = attribute(info, IFLA_INFO_SLAVE_KIND) == Some(b"bridge\0");
     for (kind, value) in attributes(info) {
-        if kind != IFLA_INFO_DATA {
-            out.bytes(kind, value);
-        } else if is_vxlan {
-            out.nest(kind, |out| {
-                for (option, value) in attributes(value).filter(|(o, _)| VXLAN_OPTIONS.contains(o))
-                {
-                    out.bytes(option, value);
-                }
-            });
-        }
+        let used = match kind {
+            IFLA_INFO_DATA if is_vxlan => VXLAN_OPTIONS,
+            IFLA_INFO_SLAVE_DATA if is_vxlan && is_bridge_port => VXLAN_PORT_OPTIONS,
+            IFLA_INFO_DATA | IFLA_INFO_SLAVE_DATA => continue,
+            _ => {
+                out.bytes(kind, value);
+                continue;
+            }
+        };
+        out.nest(kind, |out| {
+            for (option, value) in attributes(value).filter(|(option, _)| used.contains(option)) {
+                out.bytes(option, value);
+            }
+        });
     }
 }
 
@@ -406,7 +409,8 @@ pub(crate) fn parse_link_notification(kind: u16, body: &[u8]) -> Option<RouteNet
     parse(kind, &strip_link_attributes(body))
 }
 
-fn parse(kind: u16, body: &[u8]) -> Option<RouteNetlinkMessage> {
+/// Parses the body of a message of this type.
+pub(crate) fn parse(kind: u16, body: &[u8]) -> Option<RouteNetlinkMessage> {
     let mut header = NetlinkHeader::default();
     header.message_type = kind;
     RouteNetlinkMessage::deserialize(&header, body).ok()

@@ -67,6 +67,18 @@ impl LiveTable {
         Ok(true)
     }
 
+    /// Like [`Self::set`], but trusts that no other program has changed the table. Checking that reads all of it after each
+    /// change of any table, and an Engine changes its own for every network.
+    pub(crate) fn update(&mut self, desired: Table) -> Result<bool, Error> {
+        let known = self.known.as_ref();
+        if let Some(ops) = known.and_then(|known| change::diff(known, &desired))
+            && let Ok(changed) = self.commit(&ops)
+        {
+            return Ok(changed);
+        }
+        self.set(desired)
+    }
+
     /// Applies some changes in one transaction. Returns whether there were any.
     pub(crate) fn edit(
         &mut self,

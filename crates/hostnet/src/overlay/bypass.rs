@@ -79,6 +79,8 @@ pub struct BypassRules {
     rtnetlink: Rtnetlink,
     /// The static forwarding entries of local containers that were added.
     local_entries: BTreeSet<Entry>,
+    /// Whether the next change compares the table with the kernel's.
+    needs_check: bool,
 }
 
 impl BypassRules {
@@ -89,11 +91,12 @@ impl BypassRules {
             live: LiveTable::open(host, TABLE)?,
             rtnetlink: Rtnetlink::open(host)?,
             local_entries: BTreeSet::new(),
+            needs_check: true,
         })
     }
 
-    /// Makes exactly these overlays bypass the bridge for these veth pairs, in one transaction, and
-    /// repairs what other programs changed. Missing overlays and veth pairs are skipped. Returns
+    /// Makes exactly these overlays bypass the bridge for these veth pairs, in one transaction. After
+    /// [`Self::forget`], this repairs what other programs changed. Missing overlays and veth pairs are skipped. Returns
     /// whether anything had to change.
     pub fn apply(
         &mut self,
@@ -108,9 +111,12 @@ impl BypassRules {
         let changed = if table.chains.is_empty() {
             let had = self.live.known().is_some();
             self.live.remove().map(|()| had)?
-        } else {
+        } else if self.needs_check {
             self.live.set(table)?
+        } else {
+            self.live.update(table)?
         };
+        self.needs_check = false;
         let removed: Vec<Entry> = self.local_entries.difference(&local).copied().collect();
         self.change_entries(&removed, Entry::removal)?;
         self.local_entries = local;
@@ -128,8 +134,9 @@ impl BypassRules {
     }
 
     /// Discards the cached devices and forwarding entries, so that the next [`Self::apply`] lists
-    /// all devices and adds all entries again.
+    /// all devices, adds all entries again, and checks the rules.
     pub fn forget(&mut self) {
+        self.needs_check = true;
         self.monitor.forget();
         self.local_entries.clear();
     }

@@ -10,6 +10,7 @@ use netlink_packet_route::neighbour::{
 use netlink_packet_route::route::RouteProtocol;
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 
+use super::super::netlink::attributes::attributes;
 use super::super::rtnetlink::{Change, PROTOCOL, Rtnetlink};
 use super::super::{Error, Mac};
 use super::device::Device;
@@ -19,6 +20,13 @@ use super::{Endpoint, Overlay};
 const STATIC: u16 = 0x42;
 /// `NUD_PERMANENT`
 const PERMANENT: u16 = 0x80;
+
+/// Size of `struct ndmsg`.
+const HEADER_BYTES: usize = 12;
+const NDA_DST: u16 = 1;
+const NDA_LLADDR: u16 = 2;
+const NDA_MASTER: u16 = 9;
+const NDA_PROTOCOL: u16 = 12;
 
 /// An entry of one of the three tables.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,24 +120,24 @@ impl Entry {
         message
     }
 
-    fn from_message(message: &NeighbourMessage) -> Option<Self> {
-        let index = message.header.ifindex;
+    /// Reads the body of a message. A host has thousands of entries, and the library takes longer for each than the kernel.
+    fn parse(body: &[u8]) -> Option<Self> {
+        let (header, rest) = body.split_first_chunk::<HEADER_BYTES>()?;
+        let [family, _, _, _, i0, i1, i2, i3, s0, s1, ..] = *header;
+        let index = u32::from_ne_bytes([i0, i1, i2, i3]);
+        let state = u16::from_ne_bytes([s0, s1]);
         let (mut mac, mut address, mut on_bridge, mut is_ours) = (None, None, false, false);
-        for attribute in &message.attributes {
-            match attribute {
-                NeighbourAttribute::LinkLayerAddress(bytes) => {
-                    mac = bytes.as_slice().try_into().ok().map(Mac);
-                }
-                NeighbourAttribute::Destination(destination) => {
-                    address = parse_address(destination)
-                }
-                NeighbourAttribute::Controller(_) => on_bridge = true,
-                NeighbourAttribute::Protocol(RouteProtocol::Other(PROTOCOL)) => is_ours = true,
+        for (kind, value) in attributes(rest) {
+            match kind {
+                NDA_LLADDR => mac = value.try_into().ok().map(Mac),
+                NDA_DST => address = parse_address(value),
+                NDA_MASTER => on_bridge = true,
+                NDA_PROTOCOL => is_ours = value == [PROTOCOL],
                 _ => {}
             }
         }
-        let (mac, state) = (mac?, u16::from(message.header.state));
-        match (message.header.family, address) {
+        let mac = mac?;
+        match (AddressFamily::from(family), address) {
             (AddressFamily::Bridge, Some(host)) if !on_bridge => Some(Self::VxlanFdb {
                 device: index,
                 mac,
@@ -159,17 +167,10 @@ fn destination(address: IpAddr) -> NeighbourAddress {
     }
 }
 
-fn parse_address(address: &NeighbourAddress) -> Option<IpAddr> {
-    match address {
-        NeighbourAddress::Inet(address) => Some((*address).into()),
-        NeighbourAddress::Inet6(address) => Some((*address).into()),
-        NeighbourAddress::Other(bytes) => match bytes.len() {
-            4 => Some(IpAddr::from(<[u8; 4]>::try_from(bytes.as_slice()).ok()?)),
-            16 => Some(IpAddr::from(<[u8; 16]>::try_from(bytes.as_slice()).ok()?)),
-            _ => None,
-        },
-        _ => None,
-    }
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from))
+        .ok()
 }
 
 /// The entries that a remote container needs in the three tables.
@@ -195,7 +196,15 @@ pub(super) fn entries(device: Device, endpoint: &Endpoint) -> Vec<Entry> {
 /// Entries by the key of their table, so that each key has one entry.
 #[derive(Debug, Default)]
 pub(super) struct Entries {
-    by_key: BTreeMap<(u8, u32, Vec<u8>), Entry>,
+    by_key: BTreeMap<Key, Entry>,
+}
+
+/// What identifies an [`Entry`] in its table: an interface index, and an address.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Key {
+    VxlanFdb(u32, Mac),
+    BridgeFdb(u32, Mac),
+    Neighbour(u32, IpAddr),
 }
 
 impl Entries {
@@ -210,34 +219,24 @@ impl Entries {
             let mut request = NeighbourMessage::default();
             request.header.family = family;
             let request = RouteNetlinkMessage::GetNeighbour(request);
-            for message in rtnetlink.list("neighbours and forwarding entries", &request)? {
-                if let RouteNetlinkMessage::NewNeighbour(message) = message
-                    && let Some(entry) = Entry::from_message(&message)
-                {
-                    all.insert(entry);
-                }
+            let about = "neighbours and forwarding entries";
+            for entry in rtnetlink.list_with(about, &request, &|_, body| Entry::parse(body))? {
+                all.insert(entry);
             }
         }
         Ok(all)
     }
 
     fn insert(&mut self, entry: Entry) {
-        let (table, index, key) = match entry {
-            Entry::VxlanFdb { device, mac, .. } => (0, device, mac.0.to_vec()),
-            Entry::BridgeFdb { device, mac } => (1, device, mac.0.to_vec()),
+        let key = match entry {
+            Entry::VxlanFdb { device, mac, .. } => Key::VxlanFdb(device, mac),
+            Entry::BridgeFdb { device, mac } => Key::BridgeFdb(device, mac),
             Entry::Neighbour {
-                bridge,
-                address: IpAddr::V4(address),
-                ..
-            } => (2, bridge, address.octets().to_vec()),
-            Entry::Neighbour {
-                bridge,
-                address: IpAddr::V6(address),
-                ..
-            } => (3, bridge, address.octets().to_vec()),
+                bridge, address, ..
+            } => Key::Neighbour(bridge, address),
         };
         // If two containers claim the same key, the first one gets it, on every host.
-        self.by_key.entry((table, index, key)).or_insert(entry);
+        self.by_key.entry(key).or_insert(entry);
     }
 
     /// The remote containers that the entries of a device describe.
@@ -304,6 +303,8 @@ impl Entries {
 
 #[cfg(test)]
 mod tests {
+    use netlink_packet_core::NetlinkSerializable;
+
     use super::*;
 
     const DEVICE: Device = Device {
@@ -336,7 +337,11 @@ mod tests {
                 // In the kernel's answer an entry of the bridge also names the bridge.
                 message.attributes.push(NeighbourAttribute::Controller(3));
             }
-            assert_eq!(Entry::from_message(&message), Some(entry));
+            let message = RouteNetlinkMessage::NewNeighbour(message);
+            let mut body = vec![0; message.buffer_len()];
+            message.serialize(&mut body);
+            assert_eq!(Entry::parse(&body), Some(entry));
+            assert_eq!(Entry::parse(&body[..HEADER_BYTES - 1]), None);
         }
     }
 

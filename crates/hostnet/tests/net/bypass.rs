@@ -100,8 +100,11 @@ fn bypassed_packets_skip_the_rules_for_routed_ones() {
         .space
         .nft("delete chain netdev wharfie_shortcut v1-10");
     assert!(!reached(&a, &b));
+    one.forget();
     assert!(one.apply(&bypassed(&[&b]), &mine).unwrap());
     assert!(reached(&a, &b));
+    // A change finds a table that is gone, although it does not check.
+    hosts[0].space.nft("delete table netdev wharfie_shortcut");
     let both = veth_pairs(&[&a, &near]);
     one.apply(&bypassed(&[&b]), &both).unwrap();
     assert!(reached(&near, &b) && reached(&b, &near));

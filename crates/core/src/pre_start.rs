@@ -98,11 +98,13 @@ pub(crate) fn as_service(
         false => own.clone(),
     };
     let hash = wharfie_compose::config_hash(service);
-    let priority = |of: &Option<ServiceNetwork>| {
+    let priority = |of: &Option<Box<ServiceNetwork>>| {
         let priority = of.as_ref().map_or(0, |of| of.priority);
-        (priority != 0).then(|| ServiceNetwork {
-            priority,
-            ..ServiceNetwork::default()
+        (priority != 0).then(|| {
+            Box::new(ServiceNetwork {
+                priority,
+                ..ServiceNetwork::default()
+            })
         })
     };
     let networks = service.networks.iter();

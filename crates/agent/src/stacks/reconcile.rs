@@ -58,7 +58,8 @@ impl StackManager {
             if self.context.is_closing() {
                 return;
             }
-            place_at = Instant::now() + self.coordinate(&worker, &mut state).await;
+            // Large futures are boxed, or each idle stack would keep their memory.
+            place_at = Instant::now() + Box::pin(self.coordinate(&worker, &mut state)).await;
             let is_debounced = debounced_until(&worker, &state);
             if (!repair || is_debounced.is_some()) && !self.has_other_duties(&state) {
                 if let Some(until) = is_debounced.filter(|_| repair) {
@@ -70,7 +71,7 @@ impl StackManager {
             worker.wake.notified().now_or_never();
             let (give_up, given_up) = watch::channel(false);
             let pause = {
-                let mut repair = std::pin::pin!(self.repair(&worker, &mut state, given_up));
+                let mut repair = Box::pin(self.repair(&worker, &mut state, given_up));
                 tokio::select! {
                     pause = &mut repair => pause,
                     () = worker.requested() => {

@@ -153,7 +153,10 @@ impl<'de> Deserialize<'de> for Project {
 
 #[inline(never)]
 fn project_from_value(value: Value) -> Result<Project, serde_json::Error> {
-    Project::deserialize(value)
+    let mut project = Project::deserialize(value)?;
+    // A map that grew by insertions is half empty, and each free slot has the size of a service.
+    project.services = project.services.into_iter().collect();
+    Ok(project)
 }
 
 /// Deserialises services outside of a project, also through a [`Value`].

@@ -186,9 +186,9 @@ pub struct Service {
     /// Network mode: `host`, `none`, `service:…`, `container:…` or empty.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub network_mode: String,
-    /// Networks the service is on.
+    /// Networks the service is on. The settings are boxed, since even a map with one entry has room for eleven.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub networks: BTreeMap<String, Option<ServiceNetwork>>,
+    pub networks: BTreeMap<String, Option<Box<ServiceNetwork>>>,
     /// Whether the OOM killer spares the container.
     #[serde(default, skip_serializing_if = "is_false")]
     pub oom_kill_disable: bool,

@@ -226,7 +226,7 @@ fn with_static(addresses: &[(&str, &str)], scale: u32) -> Stack {
         let definition = stack.project.services.get_mut(*service).unwrap();
         definition
             .networks
-            .insert("net".to_owned(), Some(attachment));
+            .insert("net".to_owned(), Some(Box::new(attachment)));
         stack.scale.insert((*service).to_owned(), scale);
     }
     stack

@@ -100,7 +100,7 @@ impl TestCluster {
 
     pub(crate) fn attach(&mut self, stack: &str, service: &str, key: &str, to: ServiceNetwork) {
         let networks = &mut self.service(stack, service).networks;
-        networks.insert(key.to_owned(), Some(to));
+        networks.insert(key.to_owned(), Some(Box::new(to)));
     }
 
     pub(crate) fn vip(&mut self, network: &str, stack: &str, service: &str, address: &str) {

@@ -16,7 +16,7 @@ fn by_priority(service: &Service) -> Vec<(&str, ServiceNetwork)> {
     let mut networks: Vec<(&str, ServiceNetwork)> = service
         .networks
         .iter()
-        .map(|(key, attachment)| (key.as_str(), attachment.clone().unwrap_or_default()))
+        .map(|(key, attachment)| (key.as_str(), *attachment.clone().unwrap_or_default()))
         .collect();
     networks.sort_by_key(|(key, attachment)| (-attachment.priority, *key));
     networks

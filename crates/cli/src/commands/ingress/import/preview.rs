@@ -57,7 +57,7 @@ async fn stacks<'c>(engine: &Engine, containers: Vec<&'c Container>) -> BTreeMap
             name: name.clone(),
             container_name: container.name.clone(),
             labels: container.labels.clone(),
-            networks: [(String::new(), Some(network))].into(),
+            networks: [(String::new(), Some(Box::new(network)))].into(),
             ..Service::default()
         };
         let stack = stacks.entry(project).or_default();

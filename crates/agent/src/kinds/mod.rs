@@ -82,7 +82,7 @@ kinds! {
         { history: Versions(1), backup: All, owner: ClusterUntilJoin, conflict: Warn, cache: Whole, wakes: |_| Wakes::Nobody };
     /// The proxy's settings, added routes, ambassadors and claims to host names. The name says which it is.
     INGRESS: Value = ingress::INGRESS,
-        { history: Versions(1), backup: All, owner: Node, conflict: Warn, cache: Snapshot, wakes: |_| Wakes::AllPlacements };
+        { history: Versions(1), backup: All, owner: Node, conflict: Warn, cache: Snapshot, wakes: placements_unless_claim };
     /// The settings of LAN addresses and of the DNS zone.
     DIRECTOR: Director = director::DIRECTOR,
         { history: Versions(1), backup: All, owner: Cluster, conflict: Warn, cache: Whole, wakes: |_| Wakes::AllPlacements };
@@ -243,6 +243,15 @@ fn network_of_slice(name: &str) -> Wakes {
     })
 }
 
+/// Each new route claims its host name. That concerns the proxy, and no task.
+fn placements_unless_claim(name: &str) -> Wakes {
+    if name.starts_with(ingress::hosts::HOST) {
+        Wakes::Nobody
+    } else {
+        Wakes::AllPlacements
+    }
+}
+
 fn users_of_vip(name: &str) -> Wakes {
     vip_of_name(name).map_or(Wakes::Nobody, |vip| Wakes::UsersOf(vip.network))
 }
@@ -279,6 +288,14 @@ mod tests {
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());
+    }
+
+    #[test]
+    fn a_claim_to_a_host_name_wakes_no_stack() {
+        let wakes = rules_of(INGRESS.name).wakes;
+        let claim = format!("{}shop.example", ingress::hosts::HOST);
+        assert_eq!(wakes(&claim), Wakes::Nobody);
+        assert_eq!(wakes(ingress::SETTINGS), Wakes::AllPlacements);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! What the coordinator of a stack writes about the stack's networks.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
@@ -74,7 +75,7 @@ impl NetworkManager {
         networks: &Networks,
         objects: &NetworkObjects,
     ) -> Puts {
-        let mut used = self.container_addresses();
+        let mut used = self.container_addresses(stack);
         // Static addresses win. Only a file that sets the subnet can know which ones it has.
         let mut own = stack.project.networks.values();
         if own.any(|n| {
@@ -107,7 +108,7 @@ impl NetworkManager {
             return Puts::new();
         }
         let mut puts = Puts::new();
-        let mut networks = objects.networks.clone();
+        let mut networks = Cow::Borrowed(&objects.networks);
         if !network::conflicts(&objects.networks).is_empty() {
             let changed = network::renumber(
                 &objects.networks,
@@ -122,7 +123,7 @@ impl NetworkManager {
                     "the network gets a new VNI or subnet, because another one uses the same"
                 );
                 puts.push(NETWORK.put(&name, &object));
-                networks.insert(name, object);
+                networks.to_mut().insert(name, object);
             }
         }
         puts.extend(self.service_address_changes(stack, &networks, &objects));
@@ -249,17 +250,19 @@ impl NetworkManager {
             .collect()
     }
 
-    /// The addresses of all nodes' containers.
-    fn container_addresses(&self) -> AddressesByNetwork {
-        let mut all = AddressesByNetwork::new();
+    /// The addresses of all nodes' containers on the networks of a stack.
+    fn container_addresses(&self, stack: &Stack) -> AddressesByNetwork {
+        let names = stack.project.networks.values().map(|n| n.name.clone());
+        let mut all: AddressesByNetwork = names.map(|name| (name, BTreeSet::new())).collect();
         for node in self.context.nodes.members() {
             let Some(report) = self.context.nodes.report_of(&node) else {
                 continue;
             };
             for container in &report.containers {
                 for (network, at) in &container.attachments {
-                    let addresses = all.entry(network.clone()).or_default();
-                    addresses.extend(at.addresses());
+                    if let Some(addresses) = all.get_mut(network) {
+                        addresses.extend(at.addresses());
+                    }
                 }
             }
         }

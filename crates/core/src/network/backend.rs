@@ -93,8 +93,12 @@ fn best_paths(
         .flatten();
     for &(number, node, container) in of_stack.filter(|(.., c)| c.service == service.name) {
         // A container in the network namespace of another one has its addresses.
-        let mut all = node.containers.iter();
-        let owner = all.find(|c| c.id == container.joined).unwrap_or(container);
+        let owner = if container.joined.is_empty() {
+            container
+        } else {
+            let mut all = node.containers.iter();
+            all.find(|c| c.id == container.joined).unwrap_or(container)
+        };
         let definition = stack.project.any_service(&owner.service);
         let is_on_host = owner.stack == stack.project.name
             && definition.is_some_and(|service| service.network_mode == "host");

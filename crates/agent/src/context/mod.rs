@@ -37,8 +37,7 @@ use wharfie_spawn::spawn_blocking;
 
 use crate::error::AgentError;
 use crate::executors::Executors;
-use crate::kinds::LEDGER;
-use crate::kinds::{Cache, Put, rules_of};
+use crate::kinds::{Cache, LEDGER, Put, SLICE, rules_of};
 use crate::nodes::Nodes;
 use crate::supervisor::Supervisor;
 use crate::traces::Tracer;
@@ -52,6 +51,7 @@ pub(crate) use networks::{NetworkObjects, addressed, holder_of};
 pub(crate) use notify::{
     Busy, BusyStacks, ContainerEvent, Notifications, ROLLOUT_DEBOUNCE, ReportChanges,
 };
+pub(crate) use wakeup::Wakeup;
 
 /// Size of the write that tests whether the disk is full.
 const DISK_PROBE_BYTES: usize = 256 << 10;
@@ -184,6 +184,17 @@ impl Context {
         Ok(())
     }
 
+    /// Parses the objects again after this node has written these.
+    fn reread_written(&self, keys: Vec<Key>) -> Result<(), AgentError> {
+        if self.cache.has_unread_writes() || keys.iter().any(|key| key.kind != SLICE.name) {
+            return self.reread_including(keys.into_iter());
+        }
+        // Every node claims a slice of each routed network. The caller goes on to use it.
+        self.cache.reread_networks(&self.replica, &keys)?;
+        self.notify.planes_deferred();
+        Ok(())
+    }
+
     /// Parses the objects again after these have changed. Most changes concern networks alone, and the cost of those
     /// does not include the other objects.
     pub(crate) fn reread_changed(&self, keys: &[Key]) -> Result<(), AgentError> {
@@ -213,10 +224,20 @@ impl Context {
             return Ok(());
         }
         let objects = self.cache.networks();
-        self.notify.planes_for(|interest| {
-            let mut names = keys.iter().filter_map(networks::network_of);
-            names.any(|name| interest.includes_network(&name, &objects.networks))
-        });
+        let names = Vec::from_iter(keys.iter().filter_map(networks::network_of));
+        let interest = self.notify.network_interest.borrow();
+        let is_internal = |name: &String| objects.networks.get(name).is_some_and(|n| n.internal);
+        let is_included = |name: &String| interest.includes_network(name, &objects.networks);
+        if names
+            .iter()
+            .any(|n| interest.uses_network(n) || is_internal(n))
+        {
+            self.notify.planes();
+        } else if names.iter().any(is_included) {
+            self.notify.planes_deferred();
+        } else {
+            self.notify.other_planes();
+        }
         Ok(())
     }
 
@@ -279,7 +300,7 @@ impl Context {
         let write = self.cache.expect_write();
         let records = self.put_all(puts, note).await?;
         if !records.is_empty() {
-            self.reread_including(records.iter().map(Record::key))?;
+            self.reread_written(records.iter().map(Record::key).collect())?;
         }
         write.mark_read();
         Ok(records)

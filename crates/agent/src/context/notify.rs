@@ -208,15 +208,15 @@ impl Notifications {
 
     /// Wakes the parts that manage overlay networks, LAN addresses, the DNS zone, the proxy and jobs.
     pub(crate) fn planes(&self) {
-        self.planes_for(|_| true);
+        self.networks.notify_one();
+        self.ingress.notify_one();
+        self.other_planes();
     }
 
-    /// The same, but wakes the networks and the proxy only for a change that concerns this node's networks.
-    pub(crate) fn planes_for(&self, is_included: impl FnOnce(&Interest) -> bool) {
-        if is_included(&self.network_interest.borrow()) {
-            self.networks.notify_one();
-            self.ingress.notify_one();
-        }
+    /// The same for a change that only adds something, so that the networks and the proxy may collect more of them first.
+    pub(crate) fn planes_deferred(&self) {
+        self.networks.notify_deferred();
+        self.ingress.notify_deferred();
         self.other_planes();
     }
 

@@ -16,7 +16,7 @@ impl ReachedServices {
         let count = all.entry(service.clone()).or_default();
         *count += 1;
         if *count == 1 {
-            notify.networks.notify_one();
+            notify.networks.notify_deferred();
         }
         Reached {
             services: self.clone(),

@@ -8,6 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
+use wharfie_core::network::interest::only_adds;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_core::requirements::Release;
 use wharfie_host::Engine;
@@ -109,6 +110,7 @@ impl EngineCache {
 /// Publishes every change of the report until the agent stops. [`leave`] publishes the last one.
 pub(crate) async fn publish(context: Arc<Context>) {
     let mut report = context.nodes.report();
+    let mut published = Arc::<Report>::default();
     // Before the first observation there is nothing to publish. The previous report is more accurate than an
     // empty one.
     while report.changed().await.is_ok() {
@@ -117,7 +119,13 @@ pub(crate) async fn publish(context: Arc<Context>) {
             return;
         }
         context.nodes.publish(&current);
-        context.notify.planes();
+        // A new container waits for its service addresses.
+        if published.containers == current.containers && only_adds(&published, &current) {
+            context.notify.planes_deferred();
+        } else {
+            context.notify.planes();
+        }
+        published = current;
     }
 }
 

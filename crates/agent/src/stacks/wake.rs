@@ -12,6 +12,7 @@ use wharfie_core::snapshot::StackEntry;
 use wharfie_spawn::spawn;
 
 use super::StackManager;
+use crate::context::Wakeup;
 use crate::kinds::{NETWORK, Wakes, rules_of};
 
 impl StackManager {
@@ -44,12 +45,19 @@ impl StackManager {
         let (me, ingress) = (self.context.nodes.id(), self.context.cache.ingress());
         let notify = &self.context.notify;
         let versions = || before.into_iter().chain(&entry);
+        let assignments = entry.iter().flat_map(|entry| entry.assignments.values());
+        let is_assigned_here = assignments.flat_map(|a| a.tasks.values()).any(|n| *n == me);
+        let wake = if before.is_some() || is_assigned_here {
+            Wakeup::notify_one
+        } else {
+            Wakeup::notify_deferred
+        };
         let interest = notify.network_interest.borrow();
         if versions().any(|entry| interest.includes_stack(entry, &me, ingress.settings.as_ref())) {
-            notify.networks.notify_one();
+            wake(&notify.networks);
         }
         if versions().any(|entry| notify.proxy_interest.borrow().includes_stack(&entry.stack)) {
-            notify.ingress.notify_one();
+            wake(&notify.ingress);
         }
         notify.other_planes();
     }

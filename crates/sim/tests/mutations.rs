@@ -2,7 +2,7 @@
 
 use wharfie_sim::{Mutation, Setup, cluster_size, run};
 
-/// The first seed that detects each mutation. `wharfie-sim --mutations` finds them again.
+/// A seed that detects each mutation. `wharfie-sim --mutations` finds new ones.
 const SEEDS: [(&str, u64); 13] = [
     ("older-wins", 0),
     ("not-sticky", 0),
@@ -16,7 +16,7 @@ const SEEDS: [(&str, u64); 13] = [
     ("ignores-isolation", 9),
     ("trusts-the-report", 17),
     ("moves-at-once", 17),
-    ("stops-on-return", 122),
+    ("stops-on-return", 132),
 ];
 
 #[test]

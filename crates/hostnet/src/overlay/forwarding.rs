@@ -120,7 +120,7 @@ impl Entry {
         message
     }
 
-    /// Reads the body of a message. A host has thousands of entries, and the library takes longer for each than the kernel.
+    /// Reads the body of a message. A host has thousands of entries, and the library parses them slowly.
     fn parse(body: &[u8]) -> Option<Self> {
         let (header, rest) = body.split_first_chunk::<HEADER_BYTES>()?;
         let [family, _, _, _, i0, i1, i2, i3, s0, s1, ..] = *header;
@@ -199,7 +199,7 @@ pub(super) struct Entries {
     by_key: BTreeMap<Key, Entry>,
 }
 
-/// What identifies an [`Entry`] in its table: an interface index, and an address.
+/// The key of an [`Entry`] in its table: an interface index, and a MAC or IP address.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Key {
     VxlanFdb(u32, Mac),

@@ -27,7 +27,7 @@ use tokio::time::Instant;
 use wharfie_api::Fault;
 use wharfie_cluster::{Key, Record, Replica};
 use wharfie_core::heal::Millis;
-use wharfie_core::network::interest::rest_after;
+use wharfie_core::network::interest::{Urgency, rest_after};
 use wharfie_core::report::{IMAGE_ID_LEVEL, SECRETS_LEVEL};
 use wharfie_core::requirements::HOW_TO_UPGRADE;
 use wharfie_core::{ingress, pod};
@@ -191,7 +191,12 @@ impl Context {
         }
         // Every node claims a slice of each routed network. The caller goes on to use it.
         self.cache.reread_networks(&self.replica, &keys)?;
-        self.notify.planes_deferred();
+        let objects = self.cache.networks();
+        if keys.iter().all(|key| objects.contains(key)) {
+            self.notify.planes_deferred();
+        } else {
+            self.notify.planes();
+        }
         Ok(())
     }
 
@@ -224,19 +229,15 @@ impl Context {
             return Ok(());
         }
         let objects = self.cache.networks();
-        let names = Vec::from_iter(keys.iter().filter_map(networks::network_of));
         let interest = self.notify.network_interest.borrow();
-        let is_internal = |name: &String| objects.networks.get(name).is_some_and(|n| n.internal);
-        let is_included = |name: &String| interest.includes_network(name, &objects.networks);
-        if names
-            .iter()
-            .any(|n| interest.uses_network(n) || is_internal(n))
-        {
-            self.notify.planes();
-        } else if names.iter().any(is_included) {
-            self.notify.planes_deferred();
-        } else {
-            self.notify.other_planes();
+        let urgencies = keys.iter().filter_map(|key| {
+            let name = networks::network_of(key)?;
+            Some(interest.urgency_of_network(&name, &objects.networks, !objects.contains(key)))
+        });
+        match urgencies.max() {
+            Some(Urgency::Now) => self.notify.planes(),
+            Some(Urgency::Later) => self.notify.planes_deferred(),
+            Some(Urgency::Never) | None => self.notify.other_planes(),
         }
         Ok(())
     }

@@ -79,6 +79,20 @@ impl NetworkObjects {
         }
     }
 
+    /// Whether an object exists.
+    pub(super) fn contains(&self, key: &Key) -> bool {
+        if key.kind == NETWORK.name {
+            self.networks.contains_key(&key.name)
+        } else if key.kind == VIP.name {
+            vip_of_name(&key.name).is_some_and(|name| self.vips.contains_key(&name))
+        } else {
+            slice_of_name(&key.name).is_some_and(|(network, index)| {
+                let slices = self.slices.get(network);
+                slices.is_some_and(|slices| slices.contains_key(&index))
+            })
+        }
+    }
+
     /// Whether an object is a slice that a node does not have.
     pub(super) fn is_foreign_slice(&self, key: &Key, node: &str) -> bool {
         let claim = slice_of_name(&key.name)

@@ -213,7 +213,7 @@ impl Notifications {
         self.other_planes();
     }
 
-    /// The same for a change that only adds something, so that the networks and the proxy may collect more of them first.
+    /// The same for a change that removes nothing, so that the networks and the proxy may collect more of them first.
     pub(crate) fn planes_deferred(&self) {
         self.networks.notify_deferred();
         self.ingress.notify_deferred();

@@ -8,7 +8,7 @@ use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
-use wharfie_core::network::interest::only_adds;
+use wharfie_core::network::interest::only_adds_here;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 use wharfie_core::requirements::Release;
 use wharfie_host::Engine;
@@ -119,8 +119,7 @@ pub(crate) async fn publish(context: Arc<Context>) {
             return;
         }
         context.nodes.publish(&current);
-        // A new container waits for its service addresses.
-        if published.containers == current.containers && only_adds(&published, &current) {
+        if only_adds_here(&published, &current) {
             context.notify.planes_deferred();
         } else {
             context.notify.planes();

@@ -6,7 +6,7 @@ use std::sync::{Arc, MutexGuard, PoisonError};
 use tracing::warn;
 use wharfie_cluster::Key;
 use wharfie_core::concerned::{self, Concerned};
-use wharfie_core::network::{self};
+use wharfie_core::network::{self, interest::is_new_elsewhere};
 use wharfie_core::report::Report;
 use wharfie_core::snapshot::StackEntry;
 use wharfie_spawn::spawn;
@@ -45,12 +45,10 @@ impl StackManager {
         let (me, ingress) = (self.context.nodes.id(), self.context.cache.ingress());
         let notify = &self.context.notify;
         let versions = || before.into_iter().chain(&entry);
-        let assignments = entry.iter().flat_map(|entry| entry.assignments.values());
-        let is_assigned_here = assignments.flat_map(|a| a.tasks.values()).any(|n| *n == me);
-        let wake = if before.is_some() || is_assigned_here {
-            Wakeup::notify_one
-        } else {
+        let wake = if is_new_elsewhere(before, entry.as_ref(), &me) {
             Wakeup::notify_deferred
+        } else {
+            Wakeup::notify_one
         };
         let interest = notify.network_interest.borrow();
         if versions().any(|entry| interest.includes_stack(entry, &me, ingress.settings.as_ref())) {

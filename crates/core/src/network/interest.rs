@@ -50,8 +50,36 @@ pub fn only_adds(old: &Report, new: &Report) -> bool {
             .any(|c| was_running(&c.id))
 }
 
-/// The time between those checks. It grows with their cost, unless a firewall depends on them, or the silence of a node has to
-/// be timed.
+/// The same for the node's own report. A new container waits for its service addresses.
+#[must_use]
+pub fn only_adds_here(old: &Report, new: &Report) -> bool {
+    old.containers == new.containers && only_adds(old, new)
+}
+
+/// Whether a stack is new, and has no task on the node `me`. Nothing there waits for its routes and ports then.
+#[must_use]
+pub fn is_new_elsewhere(before: Option<&StackEntry>, after: Option<&StackEntry>, me: &str) -> bool {
+    before.is_none() && !after.is_some_and(|entry| is_assigned_to(entry, me))
+}
+
+fn is_assigned_to(entry: &StackEntry, me: &str) -> bool {
+    let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
+    assigned.any(|node| node == me)
+}
+
+/// How soon a node has to apply a change to its networks and its proxy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Urgency {
+    /// The change does not concern them.
+    Never,
+    /// After their [rest](rest_after).
+    Later,
+    /// At once.
+    Now,
+}
+
+/// The time between the [checks of the kernel](REPAIR_INTERVAL). It grows with their cost, unless a firewall depends on them,
+/// or the silence of a node has to be timed.
 #[must_use]
 pub fn repair_interval(snapshot: &NetworkSnapshot, has_firewalls: bool) -> Duration {
     if has_firewalls || snapshot.nodes.iter().any(|n| !n.live && !n.is_long_silent) {
@@ -151,11 +179,19 @@ impl Interest {
         }
     }
 
-    /// Whether a change of a network, or of the addresses on it, concerns the node.
+    /// How soon the node has to apply a change of a network, or of the addresses on it.
     #[must_use]
-    pub fn includes_network(&self, name: &str, networks: &Networks) -> bool {
+    pub fn urgency_of_network(&self, name: &str, networks: &Networks, is_removal: bool) -> Urgency {
         // The rules of an internal network exist before its first container.
-        self.has_network(name) || networks.get(name).is_some_and(|n| n.internal)
+        if self.uses_network(name) || networks.get(name).is_some_and(|n| n.internal) {
+            Urgency::Now
+        } else if !self.has_network(name) {
+            Urgency::Never
+        } else if is_removal {
+            Urgency::Now
+        } else {
+            Urgency::Later
+        }
     }
 
     /// Whether a stack with these assignments concerns the node `me`. Ask for the versions before and after a change.
@@ -167,10 +203,9 @@ impl Interest {
         settings: Option<&ingress::Settings>,
     ) -> bool {
         let project = &entry.stack.project;
-        let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
         self.has_stack(&project.name)
             || project.networks.values().any(|n| self.has_network(&n.name))
-            || assigned.any(|node| node == me)
+            || is_assigned_to(entry, me)
             || is_served_everywhere(&entry.stack, settings)
     }
 
@@ -322,6 +357,7 @@ mod tests {
         };
         let (empty, running) = (Report::default(), with(Running, false));
         assert!(only_adds(&empty, &running));
+        assert!(!only_adds_here(&empty, &running));
         assert!(only_adds(&with(Created, false), &running));
         for lost in [&with(Running, true), &with(Exited, false), &empty] {
             assert!(!only_adds(&running, lost));
@@ -331,6 +367,7 @@ mod tests {
             ..Report::default()
         };
         assert!(only_adds(&empty, &bridged));
+        assert!(only_adds_here(&empty, &bridged));
         assert!(!only_adds(&bridged, &empty));
     }
 
@@ -357,9 +394,32 @@ mod tests {
     }
 
     #[test]
-    fn addresses_that_arrive_before_their_network_concern_no_other_node() {
-        assert!(!interest().includes_network("there", &Networks::new()));
-        assert!(interest().includes_network("here", &Networks::new()));
+    fn a_change_of_a_network_may_wait_only_on_a_node_without_containers_on_it() {
+        let urgencies = |name: &str| {
+            [false, true]
+                .map(|is_removal| interest().urgency_of_network(name, &Networks::new(), is_removal))
+        };
+        assert_eq!(urgencies("here"), [Urgency::Now; 2]);
+        assert_eq!(urgencies("published"), [Urgency::Later, Urgency::Now]);
+        // Addresses may arrive before their network.
+        assert_eq!(urgencies("there"), [Urgency::Never; 2]);
+    }
+
+    #[test]
+    fn only_a_new_stack_on_other_nodes_may_wait() {
+        let assignment = Assignment {
+            tasks: [(1, "other".to_owned())].into(),
+            ..Assignment::default()
+        };
+        let entry = StackEntry {
+            stack: Arc::default(),
+            assignments: Arc::new([("web".to_owned(), assignment)].into()),
+        };
+        let stack = Some(&entry);
+        assert!(is_new_elsewhere(None, stack, "me"));
+        assert!(!is_new_elsewhere(None, stack, "other"));
+        assert!(!is_new_elsewhere(stack, stack, "me"));
+        assert!(!is_new_elsewhere(stack, None, "me"));
     }
 
     #[test]

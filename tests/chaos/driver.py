@@ -87,7 +87,8 @@ class Driver:
         ]
         cluster.worlds = model.after(cluster.worlds, outcomes, has_fault=bool(fault))
         requests, lost = self.check(fault, fault_began, interrupted)
-        oracle.acknowledge_events(cluster, began, {"failover"} if lost else set())
+        has_rivals = any(count > 1 for count in subjects.values())
+        oracle.acknowledge_events(cluster, began, {"failover"} if lost else set(), has_rivals=has_rivals)
         in_order = iter(codes)
         failed = sum(request.failed for request in requests)
         return Report([next(in_order) if action else None for action in actions], len(requests), failed, len(lost))

@@ -21,7 +21,8 @@ NOTICE_SECONDS = 20
 # Until then `status` is not polled, since it takes processor time from the cluster.
 USUAL_SETTLING_SECONDS = 5
 JOB = "tick"
-EVENTS = ("rolled-back", "failover")
+OVERWRITTEN = "edit-overwritten"
+EVENTS = ("rolled-back", "failover", OVERWRITTEN)
 # A problem that lasts this long is notified.
 NOTIFY_SECONDS = 60
 NO_FAILOVER = "stack store: store_data does not fail over by itself: that needs 3 nodes"
@@ -227,8 +228,11 @@ def wait_until_notified(cluster: Cluster, faulty: str) -> None:
     eventually(check, NOTIFY_SECONDS)
 
 
-def acknowledge_events(cluster: Cluster, began: float, expected: set[str]) -> None:
-    """Every node lists the same events, and the receiver was told of them."""
+def acknowledge_events(cluster: Cluster, began: float, expected: set[str], *, has_rivals: bool) -> None:
+    """Every node lists the same events, and the receiver was told of them.
+
+    An edit may only be overwritten if the step `has_rivals`: two commands that change the same object.
+    """
 
     def check() -> set[str]:
         listed = [
@@ -239,6 +243,7 @@ def acknowledge_events(cluster: Cluster, began: float, expected: set[str]) -> No
         return codes
 
     if codes := eventually(check):
+        expect(has_rivals or OVERWRITTEN not in codes, "`status` reports an overwritten edit without a second one")
         for code in codes:
             cluster.inbox.wait_for(code, began)
         cluster.members[0].wharfie("ack", "--all")

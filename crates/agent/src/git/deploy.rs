@@ -120,7 +120,7 @@ impl Work {
                 if is_stored {
                     let note = "The output of an interrupted attempt is lost. This one waits for the rollouts that it has begun.\n";
                     self.running.collect(note.as_bytes()).await;
-                    return self.watch_rollouts().await;
+                    return self.resume().await;
                 }
                 self.deploy()
                     .await
@@ -169,6 +169,22 @@ impl Work {
         drop(self);
         for action in polls {
             manager.perform(action).await;
+        }
+    }
+
+    /// Carries on with a commit that an interrupted attempt has stored.
+    async fn resume(&self) -> Outcome {
+        let warnings = self.examine().await.unwrap_or_else(|failure| {
+            let why = failure.text();
+            warn!(
+                stack = self.stack,
+                "any commit will be deployed next, since this one cannot be read again: {why}"
+            );
+            Vec::new()
+        });
+        Outcome {
+            warnings,
+            ..self.watch_rollouts().await
         }
     }
 

@@ -18,7 +18,7 @@ use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 use wharfie_api::routes;
 use wharfie_core::git::{
-    self, DeployOrder, DeployReport, Inputs, Outcome, Phase, Preview, StackKind,
+    self, DeployOrder, DeployReport, Inputs, Outcome, Phase, PlanOrder, Preview, StackKind,
 };
 use wharfie_core::origin::Commit;
 use wharfie_core::presence::Partition;
@@ -162,11 +162,9 @@ impl Gate {
     pub(super) async fn read_report(&self) -> DeployReport {
         let bytes = tokio::fs::read(&self.report_file).await.unwrap_or_default();
         let mut report: DeployReport = serde_json::from_slice(&bytes).unwrap_or_default();
-        if let (Some(work), Some(fetched), Some(paths)) = (
-            self.work.upgrade(),
-            self.fetched.upgrade(),
-            report.inputs.take(),
-        ) {
+        if let (Some(work), Some(fetched)) = (self.work.upgrade(), self.fetched.upgrade())
+            && let Some(paths) = report.inputs.take()
+        {
             work.running
                 .inputs
                 .get_or_init(|| Inputs::of(paths, &fetched.listing));
@@ -208,6 +206,11 @@ fn one_line(text: &str) -> String {
         .chars()
         .take(MAX_ERROR_CHARS)
         .collect()
+}
+
+fn for_status(warnings: &[String]) -> Vec<String> {
+    let shown = warnings.iter().take(MAX_WARNINGS);
+    shown.map(|text| one_line(text)).collect()
 }
 
 impl GitManager {
@@ -290,6 +293,33 @@ impl Work {
             .map_or(Ok(()), |why| Err(AgentError::failed(why)))
     }
 
+    /// Finds the inputs of the commit by making its plan, and returns its warnings.
+    pub(super) async fn examine(&self) -> Result<Vec<String>, AgentError> {
+        let (manager, polled, commit) = (&self.manager, &self.polled, &self.claim.commit);
+        let fetched = polled.fetch(&self.claim.branch, &commit.id).await?;
+        let dir = Scratch::create(Scratch::unique(&manager.checkouts())).await?;
+        let checkout = Checkout::write(manager, polled, fetched, dir).await?;
+        let mut order = checkout.order(polled, &self.stack, commit.clone(), self.preview.clone());
+        order.plan = Some(PlanOrder::default());
+        let gate = Arc::new(Gate::closed(&order));
+        let outputs = [Stdio::null(), Stdio::null()];
+        let ended = manager
+            .run_order(&polled.name, &order, &gate, outputs)
+            .await?;
+        let report = gate.read_report().await;
+        if !ended.status.success() {
+            // It may not have come to all inputs.
+            let why = report.error.unwrap_or_else(|| ended.status.to_string());
+            return Err(AgentError::failed(one_line(&why)));
+        }
+        if let Some(paths) = report.inputs {
+            self.running
+                .inputs
+                .get_or_init(|| Inputs::of(paths, &checkout.fetched.listing));
+        }
+        Ok(for_status(&report.warnings))
+    }
+
     pub(super) async fn up(
         self: &Arc<Self>,
         checkout: &Checkout,
@@ -328,12 +358,7 @@ impl Work {
         };
         Ok(Outcome {
             may_pass: git::may_pass(&error) && !gate.has_changed_stack.load(Ordering::SeqCst),
-            warnings: report
-                .warnings
-                .iter()
-                .take(MAX_WARNINGS)
-                .map(|text| one_line(text))
-                .collect(),
+            warnings: for_status(&report.warnings),
             ..Outcome::of(phase, one_line(&error))
         })
     }

@@ -5,7 +5,7 @@ from typing import Any
 
 from tests.delivery.home_lab import PRINT_VARIABLE, SERVICE, shell
 from tests.delivery.pushes import followed, wait_for
-from tests.lab import Lab, eventually, expect
+from tests.lab import LabHost, eventually, expect
 from tests.lab.repository import Repository
 from tests.shop.shop import NO_DATABASE, Shop
 
@@ -22,7 +22,9 @@ def compose(settings: dict[str, Any]) -> dict[str, str]:
     return {"compose.yaml": json.dumps({"services": {"app": SERVICE | settings}, "volumes": {"data": {}}})}
 
 
-def check_resumed_deployment(lab: Lab) -> None:
+def check_resumed_deployment(shop: Shop) -> LabHost:
+    """Returns the host whose agent was killed. It gets no more requests."""
+    lab = shop.lab
     client, repository = lab.hosts["h1"], Repository(lab, lab.directory / NAME)
 
     def expect_output(command: str, expected: str) -> None:
@@ -34,6 +36,7 @@ def check_resumed_deployment(lab: Lab) -> None:
     new = repository.commit("New", compose(WAITING) | {"motd": "first"})
     eventually(lambda: expect_output(PRINT_VARIABLE, "new"))
     poller = lab.hosts[followed(client, NAME)["node"]]
+    shop.traffic.stop(poller)
     poller.kill_agent()
     poller.start_agent()
     eventually(lambda: shell(client, NAME, "touch /data/ready"))
@@ -50,8 +53,10 @@ def check_resumed_deployment(lab: Lab) -> None:
     expect_output("cat /motd", "second")
     client.wharfie("git", "rm", NAME)
     client.wharfie("-p", NAME, "down", "--volumes", "--timeout", "0")
+    return poller
 
 
 def poller_killed_in_a_rollout(shop: Shop) -> None:
     with shop.outage("the cluster's names do not resolve on a host without its agent", answer=NO_DATABASE):
-        check_resumed_deployment(shop.lab)
+        poller = check_resumed_deployment(shop)
+    shop.traffic.start(poller)

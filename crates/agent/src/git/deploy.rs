@@ -174,14 +174,7 @@ impl Work {
 
     /// Carries on with a commit that an interrupted attempt has stored.
     async fn resume(&self) -> Outcome {
-        let warnings = self.examine().await.unwrap_or_else(|failure| {
-            let why = failure.text();
-            warn!(
-                stack = self.stack,
-                "any commit will be deployed next, since this one cannot be read again: {why}"
-            );
-            Vec::new()
-        });
+        let warnings = self.examine().await;
         Outcome {
             warnings,
             ..self.watch_rollouts().await

@@ -18,7 +18,7 @@ use tokio::net::unix::pipe;
 use tokio::task::JoinSet;
 use wharfie_api::routes;
 use wharfie_core::git::{
-    self, DeployOrder, DeployReport, Inputs, Outcome, Phase, PlanOrder, Preview, StackKind,
+    self, DeployOrder, DeployReport, Inputs, Outcome, Phase, Preview, StackKind,
 };
 use wharfie_core::origin::Commit;
 use wharfie_core::presence::Partition;
@@ -208,7 +208,7 @@ fn one_line(text: &str) -> String {
         .collect()
 }
 
-fn for_status(warnings: &[String]) -> Vec<String> {
+pub(super) fn for_status(warnings: &[String]) -> Vec<String> {
     let shown = warnings.iter().take(MAX_WARNINGS);
     shown.map(|text| one_line(text)).collect()
 }
@@ -291,33 +291,6 @@ impl Work {
         }
         self.obstacle()
             .map_or(Ok(()), |why| Err(AgentError::failed(why)))
-    }
-
-    /// Finds the inputs of the commit by making its plan, and returns its warnings.
-    pub(super) async fn examine(&self) -> Result<Vec<String>, AgentError> {
-        let (manager, polled, commit) = (&self.manager, &self.polled, &self.claim.commit);
-        let fetched = polled.fetch(&self.claim.branch, &commit.id).await?;
-        let dir = Scratch::create(Scratch::unique(&manager.checkouts())).await?;
-        let checkout = Checkout::write(manager, polled, fetched, dir).await?;
-        let mut order = checkout.order(polled, &self.stack, commit.clone(), self.preview.clone());
-        order.plan = Some(PlanOrder::default());
-        let gate = Arc::new(Gate::closed(&order));
-        let outputs = [Stdio::null(), Stdio::null()];
-        let ended = manager
-            .run_order(&polled.name, &order, &gate, outputs)
-            .await?;
-        let report = gate.read_report().await;
-        if !ended.status.success() {
-            // It may not have come to all inputs.
-            let why = report.error.unwrap_or_else(|| ended.status.to_string());
-            return Err(AgentError::failed(one_line(&why)));
-        }
-        if let Some(paths) = report.inputs {
-            self.running
-                .inputs
-                .get_or_init(|| Inputs::of(paths, &checkout.fetched.listing));
-        }
-        Ok(for_status(&report.warnings))
     }
 
     pub(super) async fn up(

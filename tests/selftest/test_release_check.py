@@ -86,6 +86,9 @@ class ReleaseCheck(unittest.TestCase):
         self.commit()
         self.assertEqual(self.check("soak", "test"), ["build", "soak", "test"])
 
+    def test_simulations_and_fuzzing_do_not_build_the_program(self) -> None:
+        self.assertEqual(self.check("sim-git", "fuzz"), ["sim git 10000", "fuzz --seconds 60 git"])
+
     def test_an_unknown_suite_runs_nothing(self) -> None:
         self.assertEqual(self.check("test", "tset", code=2), [])
         self.assertIn("there is no suite tset", self.output)

@@ -14,6 +14,7 @@ use crate::builds::Fingerprints;
 use crate::compiled_here;
 use crate::dial::{self, BoxedStream, Dialer};
 use crate::internal_networks::InternalNetworks;
+use crate::stops::PendingStops;
 
 /// Seconds that a request may wait for the start of its response.
 const REQUEST_TIMEOUT_SECS: u64 = 120;
@@ -92,6 +93,7 @@ pub struct Engine {
     pub(crate) fingerprints: Arc<Fingerprints>,
     /// Held while an image is tagged.
     pub(crate) tagging: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) pending_stops: Arc<PendingStops>,
 }
 
 impl Engine {
@@ -198,6 +200,7 @@ impl Engine {
             internal_networks: Arc::default(),
             fingerprints: Arc::default(),
             tagging: Arc::default(),
+            pending_stops: Arc::default(),
         };
         if engine.api < OLDEST_API {
             let version = engine.version().await?;

@@ -62,6 +62,7 @@ mod selinux;
 mod session;
 mod small_files;
 mod stats;
+mod stops;
 mod streams;
 pub mod support;
 #[cfg(feature = "node")]

@@ -20,6 +20,7 @@ mod outcomes;
 mod placement;
 mod plan;
 mod reconcile;
+mod recorder;
 mod remote;
 mod request;
 mod rollouts;

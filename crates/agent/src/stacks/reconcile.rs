@@ -1,8 +1,9 @@
 //! The reconcile loop of a stack: coordinates the stack if this node is its coordinator, and repairs the local tasks.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -11,14 +12,15 @@ use tokio::time::Instant;
 use tracing::{debug, info, warn};
 use wharfie_api::StackInfo;
 use wharfie_core::concerned::idle_factor;
-use wharfie_core::controller::{Action, Event, Observation, Outcome, Repair, StepFailure};
+use wharfie_core::controller::{Action, Event, Observation, Repair};
 use wharfie_core::heal::{self, Millis, RepairTiming, TaskHistory};
-use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Plan, Stack, needs, volumes};
-use wharfie_host::{Error, Progress, WatchEvent};
+use wharfie_core::{ClusterSnapshot, LocalTasks, Operation, Stack, needs, volumes};
+use wharfie_host::{Error, WatchEvent};
 use wharfie_time::Backoff;
 
 use super::apply::{Execution, Extent, FetchImages, Prepared, Target, Unprepared};
 use super::needs::{hold_back, update_restart_policies, with_waits};
+use super::recorder::Recorder;
 use super::worker::{RECHECKS, RolloutDebounce, StackState, StackWorker};
 use super::{StackManager, history_key};
 use crate::context::{ROLLOUT_DEBOUNCE, now, with_replica};
@@ -28,7 +30,8 @@ use crate::network::STARTUP_POLL_INTERVAL;
 const RECHECK_PAUSES: Backoff = Backoff::from_millis(10, 320);
 /// Debounce after a repair: its own events lead to one observation.
 pub(super) const REPAIR_DEBOUNCE: Duration = Duration::from_millis(80);
-/// Time after which a repair is cancelled and planned again: it may wait for a condition that is never met.
+/// Time after which a repair that waits is cancelled and planned again. The stack is neither observed nor coordinated
+/// meanwhile, and a condition may never be met.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(60);
 /// Pause after a repair that could not be planned.
 const BLOCKED_PAUSE: Duration = Duration::from_secs(5);
@@ -69,9 +72,9 @@ impl StackManager {
             }
             // This observation covers the events so far.
             worker.wake.notified().now_or_never();
-            let (give_up, given_up) = watch::channel(false);
+            let give_up = watch::Sender::new(false);
             let pause = {
-                let mut repair = Box::pin(self.repair(&worker, &mut state, given_up));
+                let mut repair = Box::pin(self.repair(&worker, &mut state, &give_up));
                 tokio::select! {
                     pause = &mut repair => pause,
                     () = worker.requested() => {
@@ -79,7 +82,7 @@ impl StackManager {
                         worker.wake.notify_one();
                         repair.await
                     }
-                    _ = tokio::time::timeout(REPAIR_TIMEOUT, held_up(&worker, changes.clone(), place_at)) => {
+                    () = held_up(&worker, changes.clone(), place_at) => {
                         give_up.send_replace(true);
                         repair.await
                     }
@@ -115,7 +118,7 @@ impl StackManager {
         self: &Arc<Self>,
         worker: &StackWorker,
         state: &mut StackState,
-        cancel: watch::Receiver<bool>,
+        give_up: &watch::Sender<bool>,
     ) -> Duration {
         let (resync, backoff) = {
             let settings = self.context.settings.borrow();
@@ -128,7 +131,11 @@ impl StackManager {
             return resync;
         }
         if state.unfinished.is_some() {
-            return match self.finish(state, cancel).await {
+            let finished = tokio::select! {
+                finished = self.finish(state, give_up.subscribe()) => finished,
+                never = limit_wait(give_up, || true) => match never {},
+            };
+            return match finished {
                 Ok(()) => Duration::ZERO,
                 Err(failure) => {
                     let text = failure.text();
@@ -220,7 +227,7 @@ impl StackManager {
         }
         let mut next = resync;
         for repair in &repairs {
-            let work = self.carry_out(worker, state, repair, &prepared, &backoff, cancel.clone());
+            let work = self.carry_out(worker, state, repair, &prepared, &backoff, give_up);
             next = next.min(work.await);
         }
         state.debounced_until = Some(Instant::now() + REPAIR_DEBOUNCE);
@@ -282,7 +289,7 @@ impl StackManager {
         repair: &Repair,
         prepared: &Prepared,
         backoff: &RepairTiming,
-        cancel: watch::Receiver<bool>,
+        give_up: &watch::Sender<bool>,
     ) -> Duration {
         state.controller.begin(repair, backoff, now());
         for (task, reason) in &repair.healing.attempts {
@@ -292,12 +299,9 @@ impl StackManager {
         }
         let held = state.waits.clone();
         let awaited = needs::awaited(&repair.healing);
-        let recorder = Recorder {
-            plan: &repair.healing.plan,
-            only_waits: (!awaited.is_empty()).then_some(&worker.only_waits),
-            working: AtomicUsize::new(0),
-            outcome: Mutex::default(),
-        };
+        let plan = &repair.healing.plan;
+        let only_waits = (!awaited.is_empty()).then_some(&worker.only_waits);
+        let recorder = Recorder::new(plan, &prepared.engine, only_waits);
         state.waits.extend(awaited);
         self.show(worker, state);
         let execution = Execution {
@@ -307,11 +311,12 @@ impl StackManager {
             seen: &prepared.seen,
             parallel: 0,
             drains: true,
-            cancel: Some(cancel),
+            cancel: Some(give_up.subscribe()),
         };
-        let done = self
-            .execute(execution, &repair.healing.plan, &recorder)
-            .await;
+        let done = tokio::select! {
+            done = self.execute(execution, plan, &recorder) => done,
+            never = limit_wait(give_up, || recorder.is_resumable()) => match never {},
+        };
         worker.only_waits.send_replace(false);
         if !done.as_ref().is_err_and(|errors| {
             errors
@@ -479,6 +484,16 @@ async fn held_up<T>(worker: &StackWorker, mut changes: watch::Receiver<T>, place
     worker.wake.notify_one();
 }
 
+/// Cancels a repair after [`REPAIR_TIMEOUT`], as soon as no work is lost by that.
+async fn limit_wait(give_up: &watch::Sender<bool>, is_resumable: impl Fn() -> bool) -> Infallible {
+    tokio::time::sleep(REPAIR_TIMEOUT).await;
+    while !is_resumable() {
+        tokio::time::sleep(NEED_INTERVAL).await;
+    }
+    give_up.send_replace(true);
+    std::future::pending().await
+}
+
 /// Notes why a stack cannot be repaired.
 fn blocked(state: &mut StackState, why: String) {
     if state.trouble.as_ref() != Some(&why) {
@@ -496,51 +511,4 @@ fn pause(state: &StackState, resync: Duration) -> Duration {
     let next = state.controller.next_attempt(now);
     let until = |at: Millis| Duration::from_millis((at - now).unsigned_abs());
     next.map_or(resync, until).min(resync)
-}
-
-/// Records the result of each step of a plan.
-struct Recorder<'a> {
-    plan: &'a Plan,
-    /// Gets whether all current steps are waits.
-    only_waits: Option<&'a watch::Sender<bool>>,
-    /// Number of current steps that are not waits.
-    working: AtomicUsize,
-    outcome: Mutex<Outcome>,
-}
-
-impl Recorder<'_> {
-    fn into_outcome(self) -> Outcome {
-        self.outcome
-            .into_inner()
-            .unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Progress for Recorder<'_> {
-    fn event(&self, step: usize, event: wharfie_host::Event) {
-        use wharfie_host::Event::{Done, Failed, Note, Started};
-        let mut outcome = self.outcome.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(only_waits) = self.only_waits {
-            let operation = self.plan.steps.get(step).map(|s| &s.operation);
-            let work = usize::from(!matches!(operation, Some(Operation::Wait { .. })));
-            let working = match event {
-                Started => self.working.fetch_add(work, Ordering::SeqCst) + work,
-                Done | Failed(_) => self.working.fetch_sub(work, Ordering::SeqCst) - work,
-                Note(_) => return,
-            };
-            only_waits.send_replace(working == 0);
-        }
-        match event {
-            Started => drop(outcome.begun.insert(step)),
-            Failed(why) => drop(outcome.failed.insert(step, failure(why))),
-            Note(_) | Done => {}
-        }
-    }
-}
-
-fn failure(why: String) -> StepFailure {
-    match why.contains("marked for removal") || why.contains("No such container") {
-        true => StepFailure::ContainerLeaves,
-        false => StepFailure::Failed(why),
-    }
 }

@@ -393,9 +393,7 @@ impl Executor<'_> {
                 serves = true;
             }
             if running {
-                self.drain(old).await;
-                self.run_hooks(service, old, |s| &s.pre_stop, "pre_stop")
-                    .await?;
+                self.prepare_stop(service, old).await?;
                 self.stop(old, timeout).await?;
             }
             self.before_removal(old).await;

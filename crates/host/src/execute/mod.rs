@@ -233,11 +233,23 @@ impl Executor<'_> {
         }
     }
 
+    /// Drains a container and runs its `pre_stop` hooks, unless an interrupted plan has done so and is stopping it.
+    async fn prepare_stop(&self, service: &str, container: &str) -> Result<(), Error> {
+        if self.engine.is_stopping(container) {
+            return Ok(());
+        }
+        if let Some(leave) = self.context.leave {
+            self.step_slots.release_while(leave(container)).await;
+        }
+        self.run_hooks(service, container, |s| &s.pre_stop, "pre_stop")
+            .await
+    }
+
     /// Stops a container. If the user cancels, the Engine completes the stop on its own.
     async fn stop(&self, id: &str, timeout: Option<i64>) -> Result<(), Error> {
         let stopped = async {
             tokio::select! {
-                stopped = self.engine.stop(id, timeout) => stopped,
+                stopped = self.engine.stop_once(id, timeout) => stopped,
                 () = self.cancelled() => Err(Error::Cancelled(format!("stopping {id}"))),
             }
         };
@@ -366,9 +378,7 @@ impl Executor<'_> {
                 timeout,
                 ..
             } => {
-                self.drain(id).await;
-                self.run_hooks(service, id, |s| &s.pre_stop, "pre_stop")
-                    .await?;
+                self.prepare_stop(service, id).await?;
                 self.stop(id, *timeout).await
             }
             Operation::SignalContainer { id, signal, .. } => engine.kill(id, Some(signal)).await,
@@ -381,9 +391,7 @@ impl Executor<'_> {
                 ..
             } => {
                 if *running {
-                    self.drain(id).await;
-                    self.run_hooks(service, id, |s| &s.pre_stop, "pre_stop")
-                        .await?;
+                    self.prepare_stop(service, id).await?;
                     match self.stop(id, *timeout).await {
                         Err(e) if e.is_not_found() => return Ok(()),
                         result => result?,
@@ -431,9 +439,7 @@ impl Executor<'_> {
         note: &Note<'_>,
     ) -> Result<(), Error> {
         let engine = self.engine;
-        self.drain(name).await;
-        self.run_hooks(service, name, |s| &s.pre_stop, "pre_stop")
-            .await?;
+        self.prepare_stop(service, name).await?;
         let restarted = match self.custom_start(service, name) {
             None => {
                 let restarted = engine.restart(name, timeout);
@@ -471,12 +477,6 @@ impl Executor<'_> {
         match self.custom_start(service, name) {
             Some(start) => start.await,
             None => self.engine.start(name).await,
-        }
-    }
-
-    pub(super) async fn drain(&self, container: &str) {
-        if let Some(leave) = self.context.leave {
-            self.step_slots.release_while(leave(container)).await;
         }
     }
 

@@ -362,6 +362,75 @@ fn a_new_container_stays_while_the_old_one_is_slow_to_stop() {
     up.says("all 2 updated");
 }
 
+/// Version 1 takes longer to stop, or version 2 longer to start, than the agent lets a repair wait. Both record what
+/// happens to them in a volume.
+const SLOW: &str = r#"
+services:
+  app:
+    image: busybox
+    command:
+      - sh
+      - -c
+      - |
+        trap 'echo "term $$VERSION" >>/data/log; touch /ending' TERM
+        echo "start $$VERSION" >>/data/log
+        (sleep ${START:-0}; touch /ready) &
+        until [ -e /ending ]; do sleep 0.2; done
+        sleep ${STOP:-0}
+        echo "end $$VERSION" >>/data/log
+    pre_stop: [{command: [sh, -c, 'echo "hook $$VERSION" >>/data/log']}]
+    stop_grace_period: 1h
+    network_mode: none
+    environment: {VERSION: "${VERSION:-1}"}
+    volumes: ["data:/data"]
+    healthcheck: {test: test -e /ready, interval: 1s, retries: 1000}
+    deploy:
+      update_config: {order: "${ORDER}", monitor: 1ms}
+volumes: {data: {}}
+"#;
+
+/// Updates [`SLOW`], whose first version takes `stop` seconds to end and whose second `start` seconds to get healthy.
+/// Returns what the containers have recorded.
+fn update_slowly(name: &str, order: &str, stop: &str, start: &str) -> Option<String> {
+    let mut stack = Stack::new(name, SLOW)?;
+    stack.env("ORDER", order);
+    stack.env("STOP", stop);
+    stack.ok("up -d --wait");
+    stack.env("VERSION", "2");
+    stack.env("STOP", "0");
+    stack.env("START", start);
+    stack.ok("up -d");
+    let log = stack.sh("app", "cat /data/log");
+    Some(log.lines().collect::<Vec<_>>().join(", "))
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn long_a_container_that_is_slow_to_stop_gets_one_signal() {
+    let Some(log) = update_slowly("slow-stop", "stop-first", "70", "0") else {
+        return;
+    };
+    assert_eq!(log, "start 1, hook 1, term 1, end 1, start 2");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn long_a_container_that_is_slow_to_stop_gets_one_signal_beside_its_successor() {
+    let Some(log) = update_slowly("slow-overlap", "start-first", "70", "0") else {
+        return;
+    };
+    assert_eq!(log, "start 1, start 2, hook 1, term 1, end 1");
+}
+
+#[test]
+#[ignore = "make test-long"]
+fn long_a_container_that_is_slow_to_get_healthy_starts_once() {
+    let Some(log) = update_slowly("slow-start", "start-first", "0", "70") else {
+        return;
+    };
+    assert_eq!(log, "start 1, start 2, hook 1, term 1, end 1");
+}
+
 /// The server refuses new connections after SIGTERM and completes the open ones. The client tries the
 /// addresses of the service one after the other, as HTTP clients do.
 const SERVED: &str = r#"

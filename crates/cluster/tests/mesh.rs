@@ -168,6 +168,45 @@ async fn reports_reach_all_nodes_even_later() {
     eventually("3 knows", || knows(3)).await;
 }
 
+// All work with the stores needs the one blocking thread, so they hang while the test holds it.
+#[test]
+fn reports_arrive_while_records_wait_for_the_disk() {
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime.enable_all().max_blocking_threads(1).build();
+    runtime.unwrap().block_on(async {
+        let many = Many::start(2);
+        let (sender, receiver) = (&many.nodes[0], &many.nodes[1]);
+        many.all_up().await;
+        put(sender, "before", 1).await;
+        many.all_have("before").await;
+        sender.open(id(1), "echo").await.unwrap();
+
+        let (release, released) = std::sync::mpsc::channel::<()>();
+        let disk = tokio::task::spawn_blocking(move || released.recv());
+        let mut records = Vec::new();
+        for name in ["a", "b", "c"] {
+            let replica = sender.replica();
+            let written = replica.put(("stack", name), Some(1.into()), ("test", 1), None);
+            let record = written.unwrap();
+            sender.push(std::slice::from_ref(&record));
+            records.push(record);
+            sender.publish(name.into());
+            let knows = || receiver.report(id(0)).as_deref() == Some(name.as_bytes());
+            eventually("the report arrives", knows).await;
+        }
+        let confirmed = sender.replicate(&records, 2, Duration::from_secs(1)).await;
+        assert!(confirmed.is_empty(), "confirmed before it is on the disk");
+
+        release.send(()).unwrap();
+        disk.await.unwrap().unwrap();
+        let confirmed = sender.replicate(&records, 2, Duration::from_secs(60)).await;
+        assert_eq!(confirmed.len(), 1);
+        for name in ["a", "b", "c"] {
+            many.all_have(name).await;
+        }
+    });
+}
+
 // With paused time, a busy machine makes the regular comparisons no more frequent.
 #[tokio::test(start_paused = true)]
 async fn a_small_change_of_a_large_report_causes_little_traffic() {

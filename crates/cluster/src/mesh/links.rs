@@ -4,22 +4,20 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
-use tokio::io::{AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::io::AsyncWriteExt;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tracing::{debug, info, warn};
 use wharfie_spawn::spawn;
 
 use super::detect::Input;
 use super::silence::Silence;
-use super::{Event, Mesh, PeerLink, admission, now_millis, paths, skew, sync};
+use super::{Event, Mesh, PeerLink, admission, inbox, now_millis, paths, skew, sync};
 use crate::id::NodeId;
 use crate::replica::Replica;
 use crate::roster::{MEMBER, REMOVED};
 use crate::swim::Liveness;
 use crate::transport::{CloseReason, Ended, Link, Purpose, Stream, TrackedStream, Unreachable};
-use crate::wire::{
-    self, Durable, Hello, MemberUpdates, Opened, Opening, Records, Report, SeenAt, WireError,
-};
+use crate::wire::{self, Durable, Hello, Opened, Opening, Records, WireError};
 
 /// Service on which peers greet each other and send changes.
 pub(super) const PUSH: &str = "push";
@@ -364,7 +362,7 @@ async fn send_changes(
 async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), WireError> {
     let (mesh, link) = (&context.mesh, &context.link);
     let peer = link.peer();
-    let (mut read, mut write): (ReadHalf<Stream>, WriteHalf<Stream>) = tokio::io::split(stream);
+    let (mut read, write) = tokio::io::split(stream);
     let hello: Hello = wire::expect(&mut read).await?;
     if hello.cluster != mesh.setup.cluster {
         warn!(
@@ -413,22 +411,7 @@ async fn receive_changes(context: &LinkContext, stream: Stream) -> Result<(), Wi
             }
         });
     }
-    loop {
-        // Changes do not count as use of the link, because they can go over any link.
-        let frame = wire::next(&mut read).await?;
-        if let Some(records) = frame.read()? {
-            let durable = mesh.merge_records(records, peer).await;
-            wire::send(&mut write, &Durable(durable)).await?;
-        } else if let Some(report) = frame.read::<Report>()? {
-            mesh.store_report(report, Some(peer));
-        } else if let Some(patch) = frame.read()? {
-            mesh.patch_report(peer, &patch);
-        } else if let Some(MemberUpdates(lives)) = frame.read()? {
-            mesh.notify_detector(Input::MemberUpdates(lives));
-        } else if let Some(SeenAt(address)) = frame.read()? {
-            mesh.note_seen_at(link, Some(address));
-        }
-    }
+    inbox::receive(mesh, link, read, write).await
 }
 
 impl Mesh {

@@ -4,6 +4,7 @@
 mod admission;
 mod detect;
 mod dial;
+mod inbox;
 mod links;
 mod paths;
 mod push;

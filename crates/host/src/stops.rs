@@ -4,6 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use wharfie_spawn::spawn;
+
 use crate::{Engine, Error};
 
 /// Locked while a request to stop a container awaits its answer.
@@ -39,7 +41,7 @@ impl Engine {
         let pending = self.pending_stops.lock_for(id, timeout).lock_owned().await;
         let engine = self.clone();
         let container = id.to_owned();
-        let request = tokio::spawn(async move {
+        let request = spawn(async move {
             let _pending = pending;
             engine.stop(&container, timeout).await
         });

@@ -1,5 +1,5 @@
 //! Receives the changes that a peer pushes. Records wait for the disk, but the frames behind them must not: without
-//! the peer's report, its new containers get no answer from this node's.
+//! the peer's report, this node has no route to the peer's new containers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const DISK_PATIENCE: Duration = Duration::from_millis(500);
     reason = "a frame's length has 32 bits"
 )]
 const MAX_QUEUED_BYTES: u32 = MAX_FRAME_BYTES as u32;
-/// What the smallest frame of records counts as, so that their number is limited too.
+/// Minimum size charged for a queued frame. It limits the number of small frames in the queue.
 const MIN_QUEUED_BYTES: u32 = 1 << 10;
 
 /// Records that are not on the disk yet, with their share of [`MAX_QUEUED_BYTES`].

@@ -196,6 +196,8 @@ def wait_until_settled(cluster: Cluster, timeout: float) -> list[Task]:
         # A state on the way to another one does not last through the round of `status`.
         again, later = matching_worlds(cluster, since)
         expect({t for t in tasks if t.service != JOB} == {t for t in later if t.service != JOB}, "containers change")
+        left = [task for task in tasks if task.service == JOB and task.state != "running" and task in later]
+        expect(not left, f"the container of a run is not removed: {left}")
         cluster.worlds = worlds & again or again
         return later
 

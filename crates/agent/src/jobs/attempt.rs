@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use tokio::sync::watch;
-use tracing::{info, warn};
+use tracing::info;
 use wharfie_compose::job::format_instant;
 use wharfie_compose::units::format_duration;
 use wharfie_core::jobs::{self, Attempt, Job, Outcome, RunState};
@@ -13,9 +13,10 @@ use wharfie_core::{State, labels};
 use wharfie_host::{
     Engine, Error, ExecOptions, ExecStart, LogOptions, Output, ProcessState, Session,
 };
+use wharfie_spawn::spawn;
 
-use super::JobManager;
 use super::journal::task_key;
+use super::{JobManager, POLL_INTERVAL};
 use crate::context::now;
 use crate::error::AgentError;
 use crate::stacks::RunSite;
@@ -26,8 +27,6 @@ const KEPT_LINES: usize = 200;
 const KEPT_BYTES: usize = 32 << 10;
 /// Time in which a node has to get the image of an attempt, and all else that it needs.
 const PREPARATION_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Pause before the Engine or the store is asked again.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Works on one task until its end is in the journal.
 pub(super) struct TaskRunner {
@@ -109,7 +108,10 @@ impl TaskRunner {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         manager.context.notify.jobs.notify_one();
-        self.remove(&self.attempt).await;
+        if self.attempt.number > 0 && self.attempt.exec.is_empty() {
+            let container = self.container();
+            Arc::clone(&manager).remove_container(container).await;
+        }
         manager.state().working.remove(&(key, self.attempt.task));
     }
 
@@ -152,14 +154,8 @@ impl TaskRunner {
         }
     }
 
-    /// Waits until the Engine answers.
     async fn engine(&self) -> Engine {
-        loop {
-            match self.manager.context.engine() {
-                Ok(engine) => return engine,
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
-            }
-        }
+        self.manager.engine().await
     }
 
     /// Asks for the state of the attempt until the Engine answers.
@@ -176,16 +172,15 @@ impl TaskRunner {
         }
     }
 
-    async fn remove(&self, attempt: &Attempt) {
-        if attempt.number > 0
-            && attempt.exec.is_empty()
-            && let Err(e) = self
-                .engine()
-                .await
-                .remove(&container_name(&self.job.key, attempt), true, true)
-                .await
-        {
-            warn!(job = self.job.key, "{e}");
+    /// Removes the container of the attempt before this one, without keeping this one unwatched.
+    fn remove_former(&self) {
+        if self.attempt.number > 1 && self.job.settings.exec.is_none() {
+            let former = Attempt {
+                number: self.attempt.number - 1,
+                ..self.attempt.clone()
+            };
+            let container = container_name(&self.job.key, &former);
+            spawn(Arc::clone(&self.manager).remove_container(container));
         }
     }
 
@@ -194,21 +189,21 @@ impl TaskRunner {
         if let Some(cancelled) = self.cancelled.borrow().clone() {
             return Ok(cancelled);
         }
-        let former = self.attempt.clone();
         self.attempt = Attempt {
-            task: former.task.clone(),
-            number: former.number + 1,
+            task: self.attempt.task.clone(),
+            number: self.attempt.number + 1,
             ..Attempt::default()
         };
         // A previous agent may have created the container, and ended before it could record that.
         let exists = self.state().await != ProcessState::Unknown;
         let started = self.start(exists).await;
-        self.remove(&former).await;
+        self.remove_former();
         Ok(self.watch(started?, false).await)
     }
 
     /// Continues an attempt that a previous agent has recorded.
     async fn resume(&mut self) -> Result<Outcome, NotStarted> {
+        self.remove_former();
         let state = self.state().await;
         let session = if state == ProcessState::Created {
             self.start(true).await?

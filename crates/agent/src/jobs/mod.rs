@@ -7,6 +7,7 @@ mod figures;
 mod journal;
 mod notify;
 mod outbox;
+mod removal;
 mod routes;
 mod runner;
 
@@ -23,6 +24,7 @@ use wharfie_core::jobs::vote::Grants;
 use wharfie_core::jobs::{
     self, Job, Journal, Ledger, Ledgers, Outcome, Reported, Scheduler, TaskId,
 };
+use wharfie_host::Engine;
 use wharfie_spawn::spawn;
 
 use crate::context::{Context, now, with_replica};
@@ -39,6 +41,8 @@ pub(crate) use routes::routes;
 const MAX_SLEEP_MS: Millis = 5_000;
 /// Pause after a step that could not be completed.
 const RETRY_MS: Millis = 200;
+/// Pause before the Engine or the store is asked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Schedules the jobs that this node coordinates, and runs those that are assigned to it.
 pub(crate) struct JobManager {
@@ -124,6 +128,16 @@ impl JobManager {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Waits until the Engine answers.
+    async fn engine(&self) -> Engine {
+        loop {
+            match self.context.engine() {
+                Ok(engine) => return engine,
+                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            }
+        }
+    }
+
     /// The problems of all jobs.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
         let state = self.state();
@@ -146,16 +160,17 @@ impl JobManager {
                 let _deciding = self.deciding.lock().await;
                 self.refresh().await?;
                 self.dispatch();
+                // Only now is it known which containers belong to tasks that go on.
+                if !is_swept {
+                    is_swept = true;
+                    spawn(Arc::clone(&self).sweep());
+                }
                 self.coordinate().await
             };
             let wake = step.await.unwrap_or_else(|failure| {
                 warn!("jobs cannot be scheduled: {}", failure.text());
                 Some(now() + MAX_SLEEP_MS)
             });
-            if !is_swept && let Ok(engine) = self.context.engine() {
-                is_swept = true;
-                spawn(Arc::clone(&self).sweep(engine));
-            }
             let wake = wake.into_iter().chain(watcher.check(&self)).min();
             let pause = wake.map(|at| (at - now()).clamp(0, MAX_SLEEP_MS).unsigned_abs());
             let pause = pause.map_or(Duration::MAX, Duration::from_millis);

@@ -5,13 +5,10 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use wharfie_core::jobs::{Attempt, Journal, Ledger, Outcome, RunState};
-use wharfie_core::labels;
-use wharfie_host::Engine;
 use wharfie_spawn::spawn;
 
 use super::JobManager;
 use super::attempt::TaskRunner;
-use super::journal::task_key;
 use crate::context::now;
 use crate::stacks::RunSite;
 
@@ -99,28 +96,6 @@ impl JobManager {
         if *self.ended_runs.borrow() != ended {
             self.ended_runs.send_replace(ended);
             self.context.notify.report();
-        }
-    }
-
-    /// Removes the containers of ended tasks that a previous agent left behind.
-    pub(super) async fn sweep(self: Arc<Self>, engine: Engine) {
-        if self.state().stacks.is_empty() {
-            return;
-        }
-        for container in engine.project_containers().await.unwrap_or_default() {
-            let is_left = |label: &String| {
-                !self
-                    .state()
-                    .working
-                    .keys()
-                    .any(|(job, task)| task_key(job, task) == *label)
-            };
-            if !container.is_running()
-                && container.labels.get(labels::RUN).is_some_and(is_left)
-                && let Err(e) = engine.remove(&container.id, true, false).await
-            {
-                tracing::warn!("{e}");
-            }
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What a stack survives: an agent killed at any moment, the loss of its Engine or host, a full disk. Tests
 //! start in the order of their names, and the longest one is here, so that it starts first.
 
+use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
@@ -101,48 +102,27 @@ struct KillerProxy {
 
 impl KillerProxy {
     fn new(stack: &Stack) -> Self {
-        let socket = stack.host.dir().join("trap.sock");
-        let listener = UnixListener::bind(&socket).unwrap();
         let proxy = Self {
-            socket,
+            socket: stack.host.dir().join("trap.sock"),
             requests_left: Arc::new(AtomicI64::new(-1)),
             forwards: Arc::default(),
             victim: Arc::default(),
         };
-        let engine = stack.host.engine().socket();
         let (requests_left, forwards, victim) = (
             Arc::clone(&proxy.requests_left),
             Arc::clone(&proxy.forwards),
             Arc::clone(&proxy.victim),
         );
-        std::thread::spawn(move || {
-            for client in listener.incoming().map_while(Result::ok) {
-                let Ok(server) = UnixStream::connect(&engine) else {
-                    continue;
-                };
-                let (back, mut to_client) =
-                    (server.try_clone().unwrap(), client.try_clone().unwrap());
-                std::thread::spawn(move || copy(back, &mut to_client, |_| true));
-                let (requests_left, forwards, victim) = (
-                    Arc::clone(&requests_left),
-                    Arc::clone(&forwards),
-                    Arc::clone(&victim),
-                );
-                std::thread::spawn(move || {
-                    let mut server = server;
-                    copy(client, &mut server, |bytes| {
-                        if !(bytes.starts_with(b"POST") || bytes.starts_with(b"DELETE"))
-                            || requests_left.fetch_sub(1, Ordering::SeqCst) != 0
-                        {
-                            return true;
-                        }
-                        if let Some(victim) = victim.lock().unwrap().take() {
-                            victim.kill().unwrap();
-                        }
-                        *forwards.lock().unwrap()
-                    });
-                });
+        relay_to_engine(stack, &proxy.socket, move |bytes, _| {
+            if !(bytes.starts_with(b"POST") || bytes.starts_with(b"DELETE"))
+                || requests_left.fetch_sub(1, Ordering::SeqCst) != 0
+            {
+                return true;
             }
+            if let Some(victim) = victim.lock().unwrap().take() {
+                victim.kill().unwrap();
+            }
+            *forwards.lock().unwrap()
         });
         proxy
     }
@@ -163,6 +143,28 @@ impl KillerProxy {
     fn take_survivor(&self) -> Option<wharfie_lab::Spawned> {
         self.victim.lock().unwrap().take()
     }
+}
+
+/// Connects a socket to a stack's Engine. `pass` gets what a client sends and its connection, and decides whether the
+/// Engine gets it too.
+fn relay_to_engine(
+    stack: &Stack,
+    socket: &Path,
+    pass: impl Fn(&[u8], &UnixStream) -> bool + Clone + Send + 'static,
+) {
+    let listener = UnixListener::bind(socket).unwrap();
+    let engine = stack.host.engine().socket();
+    std::thread::spawn(move || {
+        for client in listener.incoming().map_while(Result::ok) {
+            let Ok(mut server) = UnixStream::connect(&engine) else {
+                continue;
+            };
+            let (back, mut to_client) = (server.try_clone().unwrap(), client.try_clone().unwrap());
+            std::thread::spawn(move || copy(back, &mut to_client, |_| true));
+            let (requests, pass) = (client.try_clone().unwrap(), pass.clone());
+            std::thread::spawn(move || copy(requests, &mut server, |bytes| pass(bytes, &client)));
+        }
+    });
 }
 
 fn copy(mut from: UnixStream, to: &mut UnixStream, mut pass: impl FnMut(&[u8]) -> bool) {
@@ -237,6 +239,66 @@ fn kill_at_each_request(compose: &str) {
         rounds > 20,
         "the agent was killed at only {rounds} requests"
     );
+}
+
+#[test]
+fn containers_of_a_job_are_removed_although_the_engine_breaks_off() {
+    let Some(host) = own_host(EngineKind::default()) else {
+        return;
+    };
+    let compose = "
+services:
+  second:
+    image: busybox
+    network_mode: none
+    command: [sh, -c, 'test $$WHARFIE_ATTEMPT = 2']
+    x-wharfie: {schedule: {retries: 1, retry-pause: 10ms}}";
+    let mut stack = Stack::on(host, "leftover", compose);
+    let socket = stack.host.dir().join("broken.sock");
+    stack.env("DOCKER_HOST", &format!("unix://{}", socket.display()));
+    // The removals that have failed, by their first line. Without a set, removals succeed.
+    let failed: Arc<Mutex<Option<BTreeSet<String>>>> = Arc::default();
+    let noted = Arc::clone(&failed);
+    relay_to_engine(&stack, &socket, move |bytes, client| {
+        let mut noted = noted.lock().unwrap();
+        let Some(noted) = noted.as_mut().filter(|_| bytes.starts_with(b"DELETE")) else {
+            return true;
+        };
+        noted.extend(
+            String::from_utf8_lossy(bytes)
+                .lines()
+                .next()
+                .map(Into::into),
+        );
+        let _ = client.shutdown(std::net::Shutdown::Both);
+        false
+    });
+    let wait_for_failed_removals = |number: usize| {
+        wait_until(|| {
+            let failed = failed.lock().unwrap();
+            ensure!(failed.iter().flatten().count() == number, "{failed:?}");
+            Ok(())
+        });
+    };
+    start_agent(&stack, &socket, &[]);
+    stack.ok("up -d");
+    for restarts_agent in [false, true] {
+        *failed.lock().unwrap() = Some(BTreeSet::new());
+        stack.ok("job run second");
+        wait_for_failed_removals(2);
+        if restarts_agent {
+            kill_agent(&stack);
+            start_agent(&stack, &socket, &[]);
+            // This agent asks by id.
+            wait_for_failed_removals(4);
+        }
+        assert_eq!(stack.names().len(), 2);
+        *failed.lock().unwrap() = None;
+        wait_until(|| {
+            ensure!(stack.names().is_empty(), "{:?}", stack.names());
+            Ok(())
+        });
+    }
 }
 
 #[test]

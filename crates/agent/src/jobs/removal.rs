@@ -1,0 +1,60 @@
+//! Removes the containers of attempts that have ended, however long the Engine is away or refuses.
+
+use std::sync::Arc;
+
+use tracing::warn;
+use wharfie_core::labels;
+use wharfie_host::{Engine, Error};
+use wharfie_spawn::spawn;
+use wharfie_time::Backoff;
+
+use super::JobManager;
+use super::journal::task_key;
+
+/// Pauses before a request that has failed is repeated.
+const RETRY_PAUSES: Backoff = Backoff::from_millis(250, 30_000);
+
+impl JobManager {
+    /// Returns when the container is gone.
+    pub(super) async fn remove_container(self: Arc<Self>, container: String) {
+        let container = container.as_str();
+        self.until_done(|engine| async move { engine.remove(container, true, true).await })
+            .await;
+    }
+
+    /// Removes the containers of ended tasks that a previous agent left behind.
+    pub(super) async fn sweep(self: Arc<Self>) {
+        if self.state().stacks.is_empty() {
+            return;
+        }
+        let containers = self
+            .until_done(|engine| async move { engine.project_containers().await })
+            .await;
+        let is_left = |label: &String| {
+            let state = self.state();
+            let mut working = state.working.keys();
+            !working.any(|(job, task)| task_key(job, task) == *label)
+        };
+        for container in containers {
+            if !container.is_running() && container.labels.get(labels::RUN).is_some_and(is_left) {
+                spawn(Arc::clone(&self).remove_container(container.id));
+            }
+        }
+    }
+
+    /// Repeats a request until it succeeds. Only its first failure is logged.
+    async fn until_done<T, F>(&self, request: impl Fn(Engine) -> F) -> T
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut attempts = 0;
+        loop {
+            match request(self.engine().await).await {
+                Ok(answer) => return answer,
+                Err(e) if attempts == 0 => warn!("{e}; trying again"),
+                Err(_) => {}
+            }
+            tokio::time::sleep(RETRY_PAUSES.next(&mut attempts)).await;
+        }
+    }
+}

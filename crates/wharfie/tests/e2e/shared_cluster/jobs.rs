@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::SharedCluster;
-use crate::jobs::{history, wait_for_run};
+use crate::jobs::{history, wait_for_output, wait_for_run};
 use crate::stack::text;
 
 const APPLICATION: &str = r#"
@@ -64,6 +64,9 @@ fn jobs_have_the_networks_secrets_and_volumes_of_their_stack() {
     for _ in 0..2 {
         h1.fails(1, "up -d")
             .says(["web is not rolled out", "code 4"]);
+    }
+    for node in [h1, h2, h3] {
+        wait_for_output(node, "status", "job batch/web-before-rollout");
     }
     assert_eq!(h3.id("web-1"), web);
     h1.write(".env", "WORD=other\nCODE=0");

@@ -93,12 +93,15 @@ fn all_invalid_references_are_reported_at_once() {
 
 #[test]
 fn misspelt_attributes_get_a_suggestion() {
-    let folder = Folder::new(
-        "help",
-        &[("compose.yaml", b"services:\n  a:\n    imag: x\n")],
-    );
-    let faults = folder.load().unwrap_err();
-    assert_eq!(faults.0[0].help.as_deref(), Some("did you mean `image`?"));
+    for (attribute, meant) in [
+        ("imag: x", "image"),
+        ("x-wharfie: {ingress: {hots: a.lan}}", "host"),
+    ] {
+        let file = format!("services:\n  a:\n    {attribute}\n");
+        let folder = Folder::new("help", &[("compose.yaml", file.as_bytes())]);
+        let faults = folder.load().unwrap_err();
+        assert_eq!(faults.0[0].help, Some(format!("did you mean `{meant}`?")));
+    }
 }
 
 #[test]

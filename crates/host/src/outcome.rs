@@ -91,7 +91,7 @@ fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
     let name = inspected.name.unwrap_or_default();
     ContainerOutcome {
         id: inspected.id.unwrap_or_default(),
-        name: final_name(name.trim_start_matches('/'), &label(labels::REPLACE)).to_owned(),
+        name: final_name(name.trim_start_matches('/')).to_owned(),
         stack: label(labels::PROJECT),
         service: label(labels::SERVICE),
         number: match label(labels::ONEOFF).eq_ignore_ascii_case("true") {
@@ -109,8 +109,21 @@ fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
     }
 }
 
-/// A container's name without the prefix that it has until the container that it `replaces` is gone.
-fn final_name<'a>(name: &'a str, replaces: &str) -> &'a str {
-    let rest = replaces.get(..12).and_then(|id| name.strip_prefix(id));
-    rest.and_then(|rest| rest.strip_prefix('_')).unwrap_or(name)
+/// A container's name without the short id that it begins with while another container has the final name.
+fn final_name(name: &str) -> &str {
+    match name.split_once('_') {
+        Some((id, rest)) if id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit()) => rest,
+        _ => name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_container_is_named_without_its_temporary_prefix() {
+        assert_eq!(final_name("f73c3cbb819d_shop-web-1"), "shop-web-1");
+        assert_eq!(final_name("twelveletter_web_1"), "twelveletter_web_1");
+    }
 }

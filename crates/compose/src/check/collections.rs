@@ -1,6 +1,8 @@
 //! Checks lists, mappings, and attributes that accept both.
 
-use super::{Checker, belongs_inside_a_service, edit_distance, fill_marks, is_name};
+use strsim::osa_distance;
+
+use super::{Checker, belongs_inside_a_service, fill_marks, is_name};
 use crate::advice;
 use crate::node::{Entry, Map, Mark, Node, Tag, Value};
 use crate::schema::{self, Object, Shape};
@@ -125,7 +127,7 @@ impl Checker<'_> {
     /// `x-wharfie2` or `x-wharfie-defaults` hold anchors.
     fn warn_of_ignored_settings(&mut self, key: &str, mark: Mark) {
         const KEY: &str = "x-wharfie";
-        let is_near = key.len() <= KEY.len() + 2 && edit_distance(&key.to_lowercase(), KEY) <= 2;
+        let is_near = key.len() <= KEY.len() + 2 && osa_distance(&key.to_lowercase(), KEY) <= 2;
         let message = if key == KEY {
             format!(
                 "`{KEY}` has no effect in `{}`: it belongs directly in a service, a volume, a secret or a config, or at \
@@ -153,7 +155,7 @@ impl Checker<'_> {
         let nearest = object
             .fields
             .iter()
-            .map(|f| (edit_distance(key, f.name), f.name))
+            .map(|f| (osa_distance(key, f.name), f.name))
             .min()
             .filter(|(d, name)| *d <= 2 && *d < name.len().max(2));
         let misplaced = match self.path.is_empty() {

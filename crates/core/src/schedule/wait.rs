@@ -61,7 +61,7 @@ impl WaitCause {
             Self::NodeAway => "bring the node back. If it is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
             Self::SilentNode => "it moves by itself. If the node is gone for good, `wharfie node rm NODE` ends the wait".to_owned(),
             Self::Drained => "`wharfie node undrain NODE` lets a node run tasks again".to_owned(),
-            Self::Volume => "`wharfie volume move` moves a volume from a node that is up. If its node is gone for good and it has no standby, `wharfie volume rm --force NAME` gives it up: the service starts empty, or waits for `wharfie volume restore --backup NAME`".to_owned(),
+            Self::Volume => "if the volume's node is down, bring it back; if it is up, `wharfie volume move` moves the volume. If the node is gone for good and there is no standby, `wharfie volume rm --force NAME` gives the volume up: the service starts empty, or waits for `wharfie volume restore --backup NAME`".to_owned(),
             Self::Constraint | Self::AnonymousVolume => format!("correct its placement and {redeploy}, or label a node with `wharfie node label NODE KEY=VALUE`"),
             Self::HostFiles => format!("copy the files to another node. To start without them, set `x-wharfie: {{volumes: fresh}}` and {redeploy}"),
             Self::Port => format!("publish another port or run fewer replicas, and {redeploy}"),

@@ -62,6 +62,19 @@ class Gate(http.server.BaseHTTPRequestHandler):
 http.server.ThreadingHTTPServer(("", 9091), Gate).serve_forever()
 """
 
+SIDE = """
+x-base: &base {image: shop/redis, pull_policy: never, stop_grace_period: 0s}
+services:
+  store:
+    <<: *base
+    healthcheck: {test: [CMD, redis-cli, -p, "1", ping], interval: 1s, retries: 2}
+    deploy: {placement: {constraints: [node.hostname == FIRST]}}
+  reader:
+    <<: *base
+    depends_on: {store: {condition: service_healthy}}
+    deploy: {placement: {constraints: [node.hostname == SECOND]}}
+    x-wharfie: SETTINGS
+"""
 TOOL = """
 services:
   admin: {image: shop/web, init: true, command: python3 -m http.server 80, ports: ['127.0.0.1:4000:80']}
@@ -420,6 +433,21 @@ def loopback_port(shop: Shop) -> None:
     host.wharfie(*tool, "down")
     (shop.lab.project / "tool.yaml").unlink()
     spread_replicas(shop)
+
+
+@step
+def failed_dependency(shop: Shop) -> None:
+    """Another stack's database stays unhealthy. `up` names it, whether a migration or a task elsewhere waits."""
+    first, second, *_ = shop.hosts()
+    side = ("-p", "side", "-f", "side.yaml")
+    for settings in ("{before-rollout: 'true'}", "{}"):
+        text = SIDE.replace("FIRST", first.name).replace("SECOND", second.name).replace("SETTINGS", settings)
+        (shop.lab.project / "side.yaml").write_text(text)
+        with shop.untouched("web", "db", "cache"):
+            output = first.wharfie(*side, "up", "-d", code=1)
+            expect("side-store-1 is unhealthy" in output, f"`up` does not name the database: {output}")
+            first.wharfie(*side, "down")
+    (shop.lab.project / "side.yaml").unlink()
 
 
 @step

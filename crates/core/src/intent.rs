@@ -19,6 +19,7 @@ use crate::up_options::UpOptions;
 /// A requested change.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "do", rename_all = "kebab-case")]
+#[expect(clippy::large_enum_variant, reason = "a request has only one")]
 pub enum Intent {
     /// Start a project, or some of its services. Its images already exist.
     Up {

@@ -59,6 +59,13 @@ impl Plan {
         services.collect()
     }
 
+    /// Whether the plan waits for a container of another node.
+    #[must_use]
+    pub fn waits_elsewhere(&self) -> bool {
+        let mut operations = self.steps.iter().map(|step| &step.operation);
+        operations.any(|o| matches!(o, Operation::Wait { elsewhere, .. } if *elsewhere))
+    }
+
     /// Whether the plan moves running containers to another network.
     #[must_use]
     pub fn carries_containers(&self) -> bool {

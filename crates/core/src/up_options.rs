@@ -38,6 +38,9 @@ pub struct UpOptions {
     pub no_start: bool,
     /// Wait until services run, or are healthy where they have a health check.
     pub wait: bool,
+    /// Jobs that are about to run. The request waits for the conditions of their `depends_on`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub due_jobs: Vec<String>,
     /// Stop timeout in seconds, overriding each service's own.
     pub timeout: Option<i64>,
     /// The current time in seconds since 1970, for pull policies such as `daily`.

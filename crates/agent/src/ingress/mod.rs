@@ -202,6 +202,10 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
         };
         inherited.retain(|target, _| manager.has_unreported_tasks(target));
         let config = manager.config(settings, &held, &inherited).await;
+        if manager.context.is_closing() {
+            // The agent loses contact with the other nodes, although their tasks keep running.
+            return std::future::pending().await;
+        }
         interest.send_replace(manager.interest(&config.settings));
         let judged = config.judged.values().map(|target| target.service.clone());
         manager.judged.send_replace(judged.collect());

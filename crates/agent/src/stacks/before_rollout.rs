@@ -123,8 +123,18 @@ impl StackManager {
                 None => tokio::time::sleep(POLL_INTERVAL).await,
                 Some(end) if end.state == RunState::Succeeded => return Ok(()),
                 Some(end) => {
-                    return Err(AgentError::failed(format!("{service} is not rolled out, because its `before-rollout` has not succeeded: {}", end.why))
-                        .help(format!("`wharfie job logs {key}` shows its output; the next `up` runs it again")));
+                    let help = if run.tasks.is_empty() {
+                        "the next `up` runs it".to_owned()
+                    } else {
+                        format!(
+                            "`wharfie job logs {key}` shows its output; the next `up` runs it again"
+                        )
+                    };
+                    let what = format!(
+                        "{service} is not rolled out, because its `before-rollout` has not succeeded: {}",
+                        end.why
+                    );
+                    return Err(AgentError::failed(what).help(help));
                 }
             }
         }

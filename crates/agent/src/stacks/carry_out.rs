@@ -18,6 +18,7 @@ use wharfie_spawn::spawn;
 
 use super::apply::Prepared;
 use super::decide::Decided;
+use super::first_failure::FirstFailure;
 use super::local::Work;
 use super::request::one;
 use super::store::unfinished;
@@ -138,25 +139,37 @@ impl StackManager {
             .map(|node| (node.id.clone(), of_node(node)))
             .collect();
         let answers = self.ask_others(name, nodes, &parts).await;
-        let elsewhere = Self::hear_others(answers, intent, &at_stake, tell, cancel.clone());
+        let failure = FirstFailure::default();
+        let hearing = fan_out::Hearing {
+            intent,
+            at_stake: &at_stake,
+            failure: &failure,
+            is_closing: &|| self.context.is_closing(),
+            tell,
+        };
+        let elsewhere = hearing.hear_all(answers, cancel.clone());
         let replication = self.start_replication(&state, &accepted.written, replicated);
         let replication = replication.await.map_err(one)?;
 
         let here = async {
-            match accepted.for_this_node(parallel) {
+            let faults = match accepted.for_this_node(parallel) {
                 Some(work) => {
-                    self.execute_request(&worker, &mut state, work, tell, cancel)
-                        .await
+                    let waits_elsewhere = work.plan.waits_elsewhere();
+                    let part =
+                        |cancel| self.execute_request(&worker, &mut state, work, tell, cancel);
+                    failure.execute(waits_elsewhere, cancel, part).await
                 }
                 None => {
                     let me = self.context.nodes.me();
                     let why = format!("the Engine of node {} does not answer", me.name);
-                    Err(fan_out::Lost { why }.report(intent, &of_node(&me), tell))
+                    fan_out::Lost { why }.report(intent, &of_node(&me), tell)
                 }
-            }
+            };
+            failure.note(&faults);
+            faults
         };
         let (here, elsewhere) = tokio::join!(here, elsewhere);
-        let faults = [here.err().unwrap_or_default(), elsewhere].concat();
+        let faults = [here, elsewhere].concat();
         if !faults.is_empty() {
             return Err(faults);
         }

@@ -9,6 +9,7 @@ use wharfie_core::ingress::hosts::HOST;
 use wharfie_core::ingress::old_proxy::{Candidate, OLD_PROXY};
 use wharfie_core::ingress::{self, LabelKind};
 use wharfie_core::intent::Change;
+use wharfie_core::jobs::before_rollout::due_jobs;
 use wharfie_core::requirements::Release;
 use wharfie_core::volumes::held_services;
 use wharfie_core::{
@@ -144,6 +145,9 @@ impl StackManager {
             .request(&intent, of, &snapshot, adjust, now());
         let requested = requested.map_err(|refusal| vec![Fault::from(refusal)])?;
         let after = requested.desired(before).cloned();
+        if let (Intent::Up { options, .. }, Some(stack)) = (&mut intent, &after) {
+            options.due_jobs = due_jobs(stack, options, |job| self.stored_ledger(job));
+        }
         let mut networks = Puts::new();
         if let (Change::Put(_), Some(stack)) = (&requested.change, &after) {
             if is_up {

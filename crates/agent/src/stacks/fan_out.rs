@@ -21,6 +21,7 @@ use wharfie_core::assignment::Assignments;
 use wharfie_spawn::join_all;
 
 use super::StackManager;
+use super::first_failure::FirstFailure;
 use super::local::Work;
 use super::store::unfinished;
 use crate::context::with_replica;
@@ -146,38 +147,6 @@ impl StackManager {
         serde_json::to_vec(&request).ok().map(Bytes::from)
     }
 
-    /// Forwards the progress of other nodes to the client. Returns their failures. `at_stake` has the result of
-    /// [`Self::at_stake`] by the ids of the nodes.
-    pub(super) async fn hear_others(
-        answers: Vec<(Node, Result<Response, Lost>)>,
-        intent: &Intent,
-        at_stake: &BTreeMap<String, Vec<String>>,
-        tell: &UnboundedSender<Message>,
-        mut cancel: watch::Receiver<bool>,
-    ) -> Vec<Fault> {
-        let heard = answers.into_iter().map(|(node, answer)| async move {
-            let missed = at_stake.get(&node.id).map_or(&[][..], Vec::as_slice);
-            let answer = match answer {
-                Ok(answer) => answer,
-                Err(lost) => return lost.report(intent, missed, tell),
-            };
-            match hear(&node.name, answer, tell).await {
-                Ok(faults) => faults,
-                Err(Lost { why }) if intent.needs_confirmation() => {
-                    let error = AgentError::failed(format!("{why}, so its tasks may not be ready"))
-                        .help("the change stays in effect: run the command again to wait for it");
-                    vec![error.into()]
-                }
-                Err(lost) => lost.report(intent, missed, tell),
-            }
-        });
-        tokio::select! {
-            faults = join_all(heard) => faults.into_iter().flatten().collect(),
-            // This drops the responses. The other nodes then cancel their work, since their client has disconnected.
-            _ = cancel.wait_for(|c| *c) => Vec::new(),
-        }
-    }
-
     /// Does this node's part of a request, after the coordinator has written the new state.
     async fn do_share(
         self: &Arc<Self>,
@@ -285,48 +254,110 @@ impl Lost {
     }
 }
 
-/// Forwards the progress of another node to the client. Returns its failures.
-async fn hear(
-    node: &str,
-    answer: Response,
-    tell: &UnboundedSender<Message>,
-) -> Result<Vec<Fault>, Lost> {
-    let mut pieces = answer.into_body().into_data_stream();
-    let mut line = Vec::new();
-    while let Some(Ok(piece)) = pieces.next().await {
-        for byte in piece {
-            if byte != b'\n' {
-                line.push(byte);
-                continue;
+/// Listens to the other nodes while they do their parts of a request.
+pub(super) struct Hearing<'a> {
+    pub(super) intent: &'a Intent,
+    /// The result of [`StackManager::at_stake`] by the ids of the nodes.
+    pub(super) at_stake: &'a BTreeMap<String, Vec<String>>,
+    pub(super) failure: &'a FirstFailure,
+    /// Whether this agent is stopping.
+    pub(super) is_closing: &'a (dyn Fn() -> bool + Sync),
+    pub(super) tell: &'a UnboundedSender<Message>,
+}
+
+impl Hearing<'_> {
+    /// Forwards the progress of the nodes to the client. Returns their failures.
+    pub(super) async fn hear_all(
+        &self,
+        answers: Vec<(Node, Result<Response, Lost>)>,
+        mut cancel: watch::Receiver<bool>,
+    ) -> Vec<Fault> {
+        let heard = answers.into_iter().map(|(node, answer)| async move {
+            let faults = self.faults_of(&node, answer).await;
+            self.failure.note(&faults);
+            faults
+        });
+        tokio::select! {
+            faults = join_all(heard) => faults.into_iter().flatten().collect(),
+            // This drops the responses. The other nodes then cancel their work, since their client has disconnected.
+            _ = cancel.wait_for(|c| *c) => Vec::new(),
+        }
+    }
+
+    async fn faults_of(&self, node: &Node, answer: Result<Response, Lost>) -> Vec<Fault> {
+        let has_accepted = answer.is_ok();
+        let heard = match answer {
+            Ok(answer) => self.hear(&node.name, answer).await,
+            Err(lost) => Err(lost),
+        };
+        let what = match heard {
+            Ok(faults) => return faults,
+            // This agent has closed the connection itself.
+            Err(_) if (self.is_closing)() => format!(
+                "the agent that coordinates the stack stopped before node {} had done its part",
+                node.name
+            ),
+            Err(Lost { why }) if has_accepted && self.intent.needs_confirmation() => {
+                format!("{why}, so its tasks may not be ready")
             }
-            let message = serde_json::from_slice(&line);
-            line.clear();
-            let node = node.to_owned();
-            match message {
-                Ok(Message::Plan { plan, .. }) => {
-                    let _ = tell.send(Message::Plan { plan, node });
+            Err(lost) => {
+                let missed = self.at_stake.get(&node.id).map_or(&[][..], Vec::as_slice);
+                return lost.report(self.intent, missed, self.tell);
+            }
+        };
+        let help = "the change stays in effect: run the command again to wait for it";
+        vec![AgentError::failed(what).help(help).into()]
+    }
+
+    /// Forwards the progress of one node to the client. Returns its failures.
+    async fn hear(&self, node: &str, answer: Response) -> Result<Vec<Fault>, Lost> {
+        let mut pieces = answer.into_body().into_data_stream();
+        let mut line = Vec::new();
+        let mut waits_elsewhere = false;
+        loop {
+            let piece = tokio::select! {
+                biased;
+                piece = pieces.next() => piece,
+                // This drops the response, which cancels the node's work.
+                () = self.failure.occurred(), if waits_elsewhere => return Ok(Vec::new()),
+            };
+            let Some(Ok(piece)) = piece else {
+                let why = format!("node {node} went away");
+                return Err(Lost { why });
+            };
+            for byte in piece {
+                if byte != b'\n' {
+                    line.push(byte);
+                    continue;
                 }
-                Ok(Message::Step { step, event, .. }) => {
-                    let _ = tell.send(Message::Step { node, step, event });
-                }
-                Ok(Message::Failed { failures }) => {
-                    let named = failures.into_iter().map(|fault| Fault {
-                        what: format!("node {node}: {}", fault.what),
-                        ..fault
-                    });
-                    return Ok(named.collect());
-                }
-                Ok(Message::Done { .. }) => return Ok(Vec::new()),
-                Ok(Message::Waiting | Message::Noted { .. } | Message::Rollout { .. }) => {}
-                Err(e) => {
-                    let why = format!("node {node}: its answer cannot be read: {e}");
-                    return Err(Lost { why });
+                let message = serde_json::from_slice(&line);
+                line.clear();
+                let node = node.to_owned();
+                match message {
+                    Ok(Message::Plan { plan, .. }) => {
+                        waits_elsewhere = plan.waits_elsewhere();
+                        let _ = self.tell.send(Message::Plan { plan, node });
+                    }
+                    Ok(Message::Step { step, event, .. }) => {
+                        let _ = self.tell.send(Message::Step { node, step, event });
+                    }
+                    Ok(Message::Failed { failures }) => {
+                        let named = failures.into_iter().map(|fault| Fault {
+                            what: format!("node {node}: {}", fault.what),
+                            ..fault
+                        });
+                        return Ok(named.collect());
+                    }
+                    Ok(Message::Done { .. }) => return Ok(Vec::new()),
+                    Ok(Message::Waiting | Message::Noted { .. } | Message::Rollout { .. }) => {}
+                    Err(e) => {
+                        let why = format!("node {node}: its answer cannot be read: {e}");
+                        return Err(Lost { why });
+                    }
                 }
             }
         }
     }
-    let why = format!("node {node} went away");
-    Err(Lost { why })
 }
 
 /// `POST /v1/stacks/{name}/share`: does this node's part of a request. The response has one message per line.
@@ -368,6 +399,14 @@ mod tests {
 
     /// The failures of an `up` whose other node gives this answer, and what its client is told meanwhile.
     async fn up(options: UpOptions, answer: &'static str) -> (Vec<String>, Vec<Message>) {
+        up_on(&|| false, options, answer).await
+    }
+
+    async fn up_on(
+        is_closing: &(dyn Fn() -> bool + Sync),
+        options: UpOptions,
+        answer: &'static str,
+    ) -> (Vec<String>, Vec<Message>) {
         let node = json!({"id": "b", "name": "beta", "me": false, "state": "up", "since": 0});
         let node = serde_json::from_value(node).unwrap();
         let intent = Intent::Up {
@@ -377,12 +416,28 @@ mod tests {
         let (tell, mut told) = unbounded_channel();
         let (_cancel, cancelled) = watch::channel(false);
         let answers = vec![(node, Ok(Response::new(Body::from(answer))))];
-        let faults =
-            StackManager::hear_others(answers, &intent, &BTreeMap::new(), &tell, cancelled).await;
+        let hearing = Hearing {
+            intent: &intent,
+            at_stake: &BTreeMap::new(),
+            failure: &FirstFailure::default(),
+            is_closing,
+            tell: &tell,
+        };
+        let faults = hearing.hear_all(answers, cancelled).await;
         (
             faults.into_iter().map(|fault| fault.what).collect(),
             std::iter::from_fn(|| told.try_recv().ok()).collect(),
         )
+    }
+
+    #[tokio::test]
+    async fn an_agent_that_stops_fails_its_request_and_blames_no_other_node() {
+        let (faults, told) = up_on(&|| true, UpOptions::default(), "").await;
+        assert_eq!(
+            faults,
+            ["the agent that coordinates the stack stopped before node beta had done its part"]
+        );
+        assert!(told.is_empty(), "{told:?}");
     }
 
     #[tokio::test]

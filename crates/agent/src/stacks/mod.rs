@@ -10,6 +10,7 @@ mod carry_out;
 mod data_guard;
 mod decide;
 mod fan_out;
+mod first_failure;
 mod history;
 mod kept_logs;
 mod leave;

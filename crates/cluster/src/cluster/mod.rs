@@ -729,11 +729,12 @@ impl Cluster {
         Ok(())
     }
 
-    /// Tells the other nodes that this one leaves, and disconnects. Called when the agent ends.
+    /// Tells the other nodes that this one leaves, and disconnects. Called when the agent ends. The members and their
+    /// last reports stay readable, so that work in progress does not take the node for one without a cluster.
     #[compiled_here]
     pub async fn stop(&self) {
         if let Some(mesh) = self.mesh() {
-            self.disconnect(&mesh).await;
+            mesh.stop().await;
         }
     }
 }

@@ -2,9 +2,11 @@
 
 use serde::Deserialize;
 use serde_json::json;
-use wharfie_compose::model::{Hook, PreStart, Project, Service};
+use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
 
+use super::{Ledger, RunState};
 pub use crate::names::job_name;
+use crate::reconcile::meets_condition;
 use crate::refusal::Refusal;
 use crate::select::{dependents_first, selection};
 use crate::up_options::UpOptions;
@@ -109,11 +111,20 @@ pub fn first_step(
         let is_desired = before.is_some_and(|b| {
             b.active.contains(service) && !b.halted.contains(&crate::desired::task(service, 1))
         });
+        let dependency = project
+            .any_service(job)
+            .and_then(|job| job.depends_on.get(service));
         is_desired
-            && tasks.any(|(_, c)| {
-                c.state == crate::State::Running
-                    && matches!(c.health, Health::None | Health::Healthy)
-                    || is_one_shot && c.exit_code == Some(0)
+            && tasks.any(|(_, c)| match dependency {
+                // A running container may lack the health check that this request adds.
+                Some(how) if how.required && how.condition == Condition::Healthy => {
+                    meets_condition(how.condition, &c.into())
+                }
+                _ => {
+                    c.state == crate::State::Running
+                        && matches!(c.health, Health::None | Health::Healthy)
+                        || is_one_shot && c.exit_code == Some(0)
+                }
             })
     };
     let selected = selection(project, &options.services, options.no_deps).unwrap_or_default();
@@ -139,6 +150,33 @@ pub fn first_step(
         project: Box::new((&project).into()),
         options,
     }
+}
+
+/// The `before-rollout` jobs that an `up` selects, and whose run has yet to start. `stack` is the desired state after it,
+/// and `ledger` finds a job's ledger.
+pub fn due_jobs(
+    stack: &Stack,
+    options: &UpOptions,
+    ledger: impl Fn(&str) -> Ledger,
+) -> Vec<String> {
+    let project = &stack.project;
+    let all = project
+        .services
+        .values()
+        .chain(project.disabled_services.values());
+    let with_job = all.filter(|service| command(project, service).is_some());
+    let is_due = |job: &String| {
+        let Some(version) = stack.job_versions.get(job) else {
+            return false;
+        };
+        let ledger = ledger(&super::key(&project.name, job));
+        let run = ledger.latest_since(version.since);
+        run.is_none_or(|run| run.state() == RunState::Waiting)
+    };
+    with_job
+        .map(|service| job_name(&service.name))
+        .filter(|job| options.services.contains(job) && is_due(job))
+        .collect()
 }
 
 /// Keeps the revisions of the services that a request leaves out, although their secrets and configs change with it.

@@ -8,7 +8,7 @@ mod up;
 
 pub use down::{DownOptions, RemoveImages, down};
 pub use ports::check_port_count;
-pub use up::{meets_condition, up};
+pub use up::{meets_condition, misses_condition, up};
 
 pub use crate::refusal::Refusal;
 pub use crate::select::{dependents_first, selection};

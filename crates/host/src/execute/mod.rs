@@ -360,9 +360,10 @@ impl Executor<'_> {
                 required,
                 elsewhere,
             } => {
-                let met = match elsewhere {
-                    true => self.wait_for_remote(name, *condition).await,
-                    false => self.wait(service, name, *condition).await,
+                let met = if *elsewhere {
+                    self.wait_for_remote(name, *condition, *required).await
+                } else {
+                    self.wait(service, name, *condition).await
                 };
                 match met {
                     Err(error) if !required => {

@@ -1,10 +1,11 @@
 //! Runs hooks, and waits for the conditions of dependencies.
 
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bollard::models::{ContainerStateStatusEnum, HealthStatusEnum};
 use wharfie_compose::model::{Condition, Hook, Service};
+use wharfie_core::reconcile::{meets_condition, misses_condition};
 
 use super::Executor;
 use crate::Error;
@@ -12,6 +13,8 @@ use crate::session::ExecOptions;
 
 /// Interval for checking what other nodes report.
 const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(30);
+/// Time that another node has to start or replace an optional dependency, before a report of its failure counts.
+const OPTIONAL_DEPENDENCY_GRACE: Duration = Duration::from_secs(10);
 
 impl Executor<'_> {
     pub(super) async fn run_hooks(
@@ -51,17 +54,27 @@ impl Executor<'_> {
         Ok(())
     }
 
-    /// Waits until a container of another node meets a condition, according to that node's reports.
+    /// Waits until a container of another node meets a condition, according to that node's reports. If a required one
+    /// fails, its own node reports that, and the coordinator cancels this wait.
     pub(super) async fn wait_for_remote(
         &self,
         name: &str,
         condition: Condition,
+        is_required: bool,
     ) -> Result<(), Error> {
         let find = self.context.elsewhere;
+        let began = Instant::now();
         loop {
-            let container = find.and_then(|find| find(name));
-            if container.is_some_and(|c| wharfie_core::reconcile::meets_condition(condition, &c)) {
-                return Ok(());
+            if let Some(container) = find.and_then(|find| find(name)) {
+                if meets_condition(condition, &container) {
+                    return Ok(());
+                }
+                if !is_required
+                    && began.elapsed() >= OPTIONAL_DEPENDENCY_GRACE
+                    && let Some(why) = misses_condition(condition, &container)
+                {
+                    return Err(Error::Wait(format!("container {name} {why}")));
+                }
             }
             if self.failed.load(Ordering::Relaxed) || self.is_cancelled() {
                 return Err(Error::Cancelled(format!("waiting for container {name}")));

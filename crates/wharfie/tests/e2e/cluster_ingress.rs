@@ -268,6 +268,45 @@ services:
     open_chat(h2, 80).check();
 }
 
+#[test]
+fn an_agent_that_stops_during_a_command_keeps_the_routes_to_other_nodes() {
+    let compose = concat!(
+        http_echo_service!("exec httpd -f -h /w"),
+        "services:
+  h1: {<<: *serve, deploy: {placement: {constraints: [node.hostname == h1]}}, x-wharfie: {ingress: {path: /h1, strip-prefix: true}}}
+  h2: {<<: *serve, deploy: {placement: {constraints: [node.hostname == h2]}}, x-wharfie: {ingress: {path: /h2, strip-prefix: true}}}
+  deaf: {image: busybox, command: sleep 1000, stop_grace_period: 1m, deploy: {mode: global}}
+  job: {image: busybox, command: 'true', x-wharfie: {schedule: '@yearly'}}"
+    );
+    let Some(cluster) = Cluster::new(2, "closing", compose) else {
+        return;
+    };
+    cluster.node(1).ok("up -d");
+    let coordinator = wait_until(|| {
+        let jobs = cluster.node(1).agent_get("/v1/jobs")?;
+        let mut nodes = cluster.nodes().iter();
+        let found = nodes.find(|node| jobs[0]["coordinator"] == node.name());
+        found.context("no coordinator")
+    });
+    let check = || {
+        for path in ["/h1", "/h2"] {
+            let (status, _) = ask(coordinator, path)?;
+            ensure!(status == 200, "{path} has status {status}");
+        }
+        Ok(())
+    };
+    wait_until(check);
+    // The request keeps the agent running for a while after it has left the other node.
+    let mut down = coordinator.start("down deaf");
+    down.says("closing-deaf-1  Removing");
+    down.says("closing-deaf-2  Removing");
+    coordinator.stop_agent();
+    check().unwrap();
+    down.wait_for_exit()
+        .never_says("node h1 went away")
+        .never_says("node h2 went away");
+}
+
 /// Neither an update, nor the death of an agent, nor a new proxy costs a request or an open connection.
 fn check_changes_under_load(cluster: &Cluster) {
     let [h1, h2] = [1, 2].map(|n| cluster.node(n));

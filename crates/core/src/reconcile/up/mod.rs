@@ -7,7 +7,7 @@ mod networks;
 mod starts;
 
 use handover::{Removal, Removals};
-pub use starts::meets_condition;
+pub use starts::{meets_condition, misses_condition};
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

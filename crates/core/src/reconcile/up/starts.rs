@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use wharfie_compose::model::{Condition, Project};
+use wharfie_compose::model::{Condition, Project, Service};
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::observed::{Container, Health, State};
 use crate::plan::Operation;
-use crate::{pod, pre_start};
+use crate::{labels, pod, pre_start, shared};
 
 /// A wait comes after the start of its own container and after this many of its service's last starts. A wait that fails
 /// ends the plan, so the other replicas should have started. With all starts, the plan would grow quadratically.
@@ -83,19 +83,68 @@ impl<'a> Planner<'a> {
             }
             started.insert(name, steps);
         }
+        let mut awaited = self.awaited_by_others(order, tasks);
         if self.options.wait {
-            for &name in order {
-                let condition = wait_condition(name, self.project);
-                let key = (name, None, condition as u8, true);
-                let own = tasks[name]
-                    .iter()
-                    .filter(|t| t.action != TaskAction::Elsewhere);
-                let own: Vec<&Task> = own.collect();
-                waits
-                    .entry(key)
-                    .or_insert_with(|| self.plan_waits(&own, condition, true, &started));
+            let all = order.iter();
+            awaited.extend(all.map(|&name| (name, wait_condition(name, self.project))));
+        }
+        for (name, condition) in awaited {
+            let key = (name, None, condition as u8, true);
+            let own = tasks[name]
+                .iter()
+                .filter(|t| t.action != TaskAction::Elsewhere);
+            let own: Vec<&Task> = own.collect();
+            waits
+                .entry(key)
+                .or_insert_with(|| self.plan_waits(&own, condition, true, &started));
+        }
+    }
+
+    /// The conditions that jobs and the tasks of other nodes wait for. This node waits for them too, since only it can tell
+    /// that its container has failed: a report may show one that the request is about to start or replace.
+    fn awaited_by_others(
+        &self,
+        order: &[&'a str],
+        tasks: &BTreeMap<&str, Vec<Task<'a>>>,
+    ) -> Vec<(&'a str, Condition)> {
+        let is_here = |name: &str| {
+            let mut all = tasks.get(name).into_iter().flatten();
+            all.any(|t| t.action != TaskAction::Elsewhere)
+        };
+        let mut awaited = Vec::new();
+        for service in order.iter().filter_map(|s| self.project.any_service(s)) {
+            for (other, how) in &service.depends_on {
+                if how.required
+                    && how.condition != Condition::Started
+                    && is_here(other)
+                    && !pod::share_pods(self.project, &service.name, other)
+                    && (self.options.due_jobs.contains(&service.name)
+                        || self.starts_elsewhere(service, &tasks[service.name.as_str()]))
+                {
+                    awaited.push((other.as_str(), how.condition));
+                }
             }
         }
+        awaited
+    }
+
+    /// Whether another node is about to start a container of a service.
+    fn starts_elsewhere(&self, service: &Service, tasks: &[Task<'a>]) -> bool {
+        // A rollout replaces containers after the request, and judges them itself.
+        let has_rollout = service.deploy.iter().any(|d| d.update_config.is_some());
+        let mut desired = None;
+        let mut is_replaced = |container: &Container| {
+            let desired = desired.get_or_insert_with(|| shared::revision(self.project, service));
+            let revision = container.labels.get(labels::REVISION);
+            let is_outdated = revision.is_some_and(|r| !r.is_empty() && r != desired);
+            !self.options.no_recreate
+                && (self.options.force_recreate || is_outdated && !has_rollout)
+        };
+        let mut others = tasks.iter().filter(|t| t.action == TaskAction::Elsewhere);
+        others.any(|t| {
+            t.container
+                .is_none_or(|c| !c.is_running() || is_replaced(c))
+        })
     }
 
     /// The steps that must come before the start of a task, and a dependency that is recreated, if
@@ -203,6 +252,21 @@ pub fn meets_condition(condition: Condition, container: &Container) -> bool {
         Condition::CompletedSuccessfully => {
             container.state == State::Exited && container.exit_code == Some(0)
         }
+    }
+}
+
+/// Why a container on another node cannot meet a condition, according to that node's last report. `None` if it does, or
+/// still may.
+#[must_use]
+pub fn misses_condition(condition: Condition, container: &Container) -> Option<&'static str> {
+    if meets_condition(condition, container) {
+        return None;
+    }
+    match (container.state, condition, container.health) {
+        (State::Exited | State::Dead, ..) => Some("has exited"),
+        (_, Condition::Healthy, Health::Unhealthy) => Some("is unhealthy"),
+        (State::Running, Condition::Healthy, Health::None) => Some("has no health check"),
+        _ => None,
     }
 }
 

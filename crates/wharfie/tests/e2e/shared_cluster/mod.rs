@@ -2,6 +2,7 @@
 //! stack. The cluster is removed after its last user, so they stand in one module, whose tests start one after the other.
 
 mod addresses;
+mod dependencies;
 mod firewalls;
 mod images;
 mod jobs;

@@ -2,6 +2,7 @@
 
 import json
 import sys
+import time
 
 from tests.ingress.certificates import ACCOUNT_KEY, wait_for_certificates, wait_for_problem
 from tests.ingress.site_lab import HERE, TSIG_SECRET, Site
@@ -66,7 +67,9 @@ def check_switch(site: Site) -> None:
     (traefik,) = (container for container in h1.containers() if container.service == "traefik")
     print(h1.wharfie("ingress", "import"), flush=True)
     filters = ("--filter=event=kill", f"--filter=container={traefik.id}")
-    signals = h1.run("docker", "events", "--since=1", "--until=0s", *filters, "--format={{.TimeNano}}").split()
+    # The client would round `--until=0s` down to a whole second.
+    period = ("--since=1", f"--until={time.time():.9f}")
+    signals = h1.run("docker", "events", *period, *filters, "--format={{.TimeNano}}").split()
     (version,) = json.loads(h1.wharfie("secret", "history", "--format", "json", "certificate.for:wiki.example.com"))
     expect(version["time"] <= int(signals[0]) / 1e6, f"the certificate is {version}, and Traefik stops at {signals}")
     answer = site.ask(h1, PRIVATE, roots=h1.wharfie("ingress", "ca"))

@@ -138,6 +138,14 @@ impl Intent {
         matches!(self, Self::Up { .. } | Self::Restore { .. })
     }
 
+    /// Whether a node must leave its part undone, because it has no desired state although the request counts on one. A
+    /// concurrent `down` has won then. `before` is what the coordinator knew, and `stored` what the node has after merging.
+    #[must_use]
+    pub fn is_overtaken(&self, before: Option<&Stack>, stored: Option<&Stack>) -> bool {
+        let removes_all = matches!(self, Self::Down { options, .. } if options.services.is_empty());
+        stored.is_none() && !removes_all && (before.is_some() || self.brings_up())
+    }
+
     /// Whether the request fails if a node is lost while it does its part: `up --wait` promises healthy tasks. Commits are
     /// exempt, because one that has failed is never deployed again.
     #[must_use]

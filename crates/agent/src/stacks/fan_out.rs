@@ -185,6 +185,7 @@ impl StackManager {
             .reread_including(keys.into_iter())
             .map_err(failed)?;
         write.mark_read();
+        let known = state.controller.stack.clone();
         self.reload(&mut state).await.map_err(failed)?;
         let LocalTasksRequest {
             intent,
@@ -195,6 +196,13 @@ impl StackManager {
             ..
         } = request;
         let stack = state.controller.stack.clone();
+        if intent.is_overtaken(before.as_deref(), stack.as_deref()) {
+            self.act_on_change(&worker, &mut state, known).await;
+            worker.wake.notify_one();
+            let error = AgentError::failed("another command has taken the stack down meanwhile")
+                .help(format!("`wharfie history {name}` lists both"));
+            return Err(failed(error));
+        }
         let project = intent
             .project()
             .or_else(|| stack.as_ref().map(|s| s.project.clone()))

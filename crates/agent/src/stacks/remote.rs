@@ -18,7 +18,7 @@ use wharfie_spawn::spawn_blocking;
 
 use super::StackManager;
 use super::leave::Contact;
-use super::worker::StackState;
+use super::worker::{StackState, StackWorker};
 use crate::context::cache::{self};
 use crate::context::with_replica;
 use crate::error::AgentError;
@@ -183,19 +183,29 @@ impl StackManager {
             self.note_taken(&state).await;
             return Ok(());
         }
+        self.act_on_change(&worker, &mut state, old).await;
+        Ok(())
+    }
+
+    /// Acts on a version of a stack that has replaced `old` without a request to this node.
+    pub(super) async fn act_on_change(
+        &self,
+        worker: &StackWorker,
+        state: &mut StackState,
+        old: Option<Arc<Stack>>,
+    ) {
         // Each node removes its containers of services that are no longer desired. This does not depend on the node's
         // report, which may not show these containers yet: the `down` observes the Engine.
         let desired = state.controller.stack.as_deref();
         let surplus = old.and_then(|old| remove_surplus(&old, desired));
         if let Some(down) = surplus {
-            if let Err(e) = self.note_unfinished(&mut state, Some(&down)).await {
-                warn!(stack = name, "{}", e.text());
+            if let Err(e) = self.note_unfinished(state, Some(&down)).await {
+                warn!(stack = worker.name, "{}", e.text());
             }
             state.unfinished = Some(down);
         }
-        self.show(&worker, &state);
-        self.note_taken(&state).await;
-        Ok(())
+        self.show(worker, state);
+        self.note_taken(state).await;
     }
 
     /// Reads the desired state and the assignments of a stack. Returns whether they changed.

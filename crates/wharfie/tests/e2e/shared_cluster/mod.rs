@@ -6,6 +6,7 @@ mod dependencies;
 mod firewalls;
 mod images;
 mod jobs;
+mod overtaken;
 mod placement;
 
 use std::ops::Deref;

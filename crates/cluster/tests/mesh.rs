@@ -422,6 +422,9 @@ async fn late_streams_on_a_replaced_link_are_served() {
     let node = start(&network, 1, 2, replica(1, 2));
     let first = played.accept().await.unwrap();
     greet(&*first, &[]).await;
+    // The node answers only on a link that it uses: one that it has just opened would still yield to
+    // the second. This stream also keeps the link open, however late the other one comes.
+    let early = open_echo(&*first).await;
     let deaf = Arc::clone(&first);
     // The simulated peer answers none of the node's streams.
     tokio::spawn(async move { while deaf.accept().await.is_ok() {} });
@@ -430,10 +433,8 @@ async fn late_streams_on_a_replaced_link_are_served() {
     greet(&*second, &[]).await;
     // The node greets on the second link too, so it now uses that one.
     second.accept().await.unwrap();
-    let mut stream = first.open().await.unwrap();
-    let service = "echo".to_owned();
-    wire::send(&mut stream, &Opening { service }).await.unwrap();
-    wire::expect::<Opened>(&mut stream).await.unwrap();
+    let mut stream = open_echo(&*first).await;
+    drop(early);
     let mut heard = [0; 5];
     // An unused link would be closed after a second.
     let began = Instant::now();
@@ -460,6 +461,15 @@ async fn a_peer_gets_the_failure_timeout_for_its_first_link() {
     eventually("the peer is down", || liveness() == Some(Liveness::Down)).await;
     let waited = Duration::from_millis(node.presence()[&id(2)].since - told);
     assert!(waited >= setup(3).timing.failure_timeout, "{waited:?}");
+}
+
+/// Opens a stream to the node's [`Echo`], and waits until it is served.
+async fn open_echo(link: &dyn Link) -> Stream {
+    let mut stream = link.open().await.unwrap();
+    let service = "echo".to_owned();
+    wire::send(&mut stream, &Opening { service }).await.unwrap();
+    wire::expect::<Opened>(&mut stream).await.unwrap();
+    stream
 }
 
 /// Greets the node as a member does that knows others to be up.

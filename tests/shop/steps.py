@@ -15,6 +15,7 @@ import math
 import os
 import re
 import shlex
+import signal
 import subprocess
 import sys
 import tempfile
@@ -74,6 +75,17 @@ services:
     depends_on: {store: {condition: service_healthy}}
     deploy: {placement: {constraints: [node.hostname == SECOND]}}
     x-wharfie: SETTINGS
+"""
+SLOW_TO_STOP = """
+x-base: &base
+  image: shop/redis
+  pull_policy: never
+  stop_grace_period: 0s
+  deploy: {placement: {constraints: [node.hostname == SECOND]}}
+services:
+  kept: *base
+  store: *base
+  reader: {<<: *base, depends_on: [store], stop_signal: SIGWINCH, stop_grace_period: 5s}
 """
 TOOL = """
 services:
@@ -447,6 +459,32 @@ def failed_dependency(shop: Shop) -> None:
             output = first.wharfie(*side, "up", "-d", code=1)
             expect("side-store-1 is unhealthy" in output, f"`up` does not name the database: {output}")
             first.wharfie(*side, "down")
+    (shop.lab.project / "side.yaml").unlink()
+
+
+@step
+def interrupted_down(shop: Shop) -> None:
+    """Two services of another stack are removed. Ctrl-C and a further command come between the first and the second."""
+    first, second, *_ = shop.hosts()
+    side = ("-p", "side", "-f", "side.yaml")
+    (shop.lab.project / "side.yaml").write_text(SLOW_TO_STOP.replace("SECOND", second.name))
+
+    def check() -> None:
+        running = [container.service for container in second.containers() if container.stack == "side"]
+        expect(running == ["kept"], f"{second.name} runs {running}")
+
+    with shop.untouched("web", "db", "cache"):
+        first.wharfie(*side, "up", "-d")
+        command = first.wharfie_command(*side, "down", "reader", "store")
+        with subprocess.Popen(
+            command, cwd=shop.lab.project, stderr=subprocess.PIPE, text=True, start_new_session=True
+        ) as down:
+            expect(any("side-reader-1" in line for line in down.stderr or ()), "`down` has ended without a step")
+            os.killpg(down.pid, signal.SIGINT)
+            down.communicate()
+        first.wharfie(*side, "restart", "kept")
+        eventually(check)
+        first.wharfie(*side, "down")
     (shop.lab.project / "side.yaml").unlink()
 
 

@@ -110,8 +110,8 @@ pub(crate) async fn untie_removed(
     intent: &Intent,
     project: Option<&Project>,
 ) -> Vec<String> {
-    if !matches!(intent, Intent::Down { options, .. } if options.volumes && options.services.is_empty())
-    {
+    let removes_volumes = matches!(intent, Intent::Down { options, .. } if options.volumes);
+    if !removes_volumes || !intent.removes_stack() {
         return Vec::new();
     }
     let mut ties = (*context.cache.volumes()).clone();

@@ -138,12 +138,17 @@ impl Intent {
         matches!(self, Self::Up { .. } | Self::Restore { .. })
     }
 
+    /// Whether the intent is a `down` of the whole stack.
+    #[must_use]
+    pub fn removes_stack(&self) -> bool {
+        matches!(self, Self::Down { options, .. } if options.services.is_empty())
+    }
+
     /// Whether a node must leave its part undone, because it has no desired state although the request counts on one. A
     /// concurrent `down` has won then. `before` is what the coordinator knew, and `stored` what the node has after merging.
     #[must_use]
     pub fn is_overtaken(&self, before: Option<&Stack>, stored: Option<&Stack>) -> bool {
-        let removes_all = matches!(self, Self::Down { options, .. } if options.services.is_empty());
-        stored.is_none() && !removes_all && (before.is_some() || self.brings_up())
+        stored.is_none() && !self.removes_stack() && (before.is_some() || self.brings_up())
     }
 
     /// Whether the request fails if a node is lost while it does its part: `up --wait` promises healthy tasks. Commits are
@@ -233,7 +238,7 @@ impl Intent {
                 let stack = Stack::after_up(before, project, options, observed)?;
                 Change::Put(Box::new(stack))
             }
-            Self::Down { options, .. } if options.services.is_empty() => Change::Delete,
+            Self::Down { .. } if self.removes_stack() => Change::Delete,
             Self::Down { options, .. } => {
                 edit(before, |stack| stack.drop_services(&options.services))
             }

@@ -57,6 +57,7 @@ mod published_port;
 pub mod reason;
 pub mod reconcile;
 mod refusal;
+pub mod removal;
 mod repair;
 pub mod report;
 pub mod report_text;

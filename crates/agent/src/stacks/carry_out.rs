@@ -13,7 +13,8 @@ use wharfie_compose::model::Project;
 use wharfie_core::assignment::ROLLOUT;
 use wharfie_core::condition::Code;
 use wharfie_core::controller::Requested;
-use wharfie_core::{Intent, Plan, Stack, rollout};
+use wharfie_core::intent::Change;
+use wharfie_core::{Intent, Plan, Stack, removal, rollout};
 use wharfie_spawn::spawn;
 
 use super::apply::Prepared;
@@ -259,6 +260,11 @@ impl StackManager {
         } = decided.requested;
         let (old, new) = (&state.controller.assignments, &placement.assignments);
         let involved = self.involved(&decided.name, &intent, old, new);
+        let included = match (&before, &change) {
+            (Some(before), Change::Put(after)) => removal::included_in(&intent, before, after),
+            _ => None,
+        };
+        self.keep_removals(state, included).await.map_err(one)?;
         // Nodes wait while the assignments and the stack do not match. The assignments are written first, so that no
         // node starts a task of the new version that is assigned to another one.
         let placement = self

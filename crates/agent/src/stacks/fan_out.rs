@@ -16,8 +16,9 @@ use tokio::sync::watch;
 use wharfie_api::routes;
 use wharfie_api::{Fault, LocalTasksRequest, Message, Node};
 use wharfie_cluster::{Record, now_millis};
-use wharfie_core::Intent;
 use wharfie_core::assignment::Assignments;
+use wharfie_core::controller::remove_surplus;
+use wharfie_core::{Intent, removal};
 use wharfie_spawn::join_all;
 
 use super::StackManager;
@@ -199,14 +200,26 @@ impl StackManager {
         if intent.is_overtaken(before.as_deref(), stack.as_deref()) {
             self.act_on_change(&worker, &mut state, known).await;
             worker.wake.notify_one();
-            let error = AgentError::failed("another command has taken the stack down meanwhile")
-                .help(format!("`wharfie history {name}` lists both"));
+            let error = if state.stamp.is_some() {
+                AgentError::failed("another command has taken the stack down meanwhile")
+                    .help(format!("`wharfie history {name}` lists both"))
+            } else {
+                AgentError::failed("the stack has not arrived there yet: try again")
+            };
             return Err(failed(error));
         }
         let project = intent
             .project()
             .or_else(|| stack.as_ref().map(|s| s.project.clone()))
             .or_else(|| before.as_ref().map(|s| s.project.clone()));
+        // This node may have missed the version that the request starts from.
+        let outdated = known.filter(|known| Some(known) != stack.as_ref());
+        let missed = outdated.and_then(|old| remove_surplus(&old, before.as_deref()));
+        let versions = before.as_deref().zip(stack.as_deref());
+        let included = versions.and_then(|(old, new)| removal::included_in(&intent, old, new));
+        self.keep_removals(&mut state, missed.into_iter().chain(included))
+            .await
+            .map_err(failed)?;
         let begun = unfinished(&intent, project.as_ref());
         self.note_unfinished(&mut state, begun.as_ref())
             .await

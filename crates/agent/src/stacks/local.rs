@@ -132,15 +132,13 @@ impl StackManager {
             plan: work.plan.clone(),
             node: String::new(),
         });
-        let whole =
-            matches!(work.intent, Intent::Down { options, .. } if options.services.is_empty());
         let execution = Execution {
             stack: &worker.name,
             engine: &work.prepared.engine,
             project: work.prepared.project.as_ref(),
             seen: &work.prepared.seen,
             parallel: work.parallel,
-            drains: !whole,
+            drains: !work.intent.removes_stack(),
             cancel: Some(cancel),
         };
         let sender = ProgressSender {
@@ -177,12 +175,13 @@ impl StackManager {
         outcome.map_err(|errors| errors.into_iter().map(engine_fault).collect())
     }
 
-    /// Executes the `down` that is stored as unfinished, if there is one.
+    /// Executes the `down` that is stored as unfinished, or else the next pending removal.
     pub(super) async fn finish(
         self: &Arc<Self>,
         state: &mut StackState,
         cancel: watch::Receiver<bool>,
     ) -> Result<(), AgentError> {
+        self.begin_removal(state).await?;
         let Some(intent) = state.unfinished.clone() else {
             return Ok(());
         };
@@ -191,12 +190,14 @@ impl StackManager {
         let of = (before.as_deref(), intent.project(), None);
         let planned = self.plan_here(&name, &intent, of, None).await;
         let (prepared, plan) = planned.map_err(|e| AgentError::from(Fault::from(e)))?;
-        info!(
-            stack = name,
-            command = intent.word(),
-            steps = plan.steps.len(),
-            "finishing an interrupted request"
-        );
+        if !plan.is_empty() {
+            info!(
+                stack = name,
+                command = intent.word(),
+                steps = plan.steps.len(),
+                "finishing an interrupted request"
+            );
+        }
         let execution = Execution {
             stack: &name,
             engine: &prepared.engine,

@@ -23,6 +23,7 @@ mod plan;
 mod reconcile;
 mod recorder;
 mod remote;
+mod removals;
 mod request;
 mod rollouts;
 mod runs;
@@ -113,7 +114,8 @@ impl StackManager {
                 Err(e) => error!(stack = name, "an unfinished request cannot be read: {e}"),
             }
         }
-        taken::add_missed(replica, &mut unfinished)?;
+        let mut removals = removals::read(replica)?;
+        taken::add_missed(replica, &mut unfinished, &mut removals)?;
         for mut record in replica.list(STACK.name)? {
             manager.adopt(&mut record, "")?;
             let name = record.name;
@@ -144,14 +146,17 @@ impl StackManager {
                 stamp: Some(record.stamp),
                 saved,
                 unfinished: unfinished.remove(&name),
+                removals: removals.remove(&name).unwrap_or_default(),
                 ..StackState::default()
             };
             manager.cache(&state);
             manager.add(&mut manager.lock(), &name, state);
         }
-        for (name, intent) in unfinished {
+        let undesired = unfinished.keys().chain(removals.keys()).cloned();
+        for name in undesired.collect::<BTreeSet<_>>() {
             let state = StackState {
-                unfinished: Some(intent),
+                unfinished: unfinished.remove(&name),
+                removals: removals.remove(&name).unwrap_or_default(),
                 ..StackState::new(&name)
             };
             manager.add(&mut manager.lock(), &name, state);

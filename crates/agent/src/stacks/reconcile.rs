@@ -130,7 +130,7 @@ impl StackManager {
         if self.context.engine().is_err() {
             return resync;
         }
-        if state.unfinished.is_some() {
+        if state.owes_removal() {
             let finished = tokio::select! {
                 finished = self.finish(state, give_up.subscribe()) => finished,
                 never = limit_wait(give_up, || true) => match never {},

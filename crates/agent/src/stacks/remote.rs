@@ -196,13 +196,19 @@ impl StackManager {
     ) {
         // Each node removes its containers of services that are no longer desired. This does not depend on the node's
         // report, which may not show these containers yet: the `down` observes the Engine.
-        let desired = state.controller.stack.as_deref();
-        let surplus = old.and_then(|old| remove_surplus(&old, desired));
-        if let Some(down) = surplus {
-            if let Err(e) = self.note_unfinished(state, Some(&down)).await {
+        if old != state.controller.stack {
+            let desired = state.controller.stack.as_deref();
+            let surplus = old.and_then(|old| remove_surplus(&old, desired));
+            let noted = async {
+                self.keep_removals(state, None).await?;
+                self.note_unfinished(state, surplus.as_ref()).await
+            };
+            if let Err(e) = noted.await {
                 warn!(stack = worker.name, "{}", e.text());
+                // The containers are removed even if the disk is full.
+                let replaced = std::mem::replace(&mut state.unfinished, surplus);
+                state.removals.extend(replaced);
             }
-            state.unfinished = Some(down);
         }
         self.show(worker, state);
         self.note_taken(state).await;

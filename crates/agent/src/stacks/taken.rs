@@ -9,7 +9,7 @@ use wharfie_core::controller::remove_surplus;
 use wharfie_core::{Intent, Stack};
 
 use super::worker::StackState;
-use super::{StackManager, UNFINISHED};
+use super::{StackManager, UNFINISHED, removals};
 use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::STACK;
@@ -50,6 +50,7 @@ impl StackManager {
 pub(super) fn add_missed(
     replica: &Replica,
     unfinished: &mut BTreeMap<String, Intent>,
+    pending: &mut BTreeMap<String, Vec<Intent>>,
 ) -> Result<(), AgentError> {
     let read = |record: Record| serde_json::from_value::<Stack>(record.value?).ok();
     let store = replica.store();
@@ -59,7 +60,7 @@ pub(super) fn add_missed(
         let (Some(taken), Some(newest)) = (taken, replica.newest(&key)) else {
             continue;
         };
-        if taken == newest || unfinished.contains_key(&name) {
+        if taken == newest {
             continue;
         }
         let old = replica.version(&key, taken)?.and_then(read);
@@ -70,9 +71,15 @@ pub(super) fn add_missed(
             Err(_) => continue,
         };
         if let Some(down) = old.and_then(|old| remove_surplus(&old, new.as_ref())) {
-            let bytes = serde_json::to_vec(&down).unwrap_or_default();
-            store.set_local(&format!("{UNFINISHED}{name}"), Some(&bytes))?;
-            unfinished.insert(name.clone(), down);
+            if unfinished.contains_key(&name) {
+                let pending = pending.entry(name.clone()).or_default();
+                pending.push(down);
+                removals::write(replica, &name, pending)?;
+            } else {
+                let bytes = serde_json::to_vec(&down).unwrap_or_default();
+                store.set_local(&format!("{UNFINISHED}{name}"), Some(&bytes))?;
+                unfinished.insert(name.clone(), down);
+            }
         }
         note(replica, &name, new.map(|_| newest))?;
     }
@@ -108,7 +115,7 @@ mod tests {
         };
         let missed = || {
             let mut unfinished = BTreeMap::new();
-            add_missed(&here, &mut unfinished).unwrap();
+            add_missed(&here, &mut unfinished, &mut BTreeMap::new()).unwrap();
             unfinished.remove("shop").map(|intent| match intent {
                 Intent::Down { options, .. } => options.services,
                 other => panic!("{other:?}"),

@@ -36,6 +36,8 @@ pub(crate) struct StackState {
     pub(crate) saved: TaskHistory,
     /// A `down` that was begun. It must be finished, by the next agent if this one ends.
     pub(crate) unfinished: Option<Intent>,
+    /// Removals that follow that one.
+    pub(crate) removals: Vec<Intent>,
     /// Why the stack as a whole cannot be repaired.
     pub(crate) trouble: Option<String>,
     /// Why local services wait before they start.
@@ -70,6 +72,11 @@ impl StackState {
             },
             ..Self::default()
         }
+    }
+
+    /// Whether this node still has to remove containers of services that are not desired.
+    pub(super) fn owes_removal(&self) -> bool {
+        self.unfinished.is_some() || !self.removals.is_empty()
     }
 
     /// Notes which version of the stack this is.
@@ -173,7 +180,7 @@ impl StackWorker {
     /// Whether the stack is not desired, and no request is working on it.
     pub(super) fn is_empty(&self) -> bool {
         let state = self.state.try_lock();
-        state.is_ok_and(|s| s.controller.stack.is_none() && s.unfinished.is_none())
+        state.is_ok_and(|s| s.controller.stack.is_none() && !s.owes_removal())
     }
 
     fn events(&self) -> MutexGuard<'_, Events> {

@@ -7,7 +7,9 @@ use tokio::time::{Instant, sleep, timeout};
 use wharfie_api::{NodeState, Request, What};
 use wharfie_client::Client;
 use wharfie_compose::Project;
+use wharfie_compose::model::Service;
 use wharfie_core::Intent;
+use wharfie_core::reconcile::{DownOptions, UpOptions};
 
 use super::Cluster;
 use crate::testing::Member;
@@ -16,21 +18,29 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Deploys a stack with one service, and waits for its rollout.
 async fn up(node: &Member, command: &str, deploy: Value) {
-    let web =
-        json!({"image": "busybox", "command": [command], "network_mode": "none", "deploy": deploy});
-    let project = json!({"name": "shop", "services": {"web": web}});
-    let mut project: Project = serde_json::from_value(project).unwrap();
-    project.services.get_mut("web").unwrap().name = "web".to_owned();
-    let intent = Intent::Up {
-        project: Box::new((&project).into()),
-        options: Default::default(),
-    };
+    up_all(node, &[("web", command)], &deploy, UpOptions::default()).await;
+}
+
+/// The same for several services, each with its name and its command.
+async fn up_all(node: &Member, services: &[(&str, &str)], deploy: &Value, options: UpOptions) {
+    let mut project: Project = serde_json::from_value(json!({"name": "shop"})).unwrap();
+    for &(name, command) in services {
+        let service = json!({"image": "busybox", "command": [command], "network_mode": "none", "deploy": deploy});
+        let mut service: Service = serde_json::from_value(service).unwrap();
+        service.name = name.to_owned();
+        project.services.insert(name.to_owned(), service);
+    }
+    let project = Box::new((&project).into());
+    change(node, Intent::Up { project, options }).await;
+}
+
+async fn change(node: &Member, intent: Intent) {
     let (client, request) = (
         Client::new(node.socket.clone()),
         Request::new(What::Intent(Box::new(intent))),
     );
     let done = timeout(60 * MINUTE, client.change_stack("shop", &request, drop));
-    done.await.expect("the rollout does not end").unwrap();
+    done.await.expect("the request does not end").unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -101,4 +111,34 @@ async fn the_tasks_of_a_lost_node_move_to_the_others() {
         sleep(Duration::from_secs(1)).await;
     }
     assert_eq!(count(0) + count(1), 3);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_missed_a_down_catches_up_with_the_next_request() {
+    let cluster = Cluster::start(&["alpha", "beta"]).await;
+    sleep(MINUTE).await;
+    // Beta coordinates this stack.
+    let (alpha, beta) = (&cluster.members[0], &cluster.members[1]);
+    let (services, deploy) = (
+        [("db", "store"), ("web", "serve")],
+        json!({"mode": "global"}),
+    );
+    up_all(beta, &services, &deploy, UpOptions::default()).await;
+    assert_eq!(alpha.engine.running(), ["serve", "store"]);
+
+    cluster.net.set("alpha", NodeState::Down);
+    let options = DownOptions {
+        services: vec!["web".to_owned()],
+        ..DownOptions::default()
+    };
+    let project = None;
+    change(beta, Intent::Down { project, options }).await;
+    assert_eq!(alpha.engine.running(), ["serve", "store"]);
+
+    // These agents get no events, so the request is the first that alpha hears of the change.
+    cluster.net.set("alpha", NodeState::Up);
+    let (services, timeout) = (vec!["db".to_owned()], None);
+    change(beta, Intent::Restart { services, timeout }).await;
+    sleep(MINUTE).await;
+    assert_eq!(alpha.engine.running(), ["store"]);
 }

@@ -92,6 +92,7 @@ mod podman;
 mod prometheus;
 mod reference;
 mod registry;
+mod removals;
 mod second_host;
 mod shared_cluster;
 mod stack;

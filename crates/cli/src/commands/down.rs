@@ -76,7 +76,7 @@ impl Down {
         let plan = reconcile::down(target.project(), &seen, &options);
         plan.notices.iter().for_each(|n| warn(n));
         let provided = target.project().is_some_and(providers::any) && !control.dry_run();
-        if plan.is_empty() && !provided {
+        if plan.is_empty() && !provided && !self.has_containers(&control, &target.name).await {
             warn(&format!(
                 "no resource found to remove for project {:?}",
                 target.name
@@ -98,8 +98,9 @@ impl Down {
             done = control.act(&target.name, intent, loaded, &plan, &progress) => done?,
             () = interrupts.next() => {
                 progress.finish();
-                return Err(Failure::Interrupted(Message::new("interrupted; the agent continues to take the project down"))
-                    .help("`wharfie ps -a` shows the remaining containers"));
+                let continued = Failure::Interrupted(Message::new("interrupted; the agent finishes the removal"))
+                    .help("`wharfie ps -a` shows the remaining containers");
+                return Err(control.interrupted(continued));
             }
         }
         if let Some(project) = target.project().filter(|_| provided) {
@@ -107,6 +108,16 @@ impl Down {
             progress.finish();
         }
         Ok(())
+    }
+
+    /// Whether any node of a cluster shows containers to remove. The command's own plan covers only one node.
+    async fn has_containers(&self, control: &Control, stack: &str) -> bool {
+        if !control.several() {
+            return false;
+        }
+        let containers = control.containers(stack).await.unwrap_or_default();
+        let mut services = containers.iter().map(|container| &container.service);
+        services.any(|name| self.services.is_empty() || self.services.contains(name))
     }
 
     /// Without files, the containers and the desired state show which services there are.

@@ -60,7 +60,8 @@ impl Undo {
             done = work => done?.revision,
             () = interrupts.next() => {
                 progress.finish();
-                return Err(Failure::Interrupted(Message::new("interrupted; the agent continues to restore the stack")));
+                let continued = Message::new("interrupted; the agent continues to restore the stack");
+                return Err(control.interrupted(Failure::Interrupted(continued)));
             }
         };
         progress.finish();

@@ -132,7 +132,7 @@ impl Up {
         let mut interrupts = Interrupts::listen()?;
         let ready = tokio::select! {
             ready = shape::prepare(&control, &loaded, &options, &execution, &progress) => ready?,
-            () = interrupts.next() => return Err(interrupted(&progress)),
+            () = interrupts.next() => return Err(interrupted(&control, &progress)),
         };
         show_unchanged(&ready, &loaded.project, &options.services, &progress);
         let started = tokio::sync::Notify::new();
@@ -266,7 +266,7 @@ pub(super) async fn act_on_completed(
     };
     tokio::select! {
         done = work => done?,
-        () = interrupts.next() => return Err(interrupted(&progress)),
+        () = interrupts.next() => return Err(interrupted(control, &progress)),
     }
     progress.finish();
     Ok(())
@@ -377,12 +377,13 @@ fn show_unchanged(ready: &Ready, project: &Project, services: &[String], progres
     }
 }
 
-fn interrupted(progress: &Progress) -> Failure {
+fn interrupted(control: &Control, progress: &Progress) -> Failure {
     progress.finish();
-    Failure::Interrupted(Message::new(
+    let continued = Failure::Interrupted(Message::new(
         "interrupted; completed steps stay in effect, and the agent finishes the request",
     ))
-    .help("`wharfie ps` shows the progress, and `wharfie down` removes the stack")
+    .help("`wharfie ps` shows the progress, and `wharfie down` removes the stack");
+    control.interrupted(continued)
 }
 
 /// Does the work within a number of seconds, if there is a limit.

@@ -183,6 +183,7 @@ impl Control {
             direct: false,
             parallel: usize::try_from(context.global.parallel).unwrap_or(0),
             dry_run: context.dry_run(),
+            is_accepted: Arc::default(),
         }
     }
 

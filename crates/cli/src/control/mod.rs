@@ -21,6 +21,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream};
@@ -83,6 +84,8 @@ pub(crate) struct Control {
     direct: bool,
     parallel: usize,
     dry_run: bool,
+    /// Whether the agent has shown that it stored the command's request. Clones share it.
+    is_accepted: Arc<AtomicBool>,
 }
 
 /// How a plan is executed.
@@ -266,7 +269,7 @@ impl Control {
         let mut reporters: BTreeMap<String, Reporter> = BTreeMap::new();
         let (mut durable, mut has_changed_settings) = (None, false);
         let warn = |text: &str| progress.above(|| warn(text));
-        let work = self.agent.change_stack(stack, &request, |told| match told {
+        let mut show = |told| match told {
             Told::Waiting => warn(&format!(
                 "another command is changing project {stack}: waiting until it ends"
             )),
@@ -313,6 +316,12 @@ impl Control {
                 warnings.iter().for_each(|text| warn(text));
             }
             Told::Failed { .. } => {}
+        };
+        let work = self.agent.change_stack(stack, &request, |told| {
+            if !matches!(told, Told::Waiting | Told::Failed { .. }) {
+                self.is_accepted.store(true, Ordering::Relaxed);
+            }
+            show(told);
         });
         let outcome = progress.during(work).await;
         let revision = outcome
@@ -322,6 +331,18 @@ impl Control {
             revision,
             has_changed_settings,
         })
+    }
+
+    /// The failure of a command that the user has interrupted. `continued` applies if the agent is known to have stored the
+    /// request.
+    pub(crate) fn interrupted(&self, continued: Failure) -> Failure {
+        if self.is_accepted.load(Ordering::Relaxed) {
+            return continued;
+        }
+        Failure::Interrupted(Message::new(
+            "interrupted before an agent had confirmed the request, so it may stay undone",
+        ))
+        .help("`wharfie ps -a` shows the containers. Run the command again to finish it")
     }
 
     /// A request with the stack's main node and the prepared images.

@@ -24,20 +24,23 @@ volumes:
 /// Interrupts a command while it stops `web`, and runs another one before that ends.
 fn interrupt_and_run(stack: &Stack, interrupted: &str, next: &str) {
     let web = stack.id("web-1");
-    let logs = |text: &str| {
-        wait_until(|| {
-            let logs = stack.program("docker", ["logs", &web]).stdout;
-            ensure!(logs.contains(text), "web has not printed {text:?}");
-            Ok(())
-        });
-    };
-    logs("ready");
-    let removal = stack.start(interrupted);
-    logs("stopping");
+    wait_for_log(stack, &web, "ready");
+    let mut removal = stack.start(interrupted);
+    removal.says("web-1  Removing");
+    wait_for_log(stack, &web, "stopping");
     removal.interrupt();
-    removal.wait_for_exit().has_code(130);
+    let output = removal.wait_for_exit();
+    output.has_code(130).says(["the agent finishes"]);
     stack.ok(next);
     stack.program("docker", ["kill", &web]).has_code(0);
+}
+
+fn wait_for_log(stack: &Stack, container: &str, text: &str) {
+    wait_until(|| {
+        let logs = stack.program("docker", ["logs", container]).stdout;
+        ensure!(logs.contains(text), "{container} has not printed {text:?}");
+        Ok(())
+    });
 }
 
 fn wait_for_only(stack: &Stack, service: &str) {
@@ -70,4 +73,23 @@ fn an_up_after_an_interrupted_down_keeps_its_service_and_all_volumes() {
     interrupt_and_run(&stack, "down -v", "up -d other");
     wait_for_only(&stack, "other");
     assert_eq!(stack.resources("volumes").len(), 1);
+}
+
+#[test]
+fn a_down_that_is_interrupted_before_its_turn_promises_nothing() {
+    let Some(stack) = Stack::new("unconfirmed", COMPOSE) else {
+        return;
+    };
+    stack.ok("up -d");
+    let web = stack.id("web-1");
+    wait_for_log(&stack, &web, "ready");
+    let stop = stack.start("stop web");
+    wait_for_log(&stack, &web, "stopping");
+    let mut down = stack.start("down");
+    down.says("another command is changing");
+    down.interrupt();
+    let output = down.wait_for_exit();
+    output.has_code(130).says(["it may stay undone"]);
+    stack.program("docker", ["kill", &web]).has_code(0);
+    stop.wait_for_exit().has_code(0);
 }

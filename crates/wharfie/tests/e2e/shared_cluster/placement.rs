@@ -151,3 +151,20 @@ fn volumes_that_are_used_together_move_together() {
         );
     }
 }
+
+#[test]
+fn down_finds_a_service_that_only_another_node_runs() {
+    let compose = "
+x-idle: &idle {image: busybox, init: true, command: sleep 1000, network_mode: none}
+services:
+  near: {<<: *idle, deploy: {replicas: 2, placement: {constraints: [node.hostname == h1]}}}
+  far: {<<: *idle, deploy: {placement: {constraints: [node.hostname == h2]}}}
+";
+    let Some(cluster) = SharedCluster::new("faraway", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    h1.ok("--dry-run down far").says(["faraway-far-1"]);
+    h1.ok("down far").never_says("no resource found");
+}

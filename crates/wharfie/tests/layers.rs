@@ -15,8 +15,8 @@ const AGENT: &str = "
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "
-    former_rules notifications git updates bundles data director controller network secrets boot ingress jobs probation heal intent placement reconcile concerned displaced
-    drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape transit
+    former_rules notifications git updates bundles data director removal controller network secrets boot ingress jobs probation heal intent placement reconcile
+    concerned displaced drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape transit
     published_port labels needs outcome rollout_state versions desired requirements up_options origin adoption pre_start shared
     protection traffic firewall identity pod repair share unused_resources crashes extension job_task observed plan select
     attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal

@@ -17,6 +17,9 @@ use crate::wait::eventually;
 /// Environment variable that marks the processes started in a lab, and their children. Its value is
 /// the machine's directory.
 pub(crate) const LAB_VARIABLE: &str = "WHARFIE_LAB";
+/// How long a process may take to die or to stop after a signal that it cannot catch. That is up to the kernel, and has
+/// taken more than ten seconds on a busy machine.
+pub(crate) const SIGNAL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Programs of an Engine. They have the lab's directory in their arguments. Other programs with
 /// such arguments, such as an editor or the `tail` of a log, do not belong to the lab.
@@ -80,7 +83,7 @@ pub(crate) fn is_alive(pid: u32) -> bool {
 /// Waits until a stop signal has stopped all threads. They stop one by one, and can still answer a
 /// request until then.
 pub(crate) fn wait_stopped(pid: u32) -> Result<()> {
-    eventually(Duration::from_secs(10), || {
+    eventually(SIGNAL_TIMEOUT, || {
         ensure!(has_stopped(pid), "process {pid} still runs");
         Ok(())
     })
@@ -128,7 +131,7 @@ impl ProcessScope {
 
     /// Kills all processes that belong to the lab or machine, including those that start meanwhile.
     pub(crate) fn kill_all(&self) -> Result<()> {
-        eventually(Duration::from_secs(10), || {
+        eventually(SIGNAL_TIMEOUT, || {
             let found = self.processes();
             for pid in &found {
                 self.kill(*pid);

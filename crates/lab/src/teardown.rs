@@ -4,14 +4,13 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use rustix::mount::{UnmountFlags, unmount};
 
 use crate::layout::{Layout, is_prefix, namespace_file};
 use crate::mounts::unmount_below;
-use crate::process::{ProcessScope, namespaces};
+use crate::process::{ProcessScope, SIGNAL_TIMEOUT, namespaces};
 use crate::wait::eventually;
 
 /// Removes everything that can be removed, and reports what could not.
@@ -109,7 +108,7 @@ pub(crate) fn remove_cgroups(cgroup: &str) -> Result<()> {
         let path = root.join(cgroup.trim_start_matches('/'));
         if path.is_dir() {
             // A cgroup stays busy until the kernel has cleaned up its last process.
-            eventually(Duration::from_secs(5), || remove_cgroup(&path))?;
+            eventually(SIGNAL_TIMEOUT, || remove_cgroup(&path))?;
         }
     }
     Ok(())

@@ -20,7 +20,7 @@ pub use kind::{EngineKind, Installation};
 use crate::cancel;
 use crate::lan;
 use crate::machine::{Machine, socket};
-use crate::process::{LAB_VARIABLE, is_alive, wait_stopped};
+use crate::process::{LAB_VARIABLE, SIGNAL_TIMEOUT, is_alive, wait_stopped};
 use crate::tools::last_lines;
 use crate::wait::eventually;
 
@@ -114,7 +114,7 @@ impl Engine {
     /// start stops those containers, and takes as long as they need to stop.
     pub fn kill(&self) -> Result<()> {
         self.signal(Signal::KILL)?;
-        self.wait_ended(Duration::from_secs(10))
+        self.wait_ended(SIGNAL_TIMEOUT)
     }
 
     /// Pauses `dockerd` (SIGSTOP), so that it accepts connections but never answers. All its
@@ -224,7 +224,7 @@ impl Engine {
         let exec_root = self.exec_root();
         let ours = |pid: u32| is_alive(pid) && cmdline(pid).contains(&*exec_root.to_string_lossy());
         if let Ok(pid) = pid.trim().parse() {
-            eventually(Duration::from_secs(10), || {
+            eventually(SIGNAL_TIMEOUT, || {
                 if ours(pid) {
                     let raw = i32::try_from(pid).ok().and_then(Pid::from_raw);
                     // The process may have ended in the meantime.

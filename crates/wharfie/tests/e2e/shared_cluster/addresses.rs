@@ -166,3 +166,37 @@ fn udp_answering_task(socket: &UdpSocket, at: &str) -> Result<String> {
         .context("the reply is empty")?;
     Ok(task.to_owned())
 }
+
+/// The subnet has three slices, and each static address is the one that a node would take for itself in one of them.
+/// One of the rounds runs on the stack's coordinator.
+#[test]
+fn static_addresses_win_over_a_nodes_own() {
+    let compose = |node: &str| {
+        format!(
+            "
+x-idle: &idle
+  image: busybox
+  command: sleep 1000
+  stop_grace_period: 0s
+  deploy: {{placement: {{constraints: [node.hostname == {node}]}}}}
+services:
+  a: {{<<: *idle, networks: {{default: {{ipv4_address: 10.72.3.1}}}}}}
+  b: {{<<: *idle, networks: {{default: {{ipv4_address: 10.72.3.5}}}}}}
+  c: {{<<: *idle, networks: {{default: {{ipv4_address: 10.72.3.9}}}}}}
+networks:
+  default: {{ipam: {{config: [{{subnet: 10.72.3.0/28}}]}}}}
+"
+        )
+    };
+    let Some(cluster) = SharedCluster::new("pinned", &compose("h1")) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    for node in ["h1", "h2", "h3"] {
+        h1.write("compose.yaml", &compose(node));
+        h1.ok("up -d");
+        h1.ok("exec -T a ping -c 1 10.72.3.9");
+        h1.ok("exec -T b ping -c 1 a");
+        h1.ok("down");
+    }
+}

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use wharfie_compose::model::Project;
-use wharfie_core::LocalTasks;
 use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
+use wharfie_core::{LocalTasks, Stack};
 use wharfie_host::translate::NetworkAssignment;
 
 use super::converted::node_container;
@@ -50,6 +50,7 @@ impl NetworkManager {
     pub(crate) async fn localize(
         &self,
         mut project: Project,
+        unstored: Option<&Stack>,
         local: Option<&LocalTasks>,
     ) -> Result<Project, AgentError> {
         if self.context.is_alone() || self.context.cache.networks().networks.is_empty() {
@@ -62,7 +63,7 @@ impl NetworkManager {
         let networks = keys.into_iter().filter_map(|k| project.networks.get(k));
         let networks: Vec<(String, bool)> =
             networks.map(|n| (n.name.clone(), n.external)).collect();
-        let static_addresses = self.static_addresses();
+        let static_addresses = self.static_addresses_with(&self.context.cache.networks(), unstored);
         for (name, external) in networks {
             self.ensure_slice(&name, &static_addresses).await?;
             if external {
@@ -87,12 +88,13 @@ impl NetworkManager {
         &self,
         node: &str,
         mut project: Project,
+        unstored: Option<&Stack>,
         objects: &NetworkObjects,
     ) -> Project {
         if self.context.is_alone() || objects.networks.is_empty() {
             return project;
         }
-        let fixed = self.static_addresses();
+        let fixed = self.static_addresses_with(objects, unstored);
         let mut objects = objects.clone();
         for definition in project.networks.values() {
             let name = &definition.name;
@@ -160,6 +162,15 @@ impl NetworkManager {
 
     /// Static addresses of the tasks of all stacks.
     pub(super) fn static_addresses(&self) -> StaticAddresses {
+        self.static_addresses_with(&self.context.cache.networks(), None)
+    }
+
+    /// The static addresses on these networks, as they will be once a stack has replaced its stored version.
+    fn static_addresses_with(
+        &self,
+        objects: &NetworkObjects,
+        unstored: Option<&Stack>,
+    ) -> StaticAddresses {
         let stacks = self.context.cache.stacks();
         let observed = || {
             let nodes = self.context.nodes.remaining();
@@ -169,8 +180,13 @@ impl NetworkManager {
                 .collect();
             addressed(containers.iter())
         };
-        let stacks = stacks.values().map(|e| &*e.stack);
-        self.context.cache.networks().fixed(stacks, observed)
+        let is_replaced =
+            |stack: &Stack| unstored.is_some_and(|new| new.project.name == stack.project.name);
+        let kept = stacks
+            .values()
+            .map(|e| &*e.stack)
+            .filter(|stack| !is_replaced(stack));
+        objects.fixed(kept.chain(unstored), observed)
     }
 
     /// Waits until the addresses of this node's containers are known. After a boot, a repair may be ready sooner.

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tokio::sync::watch;
 use wharfie_api::Fault;
 use wharfie_compose::model::Project;
-use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, labels, names, shared};
+use wharfie_core::{Container, Intent, LocalTasks, Observed, Plan, Stack, labels, names, shared};
 use wharfie_host::{Engine, Error, Event, ExecuteContext, Progress, Scope};
 
 use super::StackManager;
@@ -28,6 +28,9 @@ pub(crate) struct Target<'a> {
     pub(super) stack: &'a str,
     /// The project, if the change needs one.
     pub(super) project: Option<Project>,
+    /// The desired state after the change, unless it is stored already. The node's own addresses must avoid its static
+    /// ones.
+    pub(super) unstored: Option<&'a Stack>,
     /// The tasks that the node runs. `None` means the whole stack.
     pub(super) local: Option<&'a LocalTasks>,
     /// How much of the stack to observe.
@@ -131,16 +134,17 @@ impl StackManager {
         creates: impl Fn(&P) -> bool,
     ) -> Result<(Prepared, P), Unprepared> {
         let blocked = |failure: AgentError| Unprepared::Blocked(failure.into());
+        let networks = &self.networks;
         let project = match (target.project.take(), &dry_run) {
             (None, _) => None,
             // The node is to run nothing of the stack, so it needs no addresses.
             (project, _) if target.local.is_none() => project,
             (Some(project), Some(dry)) => {
-                Some(self.networks.localize_for(dry.node, project, dry.objects))
+                Some(networks.localize_for(dry.node, project, target.unstored, dry.objects))
             }
             (Some(project), None) => {
-                let project = self.networks.localize(project, target.local).await;
-                Some(project.map_err(blocked)?)
+                let project = networks.localize(project, target.unstored, target.local);
+                Some(project.await.map_err(blocked)?)
             }
         };
         let is_dry = dry_run.is_some();

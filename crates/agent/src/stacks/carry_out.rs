@@ -14,7 +14,6 @@ use wharfie_core::assignment::ROLLOUT;
 use wharfie_core::condition::Code;
 use wharfie_core::controller::Requested;
 use wharfie_core::intent::Change;
-use wharfie_core::network::stated_addresses;
 use wharfie_core::{Intent, Plan, Stack, removal, rollout};
 use wharfie_spawn::spawn;
 
@@ -251,12 +250,7 @@ impl StackManager {
         let puts = std::mem::take(&mut decided.networks);
         let networks = self.context.put_cached(puts, word).await.map_err(one)?;
         let before = state.controller.stack.clone();
-        let mut planned = self.plan_decision(&mut decided, before.as_deref()).await?;
-        let has_static_addresses = |p: &&Project| stated_addresses(p).next().is_some();
-        let with_static_addresses = decided.project.as_ref().filter(has_static_addresses);
-        let to_plan_again = with_static_addresses
-            .filter(|_| planned.is_some() && !self.context.is_alone())
-            .map(|project| (project.clone(), decided.local_tasks()));
+        let planned = self.plan_decision(&mut decided, before.as_deref()).await?;
         let local_project = planned.as_ref().and_then(|(p, _)| p.project.clone());
         let (intent, project) = (decided.intent, local_project.or(decided.project));
         let Requested {
@@ -282,14 +276,6 @@ impl StackManager {
             .write_stack(state, change, word, unfinished)
             .await
             .map_err(one)?;
-        // This node's own address on a network avoids the static addresses of stored stacks, so it may have moved.
-        if let Some((project, local)) = to_plan_again.filter(|_| stack.is_some()) {
-            self.cache(state);
-            let of = (before.as_deref(), Some(project), local.as_ref());
-            let again = self.plan_here(&decided.name, &intent, of, None).await;
-            // The change is stored, so the request goes on in any case.
-            planned = again.ok().or(planned);
-        }
         let secret_keys = self.share_secrets(state, &stack, &placement).await;
         let halted = halted_tasks(state.controller.stack.as_deref());
         Ok(Accepted {
@@ -321,7 +307,8 @@ impl StackManager {
         };
         let local = decided.local_tasks();
         let of = (before, decided.project.clone(), local.as_ref());
-        let planned = self.plan_here(&decided.name, &decided.intent, of, Some(seen));
+        let unstored = decided.after.as_ref();
+        let planned = self.plan_here(&decided.name, &decided.intent, of, unstored, Some(seen));
         planned.await.map(Some).map_err(|e| vec![e.into()])
     }
 

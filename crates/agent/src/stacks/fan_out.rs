@@ -229,7 +229,7 @@ impl StackManager {
             snapshot.current_tasks(stack, &state.controller.assignments)
         });
         let of = (before.as_deref(), project, local.as_ref());
-        let planned = self.plan_here(name, &intent, of, None).await;
+        let planned = self.plan_here(name, &intent, of, None, None).await;
         let (prepared, plan) = planned.map_err(|e| vec![Fault::from(e)])?;
         let work = Work {
             intent: &intent,

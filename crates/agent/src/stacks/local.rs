@@ -34,12 +34,14 @@ pub(super) struct Work<'a> {
 }
 
 impl StackManager {
-    /// Plans this node's part of a request. `seen` is a recent observation, if there is one.
+    /// Plans this node's part of a request. `unstored` is the desired state after it, unless that is stored already.
+    /// `seen` is a recent observation, if there is one.
     pub(super) async fn plan_here(
         &self,
         name: &str,
         intent: &Intent,
         (before, mut project, local): (Option<&Stack>, Option<Project>, Option<&LocalTasks>),
+        unstored: Option<&Stack>,
         seen: Option<Observed>,
     ) -> Result<(Prepared, Plan), Unprepared> {
         let mut local = local.cloned();
@@ -77,6 +79,7 @@ impl StackManager {
             stack: name,
             extent: extent(intent, project.as_ref()),
             project,
+            unstored,
             local,
             images: images(intent),
         };
@@ -188,7 +191,7 @@ impl StackManager {
         let name = state.controller.name.clone();
         let before = state.controller.stack.clone();
         let of = (before.as_deref(), intent.project(), None);
-        let planned = self.plan_here(&name, &intent, of, None).await;
+        let planned = self.plan_here(&name, &intent, of, None, None).await;
         let (prepared, plan) = planned.map_err(|e| AgentError::from(Fault::from(e)))?;
         if !plan.is_empty() {
             info!(

@@ -138,6 +138,7 @@ impl StackManager {
             stack: &decided.name,
             extent: extent(intent, decided.project.as_ref()),
             project: decided.project.clone(),
+            unstored: after,
             local: local.as_ref(),
             images: images(intent),
         };

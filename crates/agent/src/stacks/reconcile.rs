@@ -255,6 +255,7 @@ impl StackManager {
         let target = Target {
             stack: &worker.name,
             project: Some(project),
+            unstored: None,
             local: Some(local),
             extent: Extent::Project,
             images: FetchImages::ForContainers,

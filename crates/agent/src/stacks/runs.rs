@@ -110,6 +110,7 @@ impl StackManager {
         let target = Target {
             stack: &site.stack.project.name,
             project: Some(project),
+            unstored: None,
             local: Some(&local),
             extent: Extent::Project,
             images: FetchImages::First,

@@ -8,8 +8,8 @@ use crate::desired::Stack;
 use crate::intent::Intent;
 use crate::reconcile::DownOptions;
 
-/// What is left of a `down` after later changes of the stack: the containers of its services that are still not desired.
-/// Volumes and images stay, because the later change may count on them.
+/// Narrows a pending `down` to the containers of those services that are still not desired. Volumes and images stay,
+/// because a later change of the stack may count on them.
 #[must_use]
 pub fn remaining(down: &Intent, desired: Option<&Stack>) -> Option<Intent> {
     let Intent::Down { project, options } = down else {

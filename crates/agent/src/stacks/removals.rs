@@ -33,8 +33,11 @@ pub(super) fn write(
     name: &str,
     removals: &[Intent],
 ) -> Result<(), wharfie_cluster::Error> {
-    let bytes = serde_json::to_vec(removals).ok();
-    let bytes = bytes.filter(|_| !removals.is_empty());
+    let bytes = if removals.is_empty() {
+        None
+    } else {
+        serde_json::to_vec(removals).ok()
+    };
     let key = format!("{REMOVALS}{name}");
     replica.store().set_local(&key, bytes.as_deref())
 }

@@ -260,8 +260,11 @@ services:
     let failed: Arc<Mutex<Option<BTreeSet<String>>>> = Arc::default();
     let noted = Arc::clone(&failed);
     relay_to_engine(&stack, &socket, move |bytes, client| {
+        if !bytes.starts_with(b"DELETE") {
+            return true;
+        }
         let mut noted = noted.lock().unwrap();
-        let Some(noted) = noted.as_mut().filter(|_| bytes.starts_with(b"DELETE")) else {
+        let Some(noted) = noted.as_mut() else {
             return true;
         };
         noted.extend(

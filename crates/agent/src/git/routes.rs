@@ -21,12 +21,14 @@ use crate::error::AgentError;
 use crate::forward::{forward_counted, forward_long};
 use crate::handler::{Routes, reply};
 use crate::json::Json;
-use crate::kinds::{DEPLOYMENT, POLL};
+use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
 use crate::nodes::proxy::FORWARDED_BY;
 
 /// How long `sync` waits for a node that has just started or come back.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
+/// How long a poller waits for a repository that another node has just added. A slow disk needs several flushes for it.
+const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often `sync` polls if nodes keep coming and going meanwhile.
 const SYNC_ATTEMPTS: u32 = 5;
 /// How often a poller that does not answer is asked, and the pause in between.
@@ -157,7 +159,12 @@ async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> 
 
 async fn sync(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
     let poller = manager.poller(&manager.repository_name(&name));
-    if !poller.me && !request.headers().contains_key(FORWARDED_BY) {
+    // An unknown name is not forwarded, since the poller would wait for it.
+    if request.headers().contains_key(FORWARDED_BY) {
+        if let Err(failure) = manager.wait_for_repository(&name).await {
+            return reply::<()>(Err(failure));
+        }
+    } else if !poller.me && manager.is_followed(&name) {
         let context = &manager.context;
         let answer = forward_long(context, &poller, request).await;
         // The client lists the stacks next. The poll's results are in the store, but may not be in the cache yet.
@@ -210,6 +217,28 @@ impl GitManager {
         }
         let what = format!("the nodes or the settings kept changing while {name} was polled");
         Err(AgentError::failed(what).help("check the nodes with `wharfie status`, and try again"))
+    }
+
+    fn is_followed(&self, stack: &str) -> bool {
+        self.repository(&self.repository_name(stack)).is_ok()
+    }
+
+    /// Waits for the repository of a stack, since a forwarded request can overtake the change before it. The caller
+    /// reports a repository that does not arrive.
+    async fn wait_for_repository(&self, stack: &str) -> Result<(), AgentError> {
+        let context = &self.context;
+        let is_repository = |kind: &str| kind == REPOSITORY.name;
+        context
+            .cache
+            .objects
+            .reread(&context.replica, is_repository)?;
+        let known = async {
+            while !self.is_followed(stack) {
+                tokio::time::sleep(SETTLE_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(ARRIVAL_TIMEOUT, known).await;
+        Ok(())
     }
 
     async fn wait_until_settled(&self) -> Result<(), AgentError> {

@@ -1,27 +1,61 @@
-"""The node that polls a new repository may be asked for it before its disk has it."""
+"""A request for a poll, and its answer, reach a node before its disk has the changes that came before them."""
+
+import contextlib
+from collections.abc import Iterable
 
 from tests.delivery.pushes import followed
-from tests.lab import Failure, expect
+from tests.lab import Failure, LabHost, expect
 from tests.lab.repository import Repository
 from tests.shop.shop import Shop
 
 PORT = 9421
 # The poller depends on the name and on the ids of the nodes.
 NAMES = [f"empty-{number}" for number in range(20)]
+EMPTY = "services: {}"
 
 
-def add_beside_slow_disks(shop: Shop) -> None:
-    client, second, third = shop.lab.hosts.values()
-    repository = Repository(shop.lab, shop.lab.directory / "empty")
-    repository.commit("Empty", {"compose.yaml": "services: {}"})
-    url = repository.serve(PORT)
+def expect_beside(slow: Iterable[LabHost], client: LabHost, line: str, *commands: list[str]) -> None:
+    """Runs `wharfie git` while some hosts have slow disks. The last command has to print the line."""
+    with contextlib.ExitStack() as disks:
+        for host in slow:
+            disks.enter_context(host.slow_disk())
+        *_, printed = [client.wharfie("git", *command) for command in commands]
+    expect(line in printed, f"{commands} have not printed {line!r}: {printed}")
+
+
+def name_polled_elsewhere(client: LabHost, url: str) -> str:
     for name in NAMES:
-        with second.slow_disk(), third.slow_disk():
-            printed = client.wharfie("git", "add", name, url)
-        expect(f"Stack {name} runs commit" in printed, f"`git add` has not deployed the commit: {printed}")
+        client.wharfie("git", "add", name, url)
         poller = followed(client, name)["node"]
         client.wharfie("git", "rm", name)
         client.wharfie("-p", name, "down")
         if poller != client.name:
-            return
+            return name
     raise Failure(f"{client.name} polls all repositories")
+
+
+def sync_beside_slow_disks(shop: Shop) -> None:
+    client, *others = shop.lab.hosts.values()
+    repository = Repository(shop.lab, shop.lab.directory / "empty")
+    first = repository.commit("First", {"compose.yaml": EMPTY})
+    repository.git("switch", "--quiet", "--create", "next")
+    second = repository.commit("Second", {"compose.yaml": f"{EMPTY}\nx-version: 2"})
+    repository.git("switch", "--quiet", "--create", "folders")
+    repository.git("rm", "--quiet", "compose.yaml")
+    (repository.directory / "empty-folder").mkdir()
+    repository.commit("Third", {"empty-folder/compose.yaml": EMPTY})
+    repository.git("switch", "--quiet", "main")
+    url = repository.serve(PORT)
+    name = name_polled_elsewhere(client, url)
+
+    expect_beside(others, client, f"Stack {name} runs commit {first[:8]}", ["add", name, url])
+    runs_second = f"Stack {name} runs commit {second[:8]}"
+    expect_beside(others, client, runs_second, ["set", name, "--branch", "next"])
+    client.wharfie("git", "pause", name)
+    expect_beside(others, client, runs_second, ["resume", name], ["sync", name])
+    client.wharfie("git", "rm", name)
+    client.wharfie("-p", name, "down")
+
+    expect_beside([client], client, "Up to date: 1 of 1 stack", ["add", name, url, "--branch", "folders", "--folders"])
+    client.wharfie("git", "rm", name)
+    client.wharfie("-p", "empty-folder", "down")

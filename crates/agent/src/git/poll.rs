@@ -18,13 +18,12 @@ use super::credentials::Credentials;
 use super::deploy::Work;
 use super::folders::Folders;
 use super::program::Git;
-use super::{GitManager, lock};
+use super::{GitManager, lock, wait_until};
 use crate::error::{AgentError, ErrorKind};
 use crate::kinds::POLL;
 
-/// How long a poll waits for the end of an attempt that it has replaced, and how often it looks.
+/// How long a poll waits for the end of an attempt that it has replaced.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
-const LEAVE_INTERVAL: Duration = Duration::from_millis(50);
 
 type Fetch = OnceCell<Result<Arc<Fetched>, AgentError>>;
 
@@ -299,12 +298,8 @@ impl GitManager {
         let supersedes = |action: &mut Action| matches!(action, Action::Store { ended, .. } if ended.phase == Phase::Interrupted);
         if let Some(end) = actions.pop_if(supersedes) {
             self.perform(end).await;
-            let left = async {
-                while lock(&self.running).contains_key(target.stack) {
-                    tokio::time::sleep(LEAVE_INTERVAL).await;
-                }
-            };
-            let _ = tokio::time::timeout(LEAVE_TIMEOUT, left).await;
+            let has_left = || !lock(&self.running).contains_key(target.stack);
+            wait_until(LEAVE_TIMEOUT, has_left).await;
             actions = step();
         }
         for action in actions {

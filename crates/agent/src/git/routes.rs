@@ -11,24 +11,21 @@ use wharfie_access::Caller;
 use wharfie_api::git::{
     AddRepository, FollowedStack, GitChange, GitOutput, RepositoryInfo, SetRepository,
 };
-use wharfie_api::routes;
+use wharfie_api::{Node, routes};
 use wharfie_core::git::{Phase, PlanOrder};
 use wharfie_spawn::spawn;
 
+use super::versions::VERSIONS;
 use super::webhook_host::webhook_host;
-use super::{GitManager, followed_stacks, webhook};
+use super::{GitManager, followed_stacks, wait_until, webhook};
 use crate::error::AgentError;
 use crate::forward::{forward_counted, forward_long};
 use crate::handler::{Routes, reply};
 use crate::json::Json;
-use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY};
 use crate::nodes::proxy::FORWARDED_BY;
 
 /// How long `sync` waits for a node that has just started or come back.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-const SETTLE_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a poller waits for a repository that another node has just added. A slow disk needs several flushes for it.
-const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often `sync` polls if nodes keep coming and going meanwhile.
 const SYNC_ATTEMPTS: u32 = 5;
 /// How often a poller that does not answer is asked, and the pause in between.
@@ -157,26 +154,45 @@ async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> 
     Json(())
 }
 
-async fn sync(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
-    let poller = manager.poller(&manager.repository_name(&name));
-    // An unknown name is not forwarded, since the poller would wait for it.
+async fn sync(State(manager): Manager, Path(stack): Path<String>, request: Request) -> Response {
     if request.headers().contains_key(FORWARDED_BY) {
-        if let Err(failure) = manager.wait_for_repository(&name).await {
+        let versions = request.headers().get(VERSIONS).cloned();
+        if let Err(failure) = manager.catch_up(&stack, versions).await {
             return reply::<()>(Err(failure));
         }
-    } else if !poller.me && manager.is_followed(&name) {
-        let context = &manager.context;
-        let answer = forward_long(context, &poller, request).await;
-        // The client lists the stacks next. The poll's results are in the store, but may not be in the cache yet.
-        let is_result = |kind: &str| kind == DEPLOYMENT.name || kind == POLL.name;
-        return match context.cache.objects.reread(&context.replica, is_result) {
-            Ok(()) => answer,
-            Err(e) => reply::<()>(Err(e.into())),
-        };
+        let mut answer = sync_here(Arc::clone(&manager), stack.clone()).await;
+        let results = manager.versions_of(&stack);
+        answer.headers_mut().insert(VERSIONS, results);
+        return answer;
     }
+    let poller = manager.poller(&manager.repository_name(&stack));
+    if poller.me {
+        return sync_here(manager, stack).await;
+    }
+    forward_sync(&manager, &stack, &poller, request).await
+}
+
+async fn sync_here(manager: Arc<GitManager>, stack: String) -> Response {
     // In a task of its own: a client that leaves must not cut a poll short.
-    let polled = spawn(async move { manager.poll_now(&name).await }).await;
+    let polled = spawn(async move { manager.poll_now(&stack).await }).await;
     reply(polled.unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))))
+}
+
+async fn forward_sync(
+    manager: &GitManager,
+    stack: &str,
+    poller: &Node,
+    mut request: Request,
+) -> Response {
+    let versions = manager.versions_of(stack);
+    request.headers_mut().insert(VERSIONS, versions);
+    let mut answer = forward_long(&manager.context, poller, request).await;
+    // The client lists the stacks next, and has to find the poll's results.
+    let results = answer.headers_mut().remove(VERSIONS);
+    match manager.catch_up(stack, results).await {
+        Ok(()) => answer,
+        Err(failure) => reply::<()>(Err(failure)),
+    }
 }
 
 impl GitManager {
@@ -219,39 +235,13 @@ impl GitManager {
         Err(AgentError::failed(what).help("check the nodes with `wharfie status`, and try again"))
     }
 
-    fn is_followed(&self, stack: &str) -> bool {
-        self.repository(&self.repository_name(stack)).is_ok()
-    }
-
-    /// Waits for the repository of a stack, since a forwarded request can overtake the change before it. The caller
-    /// reports a repository that does not arrive.
-    async fn wait_for_repository(&self, stack: &str) -> Result<(), AgentError> {
-        let context = &self.context;
-        let is_repository = |kind: &str| kind == REPOSITORY.name;
-        context
-            .cache
-            .objects
-            .reread(&context.replica, is_repository)?;
-        let known = async {
-            while !self.is_followed(stack) {
-                tokio::time::sleep(SETTLE_INTERVAL).await;
-            }
-        };
-        let _ = tokio::time::timeout(ARRIVAL_TIMEOUT, known).await;
-        Ok(())
-    }
-
     async fn wait_until_settled(&self) -> Result<(), AgentError> {
-        let settled = async {
-            while !self.may_act(&self.context.snapshot()) {
-                tokio::time::sleep(SETTLE_INTERVAL).await;
-            }
-        };
-        tokio::time::timeout(SETTLE_TIMEOUT, settled)
-            .await
-            .map_err(|_| {
-                AgentError::failed("no commit is deployed while less than half of the nodes answer")
-                    .help("`wharfie status` names the nodes that are down")
-            })
+        if wait_until(SETTLE_TIMEOUT, || self.may_act(&self.context.snapshot())).await {
+            return Ok(());
+        }
+        Err(
+            AgentError::failed("no commit is deployed while less than half of the nodes answer")
+                .help("`wharfie status` names the nodes that are down"),
+        )
     }
 }

@@ -56,6 +56,9 @@ def check_sync(lab: Lab) -> None:
             os.kill(server, signal.SIGCONT)
     output, value = sync.result(), shell(client, "wiki", PRINT_VARIABLE)
     expect(value == "new", f"the {value} commit runs after `git sync` has said: {output}")
+    for command, cause in [(("logs", "folders"), "a stack for each folder"), (("sync", "blog"), "A new folder")]:
+        refusal = client.wharfie("git", *command, code=1)
+        expect(cause in refusal, f"{command} does not say {cause!r}: {refusal}")
     client.wharfie("git", "rm", "folders")
     client.wharfie("-p", "wiki", "down")
 

@@ -9,8 +9,6 @@ from tests.lab.repository import Repository
 from tests.shop.shop import Shop
 
 PORT = 9421
-# The poller depends on the name and on the ids of the nodes.
-NAMES = [f"empty-{number}" for number in range(20)]
 EMPTY = "services: {}"
 
 
@@ -23,8 +21,9 @@ def expect_beside(slow: Iterable[LabHost], client: LabHost, line: str, *commands
     expect(line in printed, f"{commands} have not printed {line!r}: {printed}")
 
 
-def name_polled_elsewhere(client: LabHost, url: str) -> str:
-    for name in NAMES:
+def name_polled_elsewhere(client: LabHost, url: str, prefix: str) -> str:
+    """The poller depends on the name and on the ids of the nodes."""
+    for name in (f"{prefix}-{number}" for number in range(20)):
         client.wharfie("git", "add", name, url)
         poller = followed(client, name)["node"]
         client.wharfie("git", "rm", name)
@@ -46,7 +45,7 @@ def sync_beside_slow_disks(shop: Shop) -> None:
     repository.commit("Third", {"empty-folder/compose.yaml": EMPTY})
     repository.git("switch", "--quiet", "main")
     url = repository.serve(PORT)
-    name = name_polled_elsewhere(client, url)
+    name = name_polled_elsewhere(client, url, "empty")
 
     expect_beside(others, client, f"Stack {name} runs commit {first[:8]}", ["add", name, url])
     runs_second = f"Stack {name} runs commit {second[:8]}"

@@ -15,6 +15,7 @@ mod previews;
 mod program;
 mod routes;
 mod settings;
+mod sync;
 mod up;
 mod versions;
 mod webhook;

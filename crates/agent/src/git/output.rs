@@ -4,7 +4,7 @@ use std::sync::{Mutex, OnceLock};
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use wharfie_api::git::GitOutput;
-use wharfie_core::git::{Deployment, Inputs, Phase};
+use wharfie_core::git::{Inputs, Phase};
 
 use super::{GitManager, lock};
 use crate::error::AgentError;
@@ -60,10 +60,18 @@ impl GitManager {
     pub(super) fn output(&self, stack: &str) -> Result<GitOutput, AgentError> {
         // In this order: an attempt stores its end before it leaves.
         let running = lock(&self.running).get(stack).cloned();
-        let last: Deployment = self.deployment(stack).ok_or_else(|| {
-            AgentError::failed(format!("no commit was deployed to stack {stack}"))
-                .help("`wharfie git ls` lists the followed stacks")
-        })?;
+        let Some(last) = self.deployment(stack) else {
+            if self.repository(stack)?.settings.folders().is_some() {
+                return Err(
+                    AgentError::failed(format!("{stack} has a stack for each folder"))
+                        .help("name one of them; `wharfie git ls` lists them"),
+                );
+            }
+            return Err(
+                AgentError::failed(format!("no commit was deployed to stack {stack}"))
+                    .help("`wharfie git ls` shows its state"),
+            );
+        };
         let is_running = last.phase == Phase::Deploying;
         let (text, skipped_lines) = match running {
             Some(running) if is_running => running.log(),

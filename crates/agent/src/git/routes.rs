@@ -11,23 +11,18 @@ use wharfie_access::Caller;
 use wharfie_api::git::{
     AddRepository, FollowedStack, GitChange, GitOutput, RepositoryInfo, SetRepository,
 };
-use wharfie_api::{Node, routes};
+use wharfie_api::routes;
 use wharfie_core::git::{Phase, PlanOrder};
 use wharfie_spawn::spawn;
 
-use super::versions::VERSIONS;
 use super::webhook_host::webhook_host;
-use super::{GitManager, followed_stacks, wait_until, webhook};
+use super::{GitManager, followed_stacks, sync, webhook};
 use crate::error::AgentError;
-use crate::forward::{forward_counted, forward_long};
+use crate::forward::forward_counted;
 use crate::handler::{Routes, reply};
 use crate::json::Json;
 use crate::nodes::proxy::FORWARDED_BY;
 
-/// How long `sync` waits for a node that has just started or come back.
-const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How often `sync` polls if nodes keep coming and going meanwhile.
-const SYNC_ATTEMPTS: u32 = 5;
 /// How often a poller that does not answer is asked, and the pause in between.
 const TRIGGER_ATTEMPTS: u32 = 5;
 const TRIGGER_PAUSE: Duration = Duration::from_secs(2);
@@ -40,7 +35,7 @@ pub(crate) fn routes(manager: &Arc<GitManager>) -> Router {
         .serve(routes::GIT_ADD, add)
         .serve(routes::GIT_CHANGE, change)
         .serve(routes::GIT_RM, remove)
-        .serve(routes::GIT_SYNC, sync)
+        .serve(routes::GIT_SYNC, sync::sync)
         .serve(routes::GIT_SET, set)
         .serve(routes::GIT_INSPECT, inspect)
         .serve(routes::GIT_LOGS, logs)
@@ -154,47 +149,6 @@ async fn trigger(State(manager): Manager, Path(name): Path<String>) -> Json<()> 
     Json(())
 }
 
-async fn sync(State(manager): Manager, Path(stack): Path<String>, request: Request) -> Response {
-    if request.headers().contains_key(FORWARDED_BY) {
-        let versions = request.headers().get(VERSIONS).cloned();
-        if let Err(failure) = manager.catch_up(&stack, versions).await {
-            return reply::<()>(Err(failure));
-        }
-        let mut answer = sync_here(Arc::clone(&manager), stack.clone()).await;
-        let results = manager.versions_of(&stack);
-        answer.headers_mut().insert(VERSIONS, results);
-        return answer;
-    }
-    let poller = manager.poller(&manager.repository_name(&stack));
-    if poller.me {
-        return sync_here(manager, stack).await;
-    }
-    forward_sync(&manager, &stack, &poller, request).await
-}
-
-async fn sync_here(manager: Arc<GitManager>, stack: String) -> Response {
-    // In a task of its own: a client that leaves must not cut a poll short.
-    let polled = spawn(async move { manager.poll_now(&stack).await }).await;
-    reply(polled.unwrap_or_else(|e| Err(AgentError::internal(e.to_string()))))
-}
-
-async fn forward_sync(
-    manager: &GitManager,
-    stack: &str,
-    poller: &Node,
-    mut request: Request,
-) -> Response {
-    let versions = manager.versions_of(stack);
-    request.headers_mut().insert(VERSIONS, versions);
-    let mut answer = forward_long(&manager.context, poller, request).await;
-    // The client lists the stacks next, and has to find the poll's results.
-    let results = answer.headers_mut().remove(VERSIONS);
-    match manager.catch_up(stack, results).await {
-        Ok(()) => answer,
-        Err(failure) => reply::<()>(Err(failure)),
-    }
-}
-
 impl GitManager {
     /// Asks the node that polls a repository to do so soon. Git servers wait only seconds for the answer to a webhook, and
     /// do not repeat it, so this goes on in the background.
@@ -217,31 +171,5 @@ impl GitManager {
                 tokio::time::sleep(TRIGGER_PAUSE).await;
             }
         });
-    }
-
-    async fn poll_now(self: &Arc<Self>, stack: &str) -> Result<String, AgentError> {
-        let name = &self.repository_name(stack);
-        for _ in 0..SYNC_ATTEMPTS {
-            self.check_is_polled(name, stack)?;
-            self.wait_until_settled().await?;
-            let found = self.poll(name).await?;
-            self.wake.notify_one();
-            if !found.is_incomplete {
-                let commit = found.commits.get(stack).or_else(|| found.commits.get(name));
-                return Ok(commit.cloned().unwrap_or_default());
-            }
-        }
-        let what = format!("the nodes or the settings kept changing while {name} was polled");
-        Err(AgentError::failed(what).help("check the nodes with `wharfie status`, and try again"))
-    }
-
-    async fn wait_until_settled(&self) -> Result<(), AgentError> {
-        if wait_until(SETTLE_TIMEOUT, || self.may_act(&self.context.snapshot())).await {
-            return Ok(());
-        }
-        Err(
-            AgentError::failed("no commit is deployed while less than half of the nodes answer")
-                .help("`wharfie status` names the nodes that are down"),
-        )
     }
 }

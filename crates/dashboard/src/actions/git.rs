@@ -25,7 +25,10 @@ pub(super) async fn perform(view: View) -> Result<Response, Failure> {
     let update = match view.params.get("do") {
         "pause" => {
             view.api.send(route, &GitChange::Pause).await?;
-            done(&title, "the repository is no longer polled.")
+            done(
+                &title,
+                "the repository is no longer polled. A deployment that has begun goes on.",
+            )
         }
         "resume" => {
             view.api.send(route, &GitChange::Resume).await?;

@@ -112,7 +112,7 @@ impl Git {
                 sync::sync(&agent, name).await
             }
             What::Logs { stack, no_follow } => sync::logs(&agent, &stack.name, !no_follow).await,
-            What::Pause(Named { name }) => change(name, GitChange::Pause).await,
+            What::Pause(Named { name }) => sync::pause(&agent, name).await,
             What::Resume(Named { name }) => change(name, GitChange::Resume).await,
             What::Rm(Named { name }) => {
                 let all = agent.call(routes::GIT_LS).await?;

@@ -1,4 +1,4 @@
-//! `wharfie git sync` and `wharfie git logs`: follow a deployment to its end.
+//! `wharfie git sync`, `logs` and `pause`: the commands that look at a deployment while it runs.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,12 +35,43 @@ async fn look_up(
         poll_error: find(&stack.repository).and_then(|whole| whole.poll_error),
         ..stack
     });
-    let missing = || {
-        Failure::failed(format!("stack {name} follows no repository"))
-            .help("`wharfie git ls` lists those that do")
+    let Some(stack) = stack else {
+        let mut help = "`wharfie git ls` lists those that do".to_owned();
+        if all.iter().any(FollowedStack::has_folders) {
+            help +=
+                ". A new folder gets its stack with the next `wharfie git sync` of its repository";
+        }
+        return Err(Failure::failed(format!("stack {name} follows no repository")).help(help));
     };
     all.retain(|folder| folder.is_folder && folder.repository == name);
-    Ok((stack.ok_or_else(missing)?, all))
+    Ok((stack, all))
+}
+
+/// Says that a pause does not hold back the commits that are being deployed.
+fn warn_of_begun(stacks: &[FollowedStack]) {
+    for stack in stacks {
+        if stack.is_paused
+            && stack.state == GitState::Deploying
+            && let Some(commit) = &stack.last
+        {
+            warn(&format!(
+                "the deployment of commit {} to {1} has begun, and the pause does not stop it; `wharfie git logs {1}` follows it",
+                short_id(&commit.id),
+                stack.name
+            ));
+        }
+    }
+}
+
+/// Stops the polls for a stack, or for all folders of a repository.
+pub(super) async fn pause(agent: &Client, name: &str) -> Result<(), Failure> {
+    agent
+        .send(routes::GIT_CHANGE.at([name]), &GitChange::Pause)
+        .await?;
+    let mut all = agent.call(routes::GIT_LS).await?;
+    all.retain(|stack| stack.name == name || stack.repository == name);
+    warn_of_begun(&all);
+    Ok(())
 }
 
 /// Polls, and waits for the outcome of the head's deployment.
@@ -91,6 +122,7 @@ async fn sync_stack(agent: &Client, name: &str) -> Result<(), Failure> {
             }
             tokio::time::sleep(WATCH_INTERVAL).await;
             if !is_going_on(&stack) {
+                warn_of_begun(&[stack]);
                 break;
             }
         }
@@ -142,6 +174,7 @@ async fn sync_folders(agent: &Client, name: &str) -> Result<(), Failure> {
                 }
             }
             if !folders.iter().any(is_going_on) || whole.poll_error.is_some() {
+                warn_of_begun(&folders);
                 break (whole, folders);
             }
             has_waited = true;

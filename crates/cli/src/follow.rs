@@ -2,11 +2,11 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io;
+use std::time::Duration;
 
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{FutureExt, StreamExt};
 use jiff::Timestamp;
-use wharfie_api::nodes;
 use wharfie_client::failure::{Failure, Message};
 
 use wharfie_core::outcome::ContainerOutcome;
@@ -16,6 +16,10 @@ use crate::control::{Container, ContainerEvent, Control, LogOptions, Output};
 use crate::output::logs::{StdioPrinter, Stream};
 use crate::output::progress::Progress;
 use crate::output::say;
+
+/// How long a merged log waits for an Engine that has just listed its containers. A busy one is silent for seconds, and
+/// the stream of a lost node ends by itself.
+const MAX_SILENCE: Duration = Duration::from_secs(60);
 
 /// What [`LogFollower::next`] did or received.
 #[derive(Debug)]
@@ -315,18 +319,12 @@ impl<'a> LogFollower<'a> {
                 while log.waiting.is_empty()
                     && let Some(output) = &mut log.output
                 {
-                    let next = match self.control.several() {
-                        true => {
-                            tokio::time::timeout(nodes::NODE_RESPONSE_TIMEOUT, output.next()).await
-                        }
-                        false => Ok(output.next().await),
+                    let next = if self.control.several() {
+                        tokio::time::timeout(MAX_SILENCE, output.next()).await
+                    } else {
+                        Ok(output.next().await)
                     };
-                    let late = || {
-                        format!(
-                            "it sent nothing for {} s",
-                            nodes::NODE_RESPONSE_TIMEOUT.as_secs()
-                        )
-                    };
+                    let late = || format!("it sent nothing for {} s", MAX_SILENCE.as_secs());
                     match next.unwrap_or_else(|_| Some(Err(Failure::unreachable(late())))) {
                         Some(Ok(output)) => log.waiting.extend(self.split(&log.id, &output)),
                         Some(Err(Failure::Failed(m))) => self.warn_about(&log.id, &m.what),

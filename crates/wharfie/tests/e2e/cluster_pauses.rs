@@ -1,12 +1,14 @@
-//! A node that is paused, or whose store is damaged, keeps its containers.
+//! A node that is paused, or whose store is damaged, keeps its containers and their logs.
 
 use std::fs;
+use std::time::Duration;
 
 use anyhow::ensure;
+use wharfie_lab::throughout;
 
 use crate::cluster::{Cluster, Node};
 use crate::cluster_spread::running_tasks;
-use crate::stack::{agent_env, wait_until};
+use crate::stack::{agent_env, wait_until, wharfie};
 
 /// A replica of `web` is ready once the test says so. `cache` outwaits any pause of the test.
 const SHOP: &str = "
@@ -99,4 +101,42 @@ fn a_paused_or_damaged_node_keeps_its_containers() {
     node.ok("up -d --wait");
     assert_eq!(node.ids(), ids);
     assert_eq!(wait_for_tasks(&cluster, 4), before);
+}
+
+/// Its log is larger than all buffers between its Engine and a command on another node.
+const TALKER: &str = "
+services:
+  talker:
+    image: busybox
+    network_mode: none
+    command: [sh, -c, 'yes $$(printf %08000d 0) | head -n 3000; echo the last line']
+";
+
+#[test]
+fn logs_wait_for_a_paused_engine() {
+    let Some(cluster) = Cluster::new(2, "talks", TALKER) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h2.ok("up -d --on h2");
+    wait_until(|| {
+        let state = &h2.inspect("talker-1")["State"];
+        ensure!(state["Status"] == "exited", "{state}");
+        Ok(())
+    });
+    let reader = "read first; echo begun; until [ -e go ]; do sleep 0.1; done; tail -n 1";
+    let script = format!("'{}' logs | {{ {reader}; }}", wharfie());
+    let mut logs = h1.spawn("sh", &["-c", &script]);
+    logs.says("begun");
+    let engine = h2.host.engine();
+    engine.freeze().unwrap();
+    h1.write("go", "");
+    let has_waited = throughout(Duration::from_secs(6), || {
+        ensure!(logs.is_running(), "{}", logs.stderr());
+        Ok(())
+    });
+    engine.thaw().unwrap();
+    has_waited.unwrap();
+    let output = logs.wait_for_exit();
+    output.says(["the last line"]).never_says("is skipped");
 }

@@ -327,7 +327,12 @@ async fn observe_engine(
         }
         Ok(engine) => match read_engine(&engine, cache).await {
             Ok(report) => (report, false),
-            Err(e) => (away(e.to_string()), true),
+            Err(e) => {
+                if last.engine_away.is_none() {
+                    tracing::warn!("the Engine cannot be observed: {e}");
+                }
+                (away(e.to_string()), true)
+            }
         },
     }
 }

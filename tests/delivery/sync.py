@@ -34,6 +34,7 @@ def check_pause(client: LabHost, repository: Repository, name: str) -> None:
         paused = complete(client.wharfie_command("git", "pause", name)).stderr
     expect(GOES_ON in paused, f"`git pause` does not warn: {paused}")
     expect("is paused" in sync.result(), f"`git sync` does not name the pause: {sync.result()}")
+    expect(GOES_ON in sync.result(), f"`git sync` does not warn: {sync.result()}")
     shell(client, name, "touch /data/newer")
     wait_for(client, commit, "deployed", name)
 

@@ -12,7 +12,7 @@ use wharfie_api::routes::OnNode;
 
 use crate::context::Context;
 use crate::error::AgentError;
-use crate::handler::{ActiveRequest, error_response, read_json, reply};
+use crate::handler::{ActiveRequest, error_response, read_json};
 use crate::nodes::proxy::{FORWARDED_BY, exchange, forward_request};
 
 /// Reads the body of a request. If the request is for another node, forwards it and returns that node's
@@ -57,8 +57,11 @@ pub(crate) async fn forward_counted(
 }
 
 /// Forwards a request that the other node may take any time to answer.
-pub(crate) async fn forward_long(context: &Context, node: &Node, request: Request) -> Response {
+pub(crate) async fn forward_long(
+    context: &Context,
+    node: &Node,
+    request: Request,
+) -> Result<Response, AgentError> {
     let _active_request = ActiveRequest::new(&context.active_requests);
-    let answer = exchange(&context.nodes, node, request).await;
-    answer.unwrap_or_else(|failure| reply::<()>(Err(failure)))
+    exchange(&context.nodes, node, request).await
 }

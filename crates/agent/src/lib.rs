@@ -58,6 +58,7 @@ mod transmit;
 mod updates;
 mod volume_ties;
 mod volumes;
+mod wait;
 mod zone;
 
 use std::sync::Arc;

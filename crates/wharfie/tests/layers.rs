@@ -11,7 +11,7 @@ const AGENT: &str = "
     http dashboard members agent metrics notifications conditions templates dockermod git updates jobs observe rest volumes data
     access stacks ingress lan zone images network secrets bundles ambassadors sleep boot docker forward identity data_status volume_ties
     context accept nodes
-    handler guards json locks log socket detached transmit http_client runtime_dir birth_time boot_id executors supervisor traces kinds error";
+    handler guards json locks wait log socket detached transmit http_client runtime_dir birth_time boot_id executors supervisor traces kinds error";
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "

@@ -144,10 +144,15 @@ impl Credentials {
     }
 }
 
+/// The name of the secret with the credentials of a repository.
+pub(super) fn secret_name(repository: &str) -> String {
+    format!("{CREDENTIALS}{repository}")
+}
+
 impl GitManager {
     /// Every repository has the secret. Without it, a commit would be deployed without its variables.
     pub(super) async fn credentials(&self, name: &str) -> Result<Credentials, AgentError> {
-        let stored = self.secrets.read(&format!("{CREDENTIALS}{name}")).await?;
+        let stored = self.secrets.read(&secret_name(name)).await?;
         stored
             .and_then(|bytes| serde_json::from_slice(&bytes).ok())
             .ok_or_else(|| {
@@ -168,7 +173,7 @@ impl GitManager {
             .transpose()
             .map_err(|e| AgentError::internal(e.to_string()))?;
         self.secrets
-            .store(&format!("{CREDENTIALS}{name}"), bytes.as_deref(), "git")
+            .store(&secret_name(name), bytes.as_deref(), "git")
             .await
     }
 }

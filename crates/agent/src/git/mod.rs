@@ -49,23 +49,11 @@ pub(crate) use routes::routes;
 
 /// Interval of [`Event::Tick`], while there are repositories.
 const TICK: Duration = Duration::from_secs(1);
-/// How often [`wait_until`] looks.
-const WAIT_INTERVAL: Duration = Duration::from_millis(50);
 
 const PARALLEL_POLLS: usize = 8;
 const PARALLEL_DEPLOYMENTS: usize = 3;
 /// Previews and plans have their own turns, so that they do not hold up main stacks.
 const PARALLEL_PREVIEWS: usize = 2;
-
-/// Waits for a condition whose changes nothing announces. Returns whether it was met in time.
-async fn wait_until(timeout: Duration, is_met: impl Fn() -> bool) -> bool {
-    let met = async move {
-        while !is_met() {
-            tokio::time::sleep(WAIT_INTERVAL).await;
-        }
-    };
-    tokio::time::timeout(timeout, met).await.is_ok()
-}
 
 pub(crate) struct GitManager {
     context: Arc<Context>,

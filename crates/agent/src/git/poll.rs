@@ -18,9 +18,10 @@ use super::credentials::Credentials;
 use super::deploy::Work;
 use super::folders::Folders;
 use super::program::Git;
-use super::{GitManager, lock, wait_until};
+use super::{GitManager, lock};
 use crate::error::{AgentError, ErrorKind};
 use crate::kinds::POLL;
+use crate::wait::wait_until;
 
 /// How long a poll waits for the end of an attempt that it has replaced.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);

@@ -11,11 +11,13 @@ use tokio::time::Instant;
 use wharfie_api::Node;
 use wharfie_spawn::spawn;
 
+use super::GitManager;
 use super::versions::VERSIONS;
-use super::{GitManager, wait_until};
 use crate::error::AgentError;
-use crate::handler::{ActiveRequest, reply};
-use crate::nodes::proxy::{FORWARDED_BY, exchange};
+use crate::forward::forward_long;
+use crate::handler::reply;
+use crate::nodes::proxy::FORWARDED_BY;
+use crate::wait::wait_until;
 
 /// How long `sync` waits for a node that has just started or come back.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -87,8 +89,7 @@ impl GitManager {
         let request = request
             .body(Body::empty())
             .map_err(|e| AgentError::internal(e.to_string()))?;
-        let _active_request = ActiveRequest::new(&self.context.active_requests);
-        exchange(&self.context.nodes, poller, request).await
+        forward_long(&self.context, poller, request).await
     }
 
     async fn sync_here(self: &Arc<Self>, stack: &str) -> Response {

@@ -7,12 +7,13 @@ use std::time::Duration;
 
 use axum::http::HeaderValue;
 use wharfie_cluster::{Key, Stamp, now_millis};
-use wharfie_core::git::CREDENTIALS;
 
-use super::{GitManager, wait_until};
+use super::GitManager;
+use super::credentials::secret_name;
 use crate::context::with_replica;
 use crate::error::AgentError;
 use crate::kinds::{DEPLOYMENT, POLL, REPOSITORY, SECRET};
+use crate::wait::wait_until;
 
 /// Header with the latest versions that the sender has, as JSON. Nodes before 0.3.0 neither send nor read it.
 pub(super) const VERSIONS: &str = "x-wharfie-versions";
@@ -29,7 +30,7 @@ impl GitManager {
         let name = &self.repository_name(stack);
         let mut keys = vec![
             REPOSITORY.key(name),
-            SECRET.key(format!("{CREDENTIALS}{name}")),
+            SECRET.key(secret_name(name)),
             POLL.key(name),
         ];
         let stacks = self.deployments_of(name).into_keys();

@@ -90,7 +90,9 @@ async fn kept(State(manager): Manager, Path(name): Path<String>) -> Json<KeptIma
 
 async fn check(State(manager): Manager, Path(name): Path<String>, request: Request) -> Response {
     match manager.other_checker(&name, &request) {
-        Some(node) => forward_long(&manager.context, &node, request).await,
+        Some(node) => forward_long(&manager.context, &node, request)
+            .await
+            .unwrap_or_else(|failure| reply::<()>(Err(failure))),
         None => reply(manager.run_now(name, Purpose::Check).await.map(drop)),
     }
 }
@@ -103,7 +105,8 @@ async fn apply(State(manager): Manager, Path(name): Path<String>, request: Reque
         return reply::<()>(Err(failure));
     }
     if let Some(node) = manager.other_checker(&name, &request) {
-        return forward_long(&manager.context, &node, request).await;
+        let answer = forward_long(&manager.context, &node, request).await;
+        return answer.unwrap_or_else(|failure| reply::<()>(Err(failure)));
     }
     let ApplyUpdates { services } = match read_json(request.into_body()).await {
         Ok(asked) => asked,

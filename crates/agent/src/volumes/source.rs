@@ -26,6 +26,7 @@ use crate::error::AgentError;
 use crate::kinds::VolumePlace;
 use crate::stacks::StackManager;
 use crate::volume_ties::{tie, tied_to};
+use crate::wait::wait_until;
 
 /// Interval of progress messages, and of repeated checks.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
@@ -510,25 +511,12 @@ impl<'a> VolumeMove<'a> {
     pub(super) async fn wait_for_tasks(&self, tasks: &BTreeSet<Task>) -> bool {
         self.show_progress(format!("waiting for tasks on {}", self.to.name));
         let missing = || plan::find_missing_task(&self.stacks.context, tasks, &self.to.id);
-        self.wait_for(TASK_START_TIMEOUT, || missing().is_none())
-            .await;
+        wait_until(TASK_START_TIMEOUT, || missing().is_none()).await;
         let Some(task) = missing() else { return true };
         let (to, me) = (&self.to.name, self.stacks.context.nodes.me().name);
         self.add_note(format!(
             "{task} does not run on {to} yet: the old volumes on {me} are kept"
         ));
         false
-    }
-
-    /// Waits until a condition holds. Returns whether it does.
-    pub(super) async fn wait_for(&self, timeout: Duration, condition: impl Fn() -> bool) -> bool {
-        let deadline = Instant::now() + timeout;
-        while Instant::now() < deadline {
-            if condition() {
-                return true;
-            }
-            tokio::time::sleep(PROGRESS_INTERVAL).await;
-        }
-        condition()
     }
 }

@@ -13,6 +13,7 @@ use super::{VolumeManager, passes};
 use crate::context::now;
 use crate::data::{DataManager, Delivery, tasks};
 use crate::error::AgentError;
+use crate::wait::wait_until;
 
 /// Interval of the search for a standby while this node is drained, and the pause after a move that has failed.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(1);
@@ -96,11 +97,10 @@ impl VolumeMove<'_> {
         }
         drop((locked, copies));
         let is_kept = self.request.keep || !self.wait_for_tasks(&running).await;
-        let has_stepped_down = self
-            .wait_for(CONTAINER_REMOVAL_TIMEOUT, || {
-                DataManager::has_stepped_down(&replica)
-            })
-            .await;
+        let has_stepped_down = wait_until(CONTAINER_REMOVAL_TIMEOUT, || {
+            DataManager::has_stepped_down(&replica)
+        })
+        .await;
         if is_kept || !has_stepped_down {
             self.add_note(format!("the old data stays as snapshot {snapshot}"));
         } else if let Err(e) = data.discard_snapshot(&snapshot).await {

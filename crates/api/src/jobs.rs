@@ -42,7 +42,7 @@ pub struct RunInfo {
     pub exit_code: Option<i64>,
     /// Duration of the last attempt.
     pub duration_ms: Option<i64>,
-    /// Why it waits, or has not succeeded.
+    /// Why it waits or has not succeeded, or which nodes a global job has succeeded without.
     pub why: String,
 }
 

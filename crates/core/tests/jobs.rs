@@ -8,8 +8,8 @@ use wharfie_core::jobs::RunState::{
 };
 use wharfie_core::jobs::vote::Verdict;
 use wharfie_core::jobs::{
-    self, Job, Ledger, Ledgers, Obstacle, Outcome, Reported, RunState, Scheduler, Surroundings,
-    alarm,
+    self, AbsentNode, Job, Ledger, Ledgers, Obstacle, Outcome, Reported, RunState, Scheduler,
+    Surroundings, alarm,
 };
 use wharfie_core::needs::{self, Need};
 use wharfie_core::reconcile::UpOptions;
@@ -56,6 +56,10 @@ impl Surroundings for Host {
 
     fn lost(&self, _: &str) -> Option<String> {
         None
+    }
+
+    fn absent(&self, _: &Job) -> Vec<AbsentNode> {
+        Vec::new()
     }
 
     fn place(&self, _: &Job) -> Result<BTreeMap<u32, String>, Obstacle> {

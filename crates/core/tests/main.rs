@@ -12,6 +12,7 @@ mod director;
 mod failover;
 mod front_door;
 mod git;
+mod global_jobs;
 mod growth;
 mod heal;
 mod jobs;

@@ -9,8 +9,8 @@ use wharfie_compose::job::{Guarantee, JobSettings, Overlap, Schedule};
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::{Ballot, Grants, Tally, Verdict};
 use wharfie_core::jobs::{
-    Attempt, Job, Journal, Ledger, Ledgers, Obstacle, Outcome, Reported, RunState, Scheduler,
-    Surroundings, Trigger,
+    AbsentNode, Attempt, Job, Journal, Ledger, Ledgers, Obstacle, Outcome, Reported, RunState,
+    Scheduler, Surroundings, Trigger,
 };
 
 const JOB: &str = "stack/job";
@@ -81,6 +81,10 @@ impl Surroundings for View {
 
     fn lost(&self, node: &str) -> Option<String> {
         (!self.up.iter().any(|n| n.to_string() == node)).then(|| "lost".to_owned())
+    }
+
+    fn absent(&self, _: &Job) -> Vec<AbsentNode> {
+        Vec::new()
     }
 
     fn place(&self, _: &Job) -> Result<BTreeMap<u32, String>, Obstacle> {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use wharfie_cluster::Record;
-use wharfie_core::ClusterSnapshot;
 use wharfie_core::director::Confidence;
 use wharfie_core::heal::Millis;
 use wharfie_core::jobs::vote::Ballot;
@@ -22,15 +21,6 @@ struct Proposal {
     ties: BTreeMap<String, Option<VolumePlace>>,
     ballot: Ballot,
     wake: Option<Millis>,
-}
-
-/// Logs the nodes that get no task in the run of a global job, since its history names only the others.
-fn log_left_out(job: &str, snapshot: &ClusterSnapshot) {
-    for place in &snapshot.places {
-        if let Some(why) = place.readiness.why_not() {
-            tracing::info!(job, "the run leaves out node {}, which {why}", place.name);
-        }
-    }
 }
 
 impl JobManager {
@@ -118,11 +108,6 @@ impl JobManager {
                 let seen = confined.as_deref().unwrap_or(&snapshot);
                 let mut around = SnapshotSurroundings::new(seen, entry, &state.ledgers);
                 let step = of.scheduler.step(&state.ledgers, &around, now);
-                for job in step.claims.keys() {
-                    if of.scheduler.jobs.get(job).is_some_and(|job| job.is_global) {
-                        log_left_out(job, seen);
-                    }
-                }
                 (of.wake, of.is_busy) = (step.wake, step.is_busy);
                 for (volume, node) in around.ties.take().unwrap_or_default() {
                     proposal.ties.insert(

@@ -79,7 +79,7 @@ impl JobManager {
             attempts: end.map_or(0, |end| end.attempts),
             exit_code: end.and_then(|end| end.exit_code),
             duration_ms: end.and_then(|end| end.duration_ms),
-            why: end.map_or(&run.waits, |end| &end.why).clone(),
+            why: run.why(),
         }
     }
 

@@ -228,7 +228,12 @@ impl Handle {
             end.state,
             end.exit_code.and_then(|code| u8::try_from(code).ok()),
         ) {
-            (RunState::Succeeded, _) => Ok(()),
+            (RunState::Succeeded, _) => {
+                if !end.why.is_empty() {
+                    warn(&text);
+                }
+                Ok(())
+            }
             (RunState::Failed, Some(code)) => {
                 warn(&text);
                 Err(Failure::Exit(code))

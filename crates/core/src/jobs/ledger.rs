@@ -24,6 +24,9 @@ pub struct Run {
     /// Why it has not started.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub waits: String,
+    /// The nodes on which a global job got no task, with the reasons.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub left_out: String,
     /// When it was assigned.
     pub assigned: Option<Millis>,
     /// [`super::Job::since`] of the job at that time.
@@ -54,6 +57,18 @@ impl Run {
             Some(outcome) => outcome.state,
             None if self.tasks.is_empty() => RunState::Waiting,
             None => RunState::Running,
+        }
+    }
+
+    /// Why it waits or has not succeeded, or which nodes it has succeeded without.
+    #[must_use]
+    pub fn why(&self) -> String {
+        match self.outcome() {
+            None => self.waits.clone(),
+            Some(end) if end.state == RunState::Succeeded && !self.left_out.is_empty() => {
+                format!("it did not run everywhere: {}", self.left_out)
+            }
+            Some(end) => end.why.clone(),
         }
     }
 
@@ -180,7 +195,10 @@ impl Ledger {
                 continue;
             }
             let run = self.runs.entry(*at).or_insert_with(|| theirs.clone());
-            run.assigned = run.assigned.max(theirs.assigned);
+            if theirs.assigned > run.assigned {
+                run.assigned = theirs.assigned;
+                run.left_out.clone_from(&theirs.left_out);
+            }
             run.version = run.version.max(theirs.version);
             run.closed = run.closed.take().max(theirs.closed.clone());
             theirs

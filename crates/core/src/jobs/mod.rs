@@ -8,6 +8,7 @@
 //!
 //! The [`vote`] lets one coordinator assign a run. The [`Journal`] lets the assigned node start it once.
 
+mod absence;
 pub mod alarm;
 pub mod before_rollout;
 mod desired;
@@ -20,6 +21,7 @@ pub mod vote;
 
 use std::collections::BTreeMap;
 
+pub use absence::AbsentNode;
 pub use desired::stack_with;
 pub use desired::{as_task, project_with, update_versions};
 pub use journal::{Attempt, Journal};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
 
-use super::{Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
+use super::{AbsentNode, Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
 use crate::assignment::Tasks;
 use crate::job_task::{Reported, RunState};
 use crate::presence::Partition;
@@ -216,6 +216,31 @@ impl Surroundings for SnapshotSurroundings<'_> {
             && matches!(place.readiness, Readiness::Gone(_))
             && !place.is_awaited(crate::extension::DEFAULT_MOVE_AFTER_MS);
         is_lost.then(|| format!("node {} was lost, so the result is unknown", node.name))
+    }
+
+    fn absent(&self, job: &Job) -> Vec<AbsentNode> {
+        let places = self.snapshot.places.iter();
+        let mut unready = places
+            .filter_map(|place| Some((place, place.readiness.why_not()?)))
+            .peekable();
+        if !job.is_global || unready.peek().is_none() {
+            return Vec::new();
+        }
+        let whole = &self.entry.stack;
+        let stack = stack_with(whole, whole.project.any_service(&job.service));
+        let cluster = self.cluster.get_or_init(|| self.snapshot.cluster());
+        let allowed = schedule::allowed_nodes(&stack, &tasks(&self.entry.assignments), cluster);
+        let Some(allowed) = allowed.get(&job.service) else {
+            return Vec::new();
+        };
+        unready
+            .filter(|(place, _)| allowed.contains(&place.id))
+            .map(|(place, why)| AbsentNode {
+                name: place.name.clone(),
+                why: why.to_owned(),
+                is_expected: matches!(place.readiness, Readiness::Unsure(_)),
+            })
+            .collect()
     }
 
     fn place(&self, job: &Job) -> Result<BTreeMap<u32, String>, Obstacle> {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wharfie_compose::job::{Overlap, Schedule, format_instant};
 use wharfie_time::Millis;
 
+use super::absence::{self, AbsentNode, Waits};
 use super::vote::Verdict;
 use super::{Job, Ledger, Ledgers, Run, Trigger};
 use crate::job_task::{Outcome, Reported, RunState, TaskId};
@@ -21,7 +22,7 @@ const MAX_OPEN_RUNS: usize = 10;
 /// Why a run cannot start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Obstacle {
-    /// An earlier run or job has not ended. The deadline does not apply.
+    /// An earlier run or job has not ended, or a node is expected back. The deadline does not apply.
     Queued(String),
     /// A node or a service is not available.
     Unavailable(String),
@@ -39,6 +40,8 @@ pub trait Surroundings {
     fn reported(&self, job: &Job) -> Vec<Reported>;
     /// Describes a node that is not expected back.
     fn lost(&self, node: &str) -> Option<String>;
+    /// The nodes that a new run would leave out. Only a global job has any.
+    fn absent(&self, job: &Job) -> Vec<AbsentNode>;
     /// The node of each replica of a new run.
     ///
     /// # Errors
@@ -68,6 +71,7 @@ pub struct Scheduler {
     due: BTreeMap<String, (Millis, Option<Millis>)>,
     /// For each job a run that another candidate claims, and since when.
     contested: BTreeMap<String, (Millis, Millis)>,
+    waits: Waits,
 }
 
 impl Scheduler {
@@ -141,88 +145,14 @@ impl Scheduler {
                     None => {}
                 },
             }
-            let claim = self.claim(job, &mut ledger, ledgers, around, now);
+            let earlier = |other: &str, at| check_earlier(&self.jobs, job, other, ledgers, at);
+            let claim = claim(job, &mut ledger, earlier, around, &mut self.waits, now);
             if claim.is_some() || ledger != *old {
                 step.ledgers.insert(key.clone(), ledger);
             }
             step.claims.extend(claim.map(|claim| (key.clone(), claim)));
         }
         step
-    }
-
-    /// Finds nodes for the oldest waiting run, or records why there are none.
-    fn claim(
-        &self,
-        job: &Job,
-        ledger: &mut Ledger,
-        all: &Ledgers,
-        around: &dyn Surroundings,
-        now: Millis,
-    ) -> Option<(Millis, BTreeMap<u32, String>)> {
-        let is_running = ledger
-            .open_runs()
-            .any(|(_, run)| run.state() == RunState::Running);
-        let (at, run) = ledger
-            .runs
-            .iter_mut()
-            .find(|(_, run)| run.state() == RunState::Waiting)?;
-        let placed = if is_running && job.settings.overlap != Overlap::Allow {
-            Err(Obstacle::Queued(
-                "the previous run has not ended".to_owned(),
-            ))
-        } else if run.manual {
-            around.place(job)
-        } else {
-            job.after
-                .iter()
-                .try_for_each(|other| self.check_earlier(job, other, all, *at))
-                .and_then(|()| around.place(job))
-        };
-        match placed {
-            Ok(nodes) => return Some((*at, nodes)),
-            Err(Obstacle::Queued(why)) => run.waits = why,
-            Err(Obstacle::Unavailable(why)) => wait_or_miss(job, (*at, run), why, now),
-            Err(Obstacle::Final(state, why)) => run.close(state, why),
-        }
-        None
-    }
-
-    /// Checks that the last run of another job up to an instant has succeeded.
-    fn check_earlier(
-        &self,
-        job: &Job,
-        other: &str,
-        all: &Ledgers,
-        at: Millis,
-    ) -> Result<(), Obstacle> {
-        let ledger = Ledger::of(all, other);
-        let is_coming = self.jobs.get(other).is_some_and(|other| {
-            let next = other
-                .next_instant(ledger)
-                .or_else(|| followed_instant(other, all));
-            next.is_some_and(|next| next <= at)
-        });
-        let states = ledger
-            .runs
-            .iter()
-            .rev()
-            .filter(|(theirs, run)| **theirs <= at || run.state().has_ended());
-        match states
-            .map(|(_, run)| run.state())
-            .find(|state| *state != RunState::Skipped)
-        {
-            // The success of the others has caused this run.
-            _ if matches!(job.trigger, Trigger::Others) => Ok(()),
-            state if is_coming || state.is_some_and(|s| !s.has_ended()) => {
-                Err(Obstacle::Queued(format!("job {other} has not ended")))
-            }
-            Some(RunState::Succeeded) => Ok(()),
-            None if self.jobs.get(other).is_some_and(|other| other.since == 0) => Ok(()),
-            _ => Err(Obstacle::Final(
-                RunState::Missed,
-                format!("job {other} has not succeeded"),
-            )),
-        }
     }
 
     /// Applies the result of the vote. Returns the ledgers to write.
@@ -312,6 +242,87 @@ impl Ledger {
             *at
         };
         open.map(cancel).collect()
+    }
+}
+
+/// Finds nodes for the oldest waiting run, or records why there are none.
+fn claim(
+    job: &Job,
+    ledger: &mut Ledger,
+    earlier: impl Fn(&str, Millis) -> Result<(), Obstacle>,
+    around: &dyn Surroundings,
+    waits: &mut Waits,
+    now: Millis,
+) -> Option<(Millis, BTreeMap<u32, String>)> {
+    let is_running = ledger
+        .open_runs()
+        .any(|(_, run)| run.state() == RunState::Running);
+    let (at, run) = ledger
+        .runs
+        .iter_mut()
+        .find(|(_, run)| run.state() == RunState::Waiting)?;
+    let turn = if is_running && job.settings.overlap != Overlap::Allow {
+        Err(Obstacle::Queued(
+            "the previous run has not ended".to_owned(),
+        ))
+    } else if run.manual {
+        Ok(())
+    } else {
+        job.after.iter().try_for_each(|other| earlier(other, *at))
+    };
+    let placed = turn.and_then(|()| {
+        let absent = around.absent(job);
+        if let Some(why) = waits.check(job, *at, &absent, now) {
+            return Err(Obstacle::Queued(why));
+        }
+        let nodes = around.place(job)?;
+        run.left_out = absence::describe(&absent).unwrap_or_default();
+        Ok(nodes)
+    });
+    match placed {
+        Ok(nodes) => return Some((*at, nodes)),
+        Err(Obstacle::Queued(why)) => run.waits = why,
+        Err(Obstacle::Unavailable(why)) => wait_or_miss(job, (*at, run), why, now),
+        Err(Obstacle::Final(state, why)) => run.close(state, why),
+    }
+    None
+}
+
+/// Checks that the last run of another job up to an instant has succeeded.
+fn check_earlier(
+    jobs: &BTreeMap<String, Arc<Job>>,
+    job: &Job,
+    other: &str,
+    all: &Ledgers,
+    at: Millis,
+) -> Result<(), Obstacle> {
+    let ledger = Ledger::of(all, other);
+    let is_coming = jobs.get(other).is_some_and(|other| {
+        let next = other
+            .next_instant(ledger)
+            .or_else(|| followed_instant(other, all));
+        next.is_some_and(|next| next <= at)
+    });
+    let states = ledger
+        .runs
+        .iter()
+        .rev()
+        .filter(|(theirs, run)| **theirs <= at || run.state().has_ended());
+    match states
+        .map(|(_, run)| run.state())
+        .find(|state| *state != RunState::Skipped)
+    {
+        // The success of the others has caused this run.
+        _ if matches!(job.trigger, Trigger::Others) => Ok(()),
+        state if is_coming || state.is_some_and(|s| !s.has_ended()) => {
+            Err(Obstacle::Queued(format!("job {other} has not ended")))
+        }
+        Some(RunState::Succeeded) => Ok(()),
+        None if jobs.get(other).is_some_and(|other| other.since == 0) => Ok(()),
+        _ => Err(Obstacle::Final(
+            RunState::Missed,
+            format!("job {other} has not succeeded"),
+        )),
     }
 }
 

@@ -175,3 +175,20 @@ fn set_clock(file: &Path, offset: &str) {
     fs::write(&new, offset).unwrap();
     fs::rename(new, file).unwrap();
 }
+
+#[test]
+fn a_global_run_names_the_node_that_it_leaves_out() {
+    let compose = "services: {all: {image: busybox, command: echo ran, network_mode: none, deploy: {mode: global-job}}}";
+    let Some(cluster) = Cluster::new(3, "each", compose) else {
+        return;
+    };
+    let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
+    h1.ok("up -d");
+    assert_eq!(wait_for_run(h1, "all", "succeeded")["why"], "");
+    h3.stop_agent();
+    h1.wait_to_see(h3, "down");
+    h2.wait_to_see(h3, "down");
+    let note = "it did not run everywhere: node h3";
+    h1.ok("job run all").says(["h1 |", "h2 |", note]);
+    wait_for_output(h2, "job history each/all", note);
+}

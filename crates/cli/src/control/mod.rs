@@ -519,15 +519,16 @@ impl Control {
         let stacks: Vec<StackInfo> = self.agent.call(routes::STACK_LS).await.unwrap_or_default();
         for stack in stacks {
             let known = projects.iter().any(|p| p.name == stack.name);
-            let answers = |p: &Places| p.known(&stack.node).is_some();
-            if known || stack.home.is_empty() || self.places.as_deref().is_some_and(answers) {
+            let nodes = Vec::from_iter(stack.node.split_terminator(',').map(str::to_owned));
+            let all_answer = |p: &Places| nodes.iter().all(|node| p.known(node).is_some());
+            if known || stack.home.is_empty() || self.places.as_deref().is_some_and(all_answer) {
                 continue;
             }
             projects.push(ProjectSummary {
                 name: stack.name,
                 status: "out of reach".to_owned(),
                 config_files: String::new(),
-                nodes: vec![stack.node],
+                nodes,
             });
         }
         projects.sort_by(|a, b| a.name.cmp(&b.name));

@@ -176,18 +176,28 @@ fn set_clock(file: &Path, offset: &str) {
     fs::rename(new, file).unwrap();
 }
 
+const ON_EACH_NODE: &str = "
+x-base: &base {image: busybox, init: true, stop_grace_period: 0s, network_mode: none}
+services:
+  all: {<<: *base, command: echo ran, deploy: {mode: global-job}}
+  idle: {<<: *base, command: sleep 1000, deploy: {mode: global}}
+";
+
 #[test]
-fn a_global_run_names_the_node_that_it_leaves_out() {
-    let compose = "services: {all: {image: busybox, command: echo ran, network_mode: none, deploy: {mode: global-job}}}";
-    let Some(cluster) = Cluster::new(3, "each", compose) else {
+fn a_global_run_and_ls_show_that_a_node_is_down() {
+    let Some(cluster) = Cluster::new(3, "each", ON_EACH_NODE) else {
         return;
     };
     let [h1, h2, h3] = [1, 2, 3].map(|n| cluster.node(n));
-    h1.ok("up -d");
+    h1.ok("up -d all");
+    h1.ok("-p halted up -d idle");
+    h1.ok("-p halted stop");
     assert_eq!(wait_for_run(h1, "all", "succeeded")["why"], "");
+    h1.ok("ls").never_says("out of reach");
     h3.stop_agent();
     h1.wait_to_see(h3, "down");
     h2.wait_to_see(h3, "down");
+    h1.ok("ls").says(["halted", "out of reach"]);
     let note = "it did not run everywhere: node h3";
     h1.ok("job run all").says(["h1 |", "h2 |", note]);
     wait_for_output(h2, "job history each/all", note);

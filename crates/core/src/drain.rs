@@ -150,6 +150,7 @@ mod tests {
                 reachable: true,
                 is_back: false,
                 is_suspected: false,
+                is_drained: false,
                 skew: 0,
                 report: Some(Arc::new(report)),
             }

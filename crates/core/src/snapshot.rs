@@ -40,6 +40,8 @@ pub struct NodeSnapshot {
     pub is_back: bool,
     /// Whether it is suspected to be down.
     pub is_suspected: bool,
+    /// Whether it was drained. While it is down, its readiness does not say so.
+    pub is_drained: bool,
     /// By how many milliseconds its clock is ahead.
     pub skew: Millis,
     /// Its last report.
@@ -397,6 +399,7 @@ fn node(member: &Member<'_>, now: Millis) -> NodeSnapshot {
         reachable: member.may_answer(),
         is_back: member.is_back(now),
         is_suspected: !member.me && member.liveness == Liveness::Suspect,
+        is_drained: member.drained,
         skew: member.skew.unwrap_or(0),
         report: member.report.cloned(),
     }

@@ -26,8 +26,9 @@ struct Scenario {
     scheduler: Scheduler,
     ledgers: Ledgers,
     presence: Presence,
-    /// The report of node `c`.
+    /// The report of node `c`. The fields below are about it too.
     c: Report,
+    liveness: Liveness,
     is_drained: bool,
 }
 
@@ -73,6 +74,7 @@ impl Scenario {
             ledgers: Ledgers::new(),
             presence: Presence::default(),
             c,
+            liveness: Liveness::Up,
             is_drained: false,
         }
     }
@@ -85,8 +87,12 @@ impl Scenario {
             id,
             name: id,
             me: *id == "a",
-            liveness: Liveness::Up,
-            since: 0,
+            liveness: if *id == "c" {
+                self.liveness
+            } else {
+                Liveness::Up
+            },
+            since: if *id == "c" { START - 5_000 } else { 0 },
             labels: &labels,
             skew: None,
             drained: self.is_drained && *id == "c",
@@ -101,7 +107,7 @@ impl Scenario {
             stacks: Arc::new([("s".to_owned(), self.entry.clone())].into()),
             ..StoredState::default()
         };
-        let describe = |_: &Member<'_>| String::new();
+        let describe = |_: &Member<'_>| "is down".to_owned();
         ClusterSnapshot::take(&mut self.presence, &members, &times, stored, &describe)
     }
 
@@ -170,6 +176,30 @@ fn a_run_does_not_wait_for_a_node_that_is_gone_or_drained() {
 }
 
 #[test]
+fn a_run_waits_for_a_stopped_agent_unless_its_node_is_drained() {
+    for (is_drained, tasks) in [(false, 0), (true, 2)] {
+        let stopped = Report {
+            leaving: true,
+            ..healthy()
+        };
+        let mut scenario = Scenario::new(EACH_REVISION, stopped);
+        (scenario.liveness, scenario.is_drained) = (Liveness::Down, is_drained);
+        assert_eq!(scenario.nodes_after(0).len(), tasks, "{is_drained}");
+    }
+}
+
+#[test]
+fn a_run_whose_only_node_is_away_is_missed_for_that_reason() {
+    let deploy = "deploy: {mode: global-job, placement: {constraints: [node.hostname == c]}}";
+    let mut scenario = Scenario::new(deploy, without_engine());
+    scenario.nodes_after(0);
+    scenario.nodes_after(15);
+    let run = scenario.newest_run();
+    assert_eq!(run.state(), RunState::Missed);
+    assert_eq!(run.why(), "node c has no Engine that answers");
+}
+
+#[test]
 fn a_node_that_would_get_no_task_is_neither_awaited_nor_named() {
     for deploy in [
         "deploy: {mode: global-job, placement: {constraints: [node.hostname != c]}}",
@@ -182,14 +212,15 @@ fn a_node_that_would_get_no_task_is_neither_awaited_nor_named() {
 }
 
 #[test]
-fn waiting_makes_no_scheduled_run_late() {
+fn waiting_makes_no_run_late() {
     for (schedule, due, start) in [
         ("'@every 3s'", 3, 3),
         ("'@every 10s'", 10, 15),
         ("{cron: '@hourly', deadline: 8s}", 3_600, 3_603),
         ("'@hourly'", 3_600, 3_615),
+        ("{deadline: 8s}", 0, 3),
     ] {
-        let settings = format!("deploy: {{mode: global}}, x-wharfie: {{schedule: {schedule}}}");
+        let settings = format!("deploy: {{mode: global-job}}, x-wharfie: {{schedule: {schedule}}}");
         let mut scenario = Scenario::new(&settings, with_full_disk());
         let started = (due..due + 60).find(|second| !scenario.nodes_after(*second).is_empty());
         assert_eq!(started, Some(start), "{schedule}");

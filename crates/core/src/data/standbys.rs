@@ -300,6 +300,7 @@ mod tests {
                 reachable: matches!(readiness, Readiness::Ready | Readiness::Drained),
                 is_back: false,
                 is_suspected: false,
+                is_drained: readiness == Readiness::Drained,
                 skew: 0,
                 report: Some(Arc::new(Report {
                     level: DATA_LEVEL,

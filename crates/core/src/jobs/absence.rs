@@ -41,17 +41,22 @@ impl Waits {
         let expected = describe(absent.iter().filter(|node| node.is_expected))?;
         let since = former.map_or(now, |(_, since)| since);
         self.0.insert(job.key.clone(), (at, since));
-        let has_time = (0..WAIT_MS).contains(&(now - since)) && now < latest_start(job, at);
+        let has_time = (since..end_of_wait(job, at, since)).contains(&now);
         has_time.then_some(expected)
     }
 }
 
-fn latest_start(job: &Job, at: Millis) -> Millis {
-    let Trigger::Schedule(schedule) = &job.trigger else {
-        return Millis::MAX;
+/// When a run stops waiting for nodes, if it began to at `since`.
+fn end_of_wait(job: &Job, at: Millis, since: Millis) -> Millis {
+    let limit = match &job.trigger {
+        Trigger::Schedule(schedule) => {
+            let next = schedule.after(at).unwrap_or(Millis::MAX);
+            job.deadline(at).min(next)
+        }
+        // The instant may be long past: it is that of `up`, or of an earlier job.
+        Trigger::Revision | Trigger::Others => job.deadline(since),
     };
-    let next = schedule.after(at).unwrap_or(Millis::MAX);
-    job.deadline(at).min(next) - START_MARGIN_MS
+    (since + WAIT_MS).min(limit - START_MARGIN_MS)
 }
 
 /// Lists nodes with their reasons. `None` if there are none.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use wharfie_compose::model::{MountKind, Service};
 
-use super::{AbsentNode, Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
+use super::absence::{self, AbsentNode};
+use super::{Job, Ledger, Ledgers, Obstacle, Surroundings, stack_with};
 use crate::assignment::Tasks;
 use crate::job_task::{Reported, RunState};
 use crate::presence::Partition;
@@ -219,9 +220,9 @@ impl Surroundings for SnapshotSurroundings<'_> {
     }
 
     fn absent(&self, job: &Job) -> Vec<AbsentNode> {
-        let places = self.snapshot.places.iter();
-        let mut unready = places
-            .filter_map(|place| Some((place, place.readiness.why_not()?)))
+        let nodes = self.snapshot.nodes.iter().zip(&self.snapshot.places);
+        let mut unready = nodes
+            .filter_map(|(node, place)| Some((node, &place.readiness, place.readiness.why_not()?)))
             .peekable();
         if !job.is_global || unready.peek().is_none() {
             return Vec::new();
@@ -234,11 +235,11 @@ impl Surroundings for SnapshotSurroundings<'_> {
             return Vec::new();
         };
         unready
-            .filter(|(place, _)| allowed.contains(&place.id))
-            .map(|(place, why)| AbsentNode {
-                name: place.name.clone(),
+            .filter(|(node, ..)| allowed.contains(&node.id))
+            .map(|(node, readiness, why)| AbsentNode {
+                name: node.name.clone(),
                 why: why.to_owned(),
-                is_expected: matches!(place.readiness, Readiness::Unsure(_)),
+                is_expected: matches!(readiness, Readiness::Unsure(_)) && !node.is_drained,
             })
             .collect()
     }
@@ -246,10 +247,10 @@ impl Surroundings for SnapshotSurroundings<'_> {
     fn place(&self, job: &Job) -> Result<BTreeMap<u32, String>, Obstacle> {
         let nodes = self.find_nodes(job).map_err(Obstacle::Unavailable)?;
         if nodes.is_empty() {
-            return Err(Obstacle::Final(
-                RunState::Missed,
-                "it has no replicas, or no node meets its constraints".to_owned(),
-            ));
+            let why = absence::describe(&self.absent(job)).unwrap_or_else(|| {
+                "it has no replicas, or no node meets its constraints".to_owned()
+            });
+            return Err(Obstacle::Final(RunState::Missed, why));
         }
         let can_run = |n: &NodeSnapshot| {
             n.has_engine() && n.report.as_ref().is_some_and(|r| r.level >= JOBS_LEVEL)

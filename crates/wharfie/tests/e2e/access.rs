@@ -81,8 +81,7 @@ fn users_do_what_their_roles_allow_and_no_more() {
         "{}",
         trail.stdout
     );
-    // Of 25 wrong tokens and one that was revoked, ten a minute count.
-    assert!(trail.stdout.matches("\"login\"").count() < 25);
+    ten_failed_logins_a_minute_are_recorded(&trail.json(), &h3.host.address().to_string());
     for secret in ["content-of-a-secret", "value-of-a-variable", &ada.token()] {
         trail.never_says(secret);
         let state = agent_env(&h1.host)[1].1.display().to_string();
@@ -319,6 +318,18 @@ fn tricks_do_not_pass(eve: &User) {
     let problem = eve.ask("/v1/users", &[]).has_status(403);
     assert_eq!(problem.header("content-type"), "application/problem+json");
     assert_eq!(problem.json()["detail"], problem.json()["what"]);
+}
+
+/// Eve has sent 25 wrong tokens and one that was revoked. The count begins again with each minute of the clock.
+fn ten_failed_logins_a_minute_are_recorded(trail: &Value, source: &str) {
+    let entries = trail.as_array().unwrap().iter();
+    let failed =
+        entries.filter(|e| e["action"] == "login" && e["node"] == "h2" && e["source"] == source);
+    let times = Vec::from_iter(failed.map(|e| e["time"].as_i64().unwrap()));
+    // An attempt is counted a moment before it is recorded.
+    let first = (times.iter().min().unwrap() - 1_000) / 60_000;
+    let minutes = (first..=times.iter().max().unwrap() / 60_000).count();
+    assert!((10..=10 * minutes).contains(&times.len()), "{times:?}");
 }
 
 fn programs_get_pages_tags_keys_and_events(ada: &User, admin: &User, other: &Node) {

@@ -65,7 +65,7 @@ RUN test ! -e /run/secrets/plain
     let Some(mut stack) = stack(kind, "buildkit", compose, dockerfile) else {
         return;
     };
-    stack.write("secret.txt", "12345");
+    stack.write("secret.txt", "hunter");
     stack.write(".dockerignore", "*.md\n!README.md\n*.sock\n*.txt\n");
     stack.write("README.md", "");
     stack.write("other.md", "");
@@ -73,7 +73,7 @@ RUN test ! -e /run/secrets/plain
     let _default = UnixListener::bind(stack.path("default.sock")).unwrap();
     let _other = UnixListener::bind(stack.path("other.sock")).unwrap();
     stack.fails(1, "build").says(["TOKEN is not set"]);
-    stack.env("TOKEN", "abcde");
+    stack.env("TOKEN", "xyzzy");
     stack.env("B", "first");
     stack
         .fails(1, "build")
@@ -85,14 +85,14 @@ RUN test ! -e /run/secrets/plain
     built.says([
         "args from-file first",
         "10.9.8.7\th.example",
-        "secrets 54321 edcba 7:440",
+        "secrets retnuh yzzyx 7:440",
         "agents are there",
         "been here 0 times",
         "/all/README.md",
         "/all/sub/file",
         "Image buildkit-web  Built",
     ]);
-    for hidden in ["/all/other.md", "/all/secret.txt", "12345", "abcde"] {
+    for hidden in ["/all/other.md", "/all/secret.txt", "hunter", "xyzzy"] {
         built.never_says(hidden);
     }
     // A second build uses the cache. A change is noticed, and the cache mount keeps its content.
@@ -120,7 +120,7 @@ RUN test ! -e /run/secrets/plain
         .api("GET", "/images/buildkit-web/history", None);
     let history = history.unwrap().to_string();
     assert!(
-        !history.contains("12345") && !history.contains("abcde"),
+        !history.contains("hunter") && !history.contains("xyzzy"),
         "{history}"
     );
 }

@@ -198,7 +198,7 @@ fn jobs_run_and_keep_their_results() {
             .never_says("may still run");
     }
     h1.ok("logs script").says(["wharfie job logs script"]);
-    h1.ok("top").never_says("777");
+    h1.ok("top").never_says("sleep 777");
     h1.fails(2, "job run nothing")
         .says(["there is no job cron/nothing"]);
 

@@ -8,6 +8,9 @@ from typing import Self
 from tests.lab import Lab, eventually, run
 
 PASSWORD = "correct horse battery staple"
+# The parts of a server talk through sockets in /tmp, whose names are the same in every lab.
+# So the directory $1 takes the place of /tmp. The program $0 is opened first, as it may lie there.
+WITH_OWN_TMP = 'exec 3<"$0" && mount -n --bind "$1" /tmp && shift && exec /proc/self/fd/3 "$@"'
 
 
 class Storage:
@@ -36,9 +39,10 @@ class Storage:
         self.stop()
 
     def start(self) -> None:
-        options = [f"-dir={self.directory}", f"-ip={self.address}", "-volume.max=100", "-master.volumeSizeLimitMB=100"]
-        weed = [os.environ["WHARFIE_WEED"], "server", *options, "-s3", f"-s3.config={self.directory}/users.json"]
-        command = self.lab.command("exec", "c1", "--", *weed)
+        weed = ["unshare", "--mount", "sh", "-c", WITH_OWN_TMP, os.environ["WHARFIE_WEED"], str(self.directory)]
+        options = ["-dir=/tmp", f"-ip={self.address}", "-volume.max=100", "-master.volumeSizeLimitMB=100"]
+        s3 = ["-s3", "-s3.config=/tmp/users.json"]
+        command = self.lab.command("exec", "c1", "--", *weed, "server", *options, *s3)
         self.server = subprocess.Popen(
             command, cwd=self.directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
         )

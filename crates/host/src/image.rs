@@ -199,8 +199,7 @@ impl Engine {
     /// The Engine's own pruning cannot spare images by their names.
     async fn remove_unused_named_images(&self) -> Result<RemovedImages, Error> {
         let options = ListImagesOptionsBuilder::default().shared_size(true);
-        let images = self.docker.list_images(Some(options.build())).await;
-        let images = images.map_err(|e| Error::from_engine("cannot list images", e))?;
+        let images = self.list_images(options.build()).await?;
         let containers = self.all_containers(false).await?.into_iter();
         let used: BTreeSet<String> = containers.map(|c| c.image_id).collect();
         let mut removed = RemovedImages::default();

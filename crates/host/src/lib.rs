@@ -56,6 +56,7 @@ mod readdress;
 mod registry;
 mod remote;
 mod replaced;
+mod retry;
 mod sandbox;
 mod secrets;
 mod selinux;

@@ -2,11 +2,14 @@
 
 use std::collections::{BTreeMap, HashMap};
 
+use bollard::errors::Error as ApiError;
+use bollard::models::ImageSummary;
 use bollard::query_parameters::{ListImagesOptions, ListVolumesOptionsBuilder};
 use wharfie_core::labels;
 use wharfie_core::report::{DiskUsage, Report, ReportedImage};
 
 use crate::compiled_here;
+use crate::retry::retry_while;
 use crate::{Engine, Error};
 
 /// An image in a listing.
@@ -40,6 +43,18 @@ pub struct VolumeDetails {
 /// Go's zero time: the time was never set.
 const GO_ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
+/// Whether a list of images may have failed because one was removed meanwhile. containerd's image
+/// store then answers 404, Docker's older store (moby#21215) and Podman with an internal error.
+fn may_have_lost_an_image(error: &ApiError) -> bool {
+    matches!(
+        error,
+        ApiError::DockerResponseServerError {
+            status_code: 404 | 500,
+            ..
+        }
+    )
+}
+
 impl Engine {
     /// Describes the Engine's host (`GET /info`, `GET /version`), as the start of a report.
     ///
@@ -71,14 +86,23 @@ impl Engine {
         })
     }
 
+    /// `GET /images/json`.
+    pub(crate) async fn list_images(
+        &self,
+        options: ListImagesOptions,
+    ) -> Result<Vec<ImageSummary>, Error> {
+        let list = || self.docker.list_images(Some(options.clone()));
+        let list = retry_while(may_have_lost_an_image, list).await;
+        list.map_err(|e| Error::from_engine("cannot list images", e))
+    }
+
     /// All images that have a name, by id (`GET /images/json`).
     ///
     /// # Errors
     /// The Engine cannot be reached or refuses.
     #[compiled_here]
     pub async fn all_images(&self) -> Result<Vec<ReportedImage>, Error> {
-        let list = self.docker.list_images(None::<ListImagesOptions>).await;
-        let list = list.map_err(|e| Error::from_engine("cannot list images", e))?;
+        let list = self.list_images(ListImagesOptions::default()).await?;
         let mut images: Vec<ReportedImage> = list
             .into_iter()
             .map(|image| {

@@ -1,28 +1,16 @@
 //! Differences between Podman's API and Docker's.
 
-use std::time::Duration;
-
 use bollard::errors::Error;
-use tokio::time::{Instant, sleep};
 
-/// How long a container may stay in a transient state.
-const TRANSIENT_STATE_TIMEOUT: Duration = Duration::from_secs(5);
+use crate::retry::retry_while;
 
 /// Repeats a request while its answer contains a transient container state that Docker does not
 /// have. In Podman, a container that exits is `stopped` for a moment before it is `exited`.
-pub(crate) async fn retry_transient_state<T, F>(mut ask: impl FnMut() -> F) -> Result<T, Error>
+pub(crate) async fn retry_transient_state<T, F>(ask: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
-    let deadline = Instant::now() + TRANSIENT_STATE_TIMEOUT;
-    loop {
-        match ask().await {
-            Err(e) if Instant::now() < deadline && is_transient_state(&e) => {
-                sleep(Duration::from_millis(50)).await;
-            }
-            answer => return answer,
-        }
-    }
+    retry_while(is_transient_state, ask).await
 }
 
 fn is_transient_state(error: &Error) -> bool {

@@ -79,8 +79,7 @@ impl Engine {
     /// All images of the Engine.
     pub(super) async fn all_local_images(&self) -> Result<Vec<LocalImage>, Error> {
         let options = ListImagesOptionsBuilder::default().build();
-        let images = self.docker.list_images(Some(options)).await;
-        let images = images.map_err(|e| Error::from_engine("cannot list images", e))?;
+        let images = self.list_images(options).await?;
         let ids: Vec<String> = images.into_iter().map(|image| image.id).collect();
         let ask = |id: String| async move { self.local_image(&id).await }.boxed();
         let found = stream::iter(ids.into_iter().map(ask)).buffer_unordered(PARALLEL_REQUESTS);

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use nodes::{Fault, Node, fetcher, id_on, image, lab, packed, staged, staging};
+use wharfie_host::Engine;
 use wharfie_host::layers::{Phase, Source, Status};
-use wharfie_lab::EngineKind::{self, Debian, Sid28};
+use wharfie_lab::EngineKind::{self, Containerd28, Debian, Sid28};
 use wharfie_lab::Lab;
 
 const MB: usize = 1 << 20;
@@ -333,4 +334,32 @@ async fn images_in_containerds_store_are_transferred() {
         .unwrap();
     let ran = newer.host(2).engine().run("cd:1", &["true"]).unwrap();
     assert_eq!(ran.status, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn images_are_listed_while_others_are_removed() {
+    let Some(lab) = lab(1, Containerd28, &[]) else {
+        return;
+    };
+    image("stays:1", 8, &[]).load(lab.host(1));
+    let engine = Engine::connect(Some(&lab.host(1).docker_host())).await;
+    let engine = engine.unwrap();
+    let lab = Arc::new(lab);
+    let there = Arc::clone(&lab);
+    let removals = tokio::task::spawn_blocking(move || {
+        for seed in 100..160 {
+            image("goes:1", seed, &[8]).load(there.host(1));
+            let engine = there.host(1).engine();
+            engine.api("DELETE", "/images/goes:1", None).unwrap();
+        }
+    });
+    let mut lists = Vec::new();
+    while lists.is_empty() || !removals.is_finished() {
+        lists.push(engine.all_images().await);
+    }
+    removals.await.unwrap();
+    for list in lists {
+        let mut tags = list.unwrap().into_iter().flat_map(|image| image.tags);
+        assert!(tags.any(|tag| tag == "stays:1"));
+    }
 }

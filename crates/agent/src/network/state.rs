@@ -349,6 +349,10 @@ impl NetworkManager {
                 .map(|r| CopyOnWrite(Arc::clone(&r.own)))
                 .unwrap_or_default(),
             containers: containers.unwrap_or_default(),
+            engine_subnets: match report {
+                Some(report) if node.me => network::engine_subnets(report),
+                _ => Vec::new(),
+            },
         }
     }
 }

@@ -67,6 +67,15 @@ pub fn former_networks<'a>(
     former.map(|(_, name)| name.as_str())
 }
 
+/// The subnets of the networks that a node's Engine manages alone, with their names.
+#[must_use]
+pub fn engine_subnets(report: &Report) -> Vec<(String, ipnet::IpNet)> {
+    let routes = report.routes.iter();
+    let named =
+        routes.filter_map(|(subnet, device)| Some((report.bridges.get(device)?.clone(), *subnet)));
+    named.collect()
+}
+
 /// Replaces the networks of a project by what this node creates for them: bridges with the node's
 /// part of the addresses. Networks in which the node has no slice stay unchanged, and so do
 /// networks that the Engine manages alone.

@@ -51,8 +51,8 @@ pub use conflict::{Clash, Conflict, conflicts, may_conflict, renumber, route_ove
 pub use gateways::{DefaultGateways, default_gateways};
 pub use layout::{Addresses, Layout};
 pub use local::{
-    BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, former_networks, localize,
-    single_host_networks, vni_of_bridge,
+    BRIDGE_NAME_OPTION, BRIDGE_PREFIX, CleanupReport, bridge_name, engine_subnets, former_networks,
+    localize, single_host_networks, vni_of_bridge,
 };
 pub use mtu::{link_mtu, mtu, tunnel_mtu};
 pub use names::{Answer, Catalog, Data, DnsClient, ForwardedDomains, Kind, Record, ZONE};

@@ -90,6 +90,8 @@ pub struct Node {
     pub own: CopyOnWrite<BTreeMap<String, Attachment>>,
     /// Its containers.
     pub containers: CopyOnWrite<Vec<NodeContainer>>,
+    /// The subnets of the networks that its Engine manages alone, with their names. Only known of the snapshot's own node.
+    pub engine_subnets: Vec<(String, IpNet)>,
 }
 
 impl Node {

@@ -33,13 +33,15 @@ pub fn is_transit(network: &str) -> bool {
 }
 
 /// Whether the containers of a service are carried. Without rollouts they are replaced at once anyway. Static
-/// addresses, rules of a firewall for networks or interfaces, and the ports that the cluster takes over would not work on the way.
+/// addresses, rules of a firewall for one of the Engine's interfaces, and the ports that the cluster takes over would not work on the way.
 #[must_use]
 pub fn can_carry(project: &Project, service: &Service) -> bool {
     let mut attachments = service.networks.values().flatten();
     let is_portable = |firewall: Firewall| {
-        let mut rules = firewall.ingress.iter().chain(&firewall.egress).flatten();
-        rules.all(|rule| rule.networks.is_empty() && rule.interfaces.is_empty())
+        let rules = firewall.ingress.iter().chain(&firewall.egress).flatten();
+        let mut interfaces = rules.flat_map(|rule| &rule.interfaces);
+        // Each network that a container joins gets a new number.
+        interfaces.all(|name| name == "eth*" || !name.starts_with("eth"))
     };
     has_rollout(service)
         && firewall(project, service).is_ok_and(|firewall| firewall.is_none_or(is_portable))
@@ -49,7 +51,14 @@ pub fn can_carry(project: &Project, service: &Service) -> bool {
             .all(|port| PublishedPort::of(port).is_none())
         && service.mac_address.is_empty()
         && attachments.all(|at| {
-            at.ipv4_address.is_empty() && at.ipv6_address.is_empty() && at.mac_address.is_empty()
+            [
+                &at.ipv4_address,
+                &at.ipv6_address,
+                &at.mac_address,
+                &at.interface_name,
+            ]
+            .iter()
+            .all(|fixed| fixed.is_empty())
         })
 }
 

@@ -211,3 +211,23 @@ fn invalid_settings_are_refused() {
     let project = &s.stacks[0].project;
     assert_eq!(firewall(project, &project.services["db"]), Ok(None));
 }
+
+#[test]
+fn a_network_of_one_engine_matches_under_all_its_names() {
+    let mut s = cluster(json!({"ingress": [{"network": "net"}]}));
+    s.networks.clear();
+    let subnets = [
+        ("shop_net", 18),
+        ("shop_net.transit", 19),
+        ("shop_back", 20),
+    ];
+    let subnets =
+        subnets.map(|(name, n)| (name.to_owned(), format!("172.{n}.0.0/16").parse().unwrap()));
+    s.node("h1").engine_subnets = subnets.into();
+    let chain = compiled(&s).ingress.unwrap();
+    let from = |peer| chain.verdict(&packet(Protocol::Tcp, 80, peer, "eth0")).0;
+    assert_eq!(
+        ["172.18.0.1", "172.19.0.1", "172.20.0.1"].map(from),
+        [Action::Accept, Action::Accept, Action::Drop]
+    );
+}

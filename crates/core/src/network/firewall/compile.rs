@@ -11,6 +11,7 @@ use crate::model::firewall::{Action, Firewall, Ports, Protocol, Rule};
 use crate::model::service_address::VipKey;
 use crate::network::NetworkSnapshot;
 use crate::network::snapshot::Index;
+use crate::stack::transit;
 
 /// The rules for one container. They decide on new connections only: see [`Match`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -197,13 +198,24 @@ impl<'a> Compiler<'a> {
         let mut peers: BTreeSet<IpNet> = rule.cidrs.iter().copied().collect();
         let project = &stack.project;
         let name = |key: &String| project.networks.get(key).map_or("", |n| n.name.as_str());
-        let named: Vec<&str> = rule.networks.iter().map(name).collect();
+        // A network has other names while the cluster's replaces that of one Engine.
+        let named: BTreeSet<String> = (rule.networks.iter().map(name))
+            .flat_map(|n| {
+                [
+                    n.to_owned(),
+                    transit::former_name(n),
+                    transit::network_name(n),
+                ]
+            })
+            .collect();
         if rule.services.is_empty() {
-            let networks = named.iter().filter_map(|n| self.snapshot.networks.get(*n));
+            let networks = named.iter().filter_map(|n| self.snapshot.networks.get(n));
             peers.extend(networks.flat_map(|n| n.pools().map(|p| p.subnet)));
+            let of_engine = self.snapshot.nodes.iter().flat_map(|n| &n.engine_subnets);
+            peers.extend(of_engine.filter_map(|(n, subnet)| named.contains(n).then_some(*subnet)));
         }
         for service in &rule.services {
-            let on = |network: &str| named.is_empty() || named.contains(&network);
+            let on = |network: &str| named.is_empty() || named.contains(network);
             for network in self.index.networks.keys().filter(|n| on(n)) {
                 peers.extend(self.service_addresses(network, &project.name, service));
                 peers.extend(self.run_addresses(network, stack, service));

@@ -529,6 +529,9 @@ pub struct Planned {
     /// The protection that it removes. The request then needs `is_confirmed`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unprotected: Vec<String>,
+    /// Other reasons why it needs `is_confirmed`, each as a sentence.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub risks: Vec<String>,
     /// Why the request would be refused.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub faults: Vec<Fault>,

@@ -17,7 +17,7 @@ use super::StackManager;
 use super::apply::{DryRun, Prepared, Target, extent};
 use super::decide::Decided;
 use super::local::images;
-use super::request::read;
+use super::request::{one, read};
 use super::status::Coordinator;
 use super::worker::StackState;
 use crate::context::NetworkObjects;
@@ -77,6 +77,7 @@ impl StackManager {
         };
         let state = locked.as_deref().unwrap_or(&unknown);
         let before = state.controller.stack.clone();
+        let is_plain_undo = matches!(request.what, What::Undo { to: None });
         let decided = self.decide(state, request).await?;
         let placement = &decided.requested.placement.assignments;
         let old = Arc::clone(&state.controller.assignments);
@@ -132,8 +133,15 @@ impl StackManager {
                 .get(name)
                 .map(Maintenance::describe);
             notes.extend(maintenance.map(|who| format!("stack {name} is in maintenance: {who}")));
+            let risk = match versions {
+                Some((before, after)) if is_plain_undo => {
+                    self.risk_of_undo(before, after).await.map_err(one)?
+                }
+                _ => None,
+            };
             Ok(Planned {
                 notes,
+                risks: Vec::from_iter(risk),
                 unprotected: versions
                     .map_or_default(|(before, after)| self.unprotected(before, after)),
                 nodes: planned,

@@ -39,6 +39,23 @@ impl StackManager {
         )
     }
 
+    /// Says if a plain `undo` would replace a service that a rollback has kept on its data.
+    pub(super) async fn risk_of_undo(
+        &self,
+        before: &Stack,
+        after: &Stack,
+    ) -> Result<Option<String>, AgentError> {
+        if let Some(service) = safeguards::replaced_on_data(before, after)
+            && let Some(record) = self.current(&before.project.name).await?
+            && record.note == ROLLBACK
+        {
+            return Ok(Some(format!(
+                "this would take {service} back too, and its earlier version may not be able to read its data"
+            )));
+        }
+        Ok(None)
+    }
+
     /// Runs before anything of a request is stored, be it a secret or its migration. Other faults of the request are left to its decision.
     pub(super) async fn check_confirmation(
         &self,
@@ -63,15 +80,8 @@ impl StackManager {
             },
         };
         if let (What::Undo { to: None }, Some(after)) = (&request.what, &after)
-            && let Some(service) = safeguards::replaced_on_data(&before.stack, after)
-            && self
-                .current(name)
-                .await?
-                .is_some_and(|record| record.note == ROLLBACK)
+            && let Some(what) = self.risk_of_undo(&before.stack, after).await?
         {
-            let what = format!(
-                "this would take {service} back too, and its earlier version may not be able to read its data"
-            );
             return Err(AgentError::failed(what).help(
                 "nothing was changed. Restore its data, or check that it can; then add --yes",
             ));

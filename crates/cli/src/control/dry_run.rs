@@ -103,6 +103,7 @@ impl Control {
             faults,
             notes,
             unprotected,
+            ..
         }) = planned
         else {
             return Ok(ClusterPlan::local(here));

@@ -37,6 +37,7 @@ impl Description {
                 .iter()
                 .map(|what| format!("this removes {what}")),
         );
+        self.notices.extend(planned.risks.iter().cloned());
         for NodePlan { node, plan, away } in &planned.nodes {
             let prefix = if planned.nodes.len() > 1 {
                 format!("{node}: ")

@@ -24,7 +24,7 @@ const PASSWORD: &str = "correct horse battery";
 
 /// A session on the loopback of a node.
 #[derive(Default)]
-struct Session {
+pub(crate) struct Session {
     key: String,
 }
 
@@ -40,7 +40,7 @@ impl Session {
     }
 
     #[track_caller]
-    fn posts(&self, node: &Node, action: &str, form: &str, expected: &str) -> String {
+    pub(crate) fn posts(&self, node: &Node, action: &str, form: &str, expected: &str) -> String {
         let answer = self
             .send(
                 node,
@@ -49,6 +49,12 @@ impl Session {
             .text();
         assert!(answer.contains(expected), "{action} {form}: {answer}");
         answer
+    }
+
+    pub(crate) fn of_root(node: &Node) -> Self {
+        let link = node.ok("dashboard").stdout;
+        let (_, secret) = link.trim().split_once('#').unwrap();
+        Self::log_in(node, &format!("link={secret}")).unwrap()
     }
 
     fn log_in(node: &Node, form: &str) -> Result<Self, String> {

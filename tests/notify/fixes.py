@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shlex
+import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -294,6 +295,19 @@ def rollout_paused(case: Case) -> None:
     case.up(deploy | CRASH, code=1)
     case.appears()
     case.follow("rollout undo")
+
+
+@row
+def release_unfinished(case: Case) -> None:
+    (host,) = case.start()
+    case.up({"x-wharfie": {"before-rollout": "true"}})
+    case.write({"environment": {"V": "2"}, "x-wharfie": {"before-rollout": "sleep 3"}})
+    with subprocess.Popen(host.wharfie_command("up", "-d"), cwd=case.lab.project):
+        eventually(lambda: expect("running" in host.wharfie("job", "ls"), "the job does not run"))
+        host.kill_agent()
+    host.start_agent()
+    case.appears()
+    case.follow("up")
 
 
 @row

@@ -313,6 +313,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<En
     let replica = Arc::new(Replica::open(store, PeerId::NONE, time)?);
     replica.keep_unstored(kinds::ACCESS.name);
     kinds::limit_history(&replica, settings.history);
+    jobs::note_lost_journals(&replica)?;
     let listener = socket::bind(&socket, settings.socket_group.as_deref()).await?;
     boot::start_dom0(&settings).await;
     let streams = Arc::new(IncomingConnections::default());

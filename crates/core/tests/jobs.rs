@@ -359,3 +359,52 @@ fn services_wait_for_the_late_mounts_of_the_host() {
     );
     assert_eq!(local.here.keys().collect::<Vec<_>>(), ["other"]);
 }
+
+#[test]
+fn a_release_that_ends_after_its_job_is_a_condition() {
+    let mut project = project("services: {web: {image: x, x-wharfie: {before-rollout: migrate}}}");
+    jobs::before_rollout::expand(&mut project, &UpOptions::default()).unwrap();
+    let up = |before: Option<&Stack>, services: &[&str]| {
+        let options = UpOptions {
+            services: services.iter().map(|&name| name.to_owned()).collect(),
+            ..UpOptions::default()
+        };
+        let mut stack = Stack::after_up(before, &project, &options, &Observed::default()).unwrap();
+        let project = Box::default();
+        let intent = Intent::Up { project, options };
+        jobs::update_versions(&mut stack, before, &intent, |_| Ledger::default(), START);
+        stack
+    };
+    let step = up(None, &["web-before-rollout"]);
+    let mut cron = Cron {
+        scheduler: Scheduler::new(jobs::of(&step)),
+        ..Cron::default()
+    };
+    let text = |stack, cron: &Cron| {
+        jobs::before_rollout::unfinished(stack, &cron.ledgers, cron.now).map(|found| found.text)
+    };
+    assert_eq!(text(&step, cron.at(0).at(5)), None);
+    cron.end("s/web-before-rollout", Succeeded).at(6);
+    assert!(
+        text(&step, &cron)
+            .unwrap()
+            .contains("web was not rolled out")
+    );
+    let whole = up(Some(&step), &[]);
+    assert_eq!(text(&whole, &cron), None);
+}
+
+#[test]
+fn a_node_that_has_lost_its_journal_starts_no_run_again() {
+    let mut cron = Cron::new("'@every 1m'");
+    let ledger = &cron.at(1).ledgers["s/a"];
+    let task = ledger.runs.values().flat_map(|run| run.open_tasks()).next();
+    let me = &task.unwrap().node;
+    assert_eq!(jobs::Journal::default().to_start(ledger, me).count(), 1);
+    let journal = jobs::Journal::in_place_of_lost(ledger, me);
+    assert_eq!(journal.to_start(ledger, me).count(), 0);
+    assert_eq!(
+        journal.to_report(ledger, me)[0].outcome.state,
+        RunState::Missed
+    );
+}

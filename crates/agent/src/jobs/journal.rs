@@ -4,16 +4,20 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use wharfie_core::jobs::{Attempt, TaskId};
+use wharfie_cluster::Replica;
+use wharfie_core::jobs::{Attempt, Journal, TaskId};
 
 use super::JobManager;
 use crate::context::{Context, with_replica};
 use crate::error::AgentError;
+use crate::kinds::LEDGER;
 
 /// Prefix of the keys of journals.
 pub(super) const JOURNAL: &str = "job-journal/";
 /// Prefix of the keys of votes.
 pub(super) const GRANTS: &str = "job-grants/";
+/// Key of a mark that the store was replaced, and the journals with it.
+const LOST: &str = "job-journals-lost";
 
 /// A key with its value; `None` deletes it.
 type LocalValue = (String, Option<Vec<u8>>);
@@ -46,6 +50,31 @@ pub(super) fn read_all<T: DeserializeOwned>(
         Some((job, value.ok()?))
     });
     Ok(read.collect())
+}
+
+/// Notes if the store is about to be refilled from other nodes. The mark outlasts an agent that ends right after that.
+pub(crate) fn note_lost_journals(replica: &Replica) -> Result<(), AgentError> {
+    if replica.is_incomplete() {
+        replica.store().set_local(LOST, Some(&[]))?;
+    }
+    Ok(())
+}
+
+/// After that, keeps this node from starting a run for the second time.
+pub(super) fn replace_lost_journals(context: &Context) -> Result<(), AgentError> {
+    let store = context.replica.store();
+    if store.local(LOST)?.is_none() {
+        return Ok(());
+    }
+    let me = context.nodes.id();
+    let mut values = vec![(LOST.to_owned(), None)];
+    for (job, ledger) in LEDGER.all(&context.replica)? {
+        let journal = Journal::in_place_of_lost(&ledger, &me);
+        if journal != Journal::default() {
+            values.push(local_value(JOURNAL, &job, Some(&journal)));
+        }
+    }
+    Ok(store.set_locals(&values)?)
 }
 
 impl JobManager {

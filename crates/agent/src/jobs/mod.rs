@@ -32,6 +32,7 @@ use crate::kinds::{LEDGER, stack_of};
 use crate::stacks::StackManager;
 
 pub(crate) use figures::JobFigures;
+pub(crate) use journal::note_lost_journals;
 pub(crate) use routes::routes;
 
 /// Longest sleep while there are jobs. Timers do not notice that the clock was set.
@@ -104,6 +105,7 @@ impl JobManager {
     pub(crate) fn open(stacks: Arc<StackManager>) -> Result<Arc<Self>, AgentError> {
         let context = Arc::clone(&stacks.context);
         context.announce_all_ledgers();
+        journal::replace_lost_journals(&context)?;
         let journals: BTreeMap<String, Journal> = journal::read_all(&context, journal::JOURNAL)?;
         Ok(Arc::new(Self {
             state: Mutex::new(State {
@@ -142,23 +144,30 @@ impl JobManager {
             .stacks
             .values()
             .flat_map(|of| of.scheduler.jobs.values());
-        jobs.filter_map(|job| {
+        let of_jobs = jobs.filter_map(|job| {
             jobs::alarm::condition(job, Ledger::of(&state.ledgers, &job.key), now())
-        })
-        .collect()
+        });
+        let stacks = state.stacks.values();
+        let of_releases = stacks
+            .filter_map(|of| jobs::before_rollout::unfinished(&of.stack, &state.ledgers, now()));
+        of_jobs.chain(of_releases).collect()
     }
 
     /// Serves the jobs as long as the agent runs.
     pub(crate) async fn run(self: Arc<Self>) {
-        let mut is_swept = false;
+        let mut swept = None;
         while !self.context.is_closing() {
             let step = async {
                 let _deciding = self.deciding.lock().await;
                 self.refresh().await?;
                 self.dispatch();
                 // Only now is it known which containers belong to tasks that go on.
-                if !is_swept {
-                    is_swept = true;
+                let unstarted = self.unstarted_containers();
+                if swept
+                    .as_ref()
+                    .is_none_or(|swept| !unstarted.is_subset(swept))
+                {
+                    swept = Some(unstarted);
                     spawn(Arc::clone(&self).sweep());
                 }
                 self.coordinate().await

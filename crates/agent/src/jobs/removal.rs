@@ -1,8 +1,10 @@
 //! Removes the containers of attempts that have ended, however long the Engine is away or refuses.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use tracing::warn;
+use wharfie_core::State;
 use wharfie_core::model::labels;
 use wharfie_host::{Engine, Error};
 use wharfie_spawn::spawn;
@@ -22,7 +24,22 @@ impl JobManager {
             .await;
     }
 
-    /// Removes the containers of ended tasks that a previous agent left behind.
+    /// The ids of one-off containers that were never started, while no task is about to do that. An Engine that hangs may
+    /// create one long after its attempt has given up.
+    pub(super) fn unstarted_containers(&self) -> BTreeSet<String> {
+        if !self.state().working.is_empty() {
+            return BTreeSet::new();
+        }
+        let report = self.context.nodes.report();
+        let report = report.borrow();
+        let unstarted = report
+            .containers
+            .iter()
+            .filter(|c| c.oneoff && c.state == State::Created);
+        unstarted.map(|c| c.id.clone()).collect()
+    }
+
+    /// Removes the containers that ended tasks have left behind.
     pub(super) async fn sweep(self: Arc<Self>) {
         if self.state().stacks.is_empty() {
             return;

@@ -567,7 +567,7 @@ impl Replica {
     }
 
     /// Whether the store has replaced a damaged one, and still lacks the cluster's objects.
-    pub(crate) fn is_incomplete(&self) -> bool {
+    pub fn is_incomplete(&self) -> bool {
         self.incomplete.load(Ordering::SeqCst)
     }
 

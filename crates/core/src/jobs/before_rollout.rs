@@ -3,8 +3,11 @@
 use serde::Deserialize;
 use serde_json::json;
 use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
+use wharfie_time::Millis;
 
-use super::{Ledger, RunState};
+use super::{Ledger, Ledgers, RunState};
+use crate::model::condition::{self, Code, Subject};
+use crate::model::names::JOB_SUFFIX;
 pub use crate::model::names::job_name;
 use crate::model::refusal::Refusal;
 use crate::model::select::{dependents_first, selection};
@@ -13,6 +16,9 @@ use crate::model::{extension, services};
 use crate::stack::pre_start;
 use crate::stack::reconcile::meets_condition;
 use crate::{ClusterSnapshot, Health, Intent, Stack};
+
+/// Time in which a command goes on from its last job to its rollouts.
+const UNFINISHED_AFTER_MS: Millis = 15_000;
 
 /// The command that runs before a service is rolled out.
 #[must_use]
@@ -212,6 +218,39 @@ pub fn due_jobs(
         .map(|service| job_name(&service.name))
         .filter(|job| options.services.contains(job) && is_due(job))
         .collect()
+}
+
+/// The condition of a release whose command has ended between its jobs and its rollouts. `ledgers` are those of all jobs.
+#[must_use]
+pub fn unfinished(stack: &Stack, ledgers: &Ledgers, now: Millis) -> Option<condition::Condition> {
+    let name = &stack.project.name;
+    let mut services = Vec::new();
+    let mut ended = 0;
+    for (job, version) in stack.job_versions.iter().filter(|(_, v)| v.is_ahead) {
+        let run = Ledger::of(ledgers, &super::key(name, job)).latest_since(version.since)?;
+        let end = run
+            .outcome()
+            .filter(|end| end.state == RunState::Succeeded)?;
+        ended = ended.max(run.assigned? + end.duration_ms.unwrap_or(0));
+        services.push(job.strip_suffix(JOB_SUFFIX)?);
+    }
+    if services.is_empty() || now - ended < UNFINISHED_AFTER_MS {
+        return None;
+    }
+    let text = format!(
+        "stack {name}: a release was interrupted: its `before-rollout` has run, but {} was not rolled out",
+        services.join(" and ")
+    );
+    let fix = format!(
+        "repeat its command, such as `wharfie up -d`; the job does not run again. `wharfie -p {name} undo` gives the release up"
+    );
+    let found = condition::Condition::new(
+        Subject::Stack(name.clone()),
+        Code::ReleaseUnfinished,
+        text,
+        fix,
+    );
+    Some(found.since(ended))
 }
 
 /// Keeps the revisions of the services that a request leaves out, although their secrets and configs change with it.

@@ -9,6 +9,7 @@ use wharfie_time::Millis;
 use super::Ledger;
 use crate::model::desired::JobVersion;
 use crate::model::job_task::RunState;
+use crate::model::names::JOB_SUFFIX;
 use crate::model::{extension, services};
 use crate::{Intent, Stack};
 
@@ -37,8 +38,8 @@ pub fn update_versions(
             let old = before.and_then(|b| b.job_versions.get(&job.name));
             let mut new = JobVersion {
                 of: format!("{} {}", job.cron, job.time_zone),
-                image: String::new(),
                 since: now,
+                ..JobVersion::default()
             };
             let kept = if !job.cron.is_empty() || !has_job_mode(service) {
                 old.filter(|old| {
@@ -65,7 +66,14 @@ pub fn update_versions(
                 new = JobVersion::default();
                 old
             };
-            versions.insert(job.name, kept.cloned().unwrap_or(new));
+            let is_new = kept.is_none() && selected.contains_key(service.name.as_str());
+            let mut version = kept.cloned().unwrap_or(new);
+            if let Some(served) = job.name.strip_suffix(JOB_SUFFIX) {
+                let is_settled =
+                    selected.contains_key(served) || matches!(intent, Intent::Restore { .. });
+                version.is_ahead = (version.is_ahead || is_new) && !is_settled;
+            }
+            versions.insert(job.name, version);
         }
     }
     stack.job_versions = versions;

@@ -36,6 +36,17 @@ pub struct Journal {
 }
 
 impl Journal {
+    /// The journal of a node that has lost its own. It may have started any task that the ledger gives it.
+    #[must_use]
+    pub fn in_place_of_lost(ledger: &Ledger, me: &NodeId) -> Self {
+        let open = ledger.runs.values().flat_map(super::Run::open_tasks);
+        let own = open.filter(|task| task.node == me);
+        Self {
+            floor: own.map(|task| task.at).max().unwrap_or(0),
+            attempts: Vec::new(),
+        }
+    }
+
     /// The latest attempt of a task.
     #[must_use]
     pub fn find(&self, task: &TaskId) -> Option<&Attempt> {

@@ -486,4 +486,7 @@ pub struct JobVersion {
     pub image: String,
     /// When the job got it; 0 for a revision that is not to run.
     pub since: Millis,
+    /// Whether it is the `before-rollout` of a release that has yet to reach its service.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_ahead: bool,
 }

@@ -139,3 +139,35 @@ fn a_failed_order_is_one_problem_of_its_stack() {
     assert_eq!(of_stack.text, "stack shop: no certificate for shop.example");
     assert_eq!(of_stack.subject, Subject::Routes("shop".to_owned()));
 }
+
+#[test]
+fn every_node_blames_the_clock_that_differs_from_most() {
+    let blamed = |skews: &[i64]| {
+        let nodes = (1..).zip(skews).map(|(number, &skew)| NodeFacts {
+            name: format!("h{number}").into(),
+            skew,
+            ..NodeFacts::default()
+        });
+        let facts = Facts {
+            nodes: &Vec::from_iter(nodes),
+            ..Facts::default()
+        };
+        Vec::from_iter(
+            health::conditions(&facts, 0)
+                .into_iter()
+                .map(|found| found.text),
+        )
+    };
+    assert_eq!(
+        blamed(&[0, 10, -60_000]),
+        ["node h3: its clock is 60 s behind this node's clock"]
+    );
+    assert_eq!(
+        blamed(&[60_000, 60_000, 0]),
+        ["node h3: its clock is 60 s behind those of the other nodes"]
+    );
+    assert_eq!(
+        blamed(&[0, 60_000]),
+        ["node h2: its clock is 60 s ahead of this node's clock"]
+    );
+}

@@ -67,6 +67,23 @@ impl ClockReport {
     }
 }
 
+/// How far the time of most nodes is ahead of this one's. It is 0 unless most of them agree on another time. `skews` has each node that
+/// is up, this one included.
+#[must_use]
+pub fn skew_of_majority(skews: impl Iterator<Item = Millis>, tolerance: Millis) -> Millis {
+    let mut skews = Vec::from_iter(skews);
+    skews.sort_unstable();
+    let median = skews.get(skews.len() / 2).copied().unwrap_or(0);
+    let agreeing = skews
+        .iter()
+        .filter(|skew| (*skew - median).abs() <= tolerance);
+    if median.abs() > tolerance && 2 * agreeing.count() > skews.len() {
+        median
+    } else {
+        0
+    }
+}
+
 /// Another node whose clock was measured since this agent started.
 #[derive(Debug, Clone, Copy)]
 pub struct Peer {

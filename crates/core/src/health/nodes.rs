@@ -6,6 +6,7 @@ use std::sync::Arc;
 use wharfie_time::Millis;
 
 use super::current_reports;
+use crate::cluster::clock::skew_of_majority;
 use crate::model::condition::{Code, Condition, Subject};
 use crate::model::report::Report;
 use crate::model::requirements;
@@ -64,12 +65,13 @@ impl NodeFacts {
 pub(super) fn conditions(nodes: &[NodeFacts], known_orders: &BTreeSet<&String>) -> Vec<Condition> {
     let faults = Vec::from_iter(current_reports(nodes).flat_map(|r| &r.network_faults));
     let mut all = Vec::new();
+    let up = || nodes.iter().filter(|n| n.membership == Membership::Up);
+    let right_time = skew_of_majority(up().map(|node| node.skew), MAX_SKEW_MS);
     for node in nodes {
         let has_lost_relay = faults.iter().any(|fault| fault.behind_relay == node.id);
         all.extend(old_version(node).or_else(|| absence(node, has_lost_relay)));
-        all.extend(conditions_of(node, known_orders));
+        all.extend(conditions_of(node, known_orders, right_time));
     }
-    let up = || nodes.iter().filter(|n| n.membership == Membership::Up);
     for node in up() {
         let Some(report) = &node.report else { continue };
         let paths = report.network_faults.iter();
@@ -123,7 +125,12 @@ fn absence(node: &NodeFacts, has_lost_relay: bool) -> Option<Condition> {
     Some(Condition::new(subject, Code::NodeDown, &node.absence, fix).since(node.since))
 }
 
-fn conditions_of(node: &NodeFacts, known_orders: &BTreeSet<&String>) -> Vec<Condition> {
+/// `right_time` is how far the time of most nodes is ahead of this one's.
+fn conditions_of(
+    node: &NodeFacts,
+    known_orders: &BTreeSet<&String>,
+    right_time: Millis,
+) -> Vec<Condition> {
     let name = &node.name;
     let mut all = Vec::new();
     let mut add = |code: Code, what: &str, fix: String| {
@@ -178,18 +185,17 @@ fn conditions_of(node: &NodeFacts, known_orders: &BTreeSet<&String>) -> Vec<Cond
             add(Code::DiskNearlyFull, &shortage, fix);
         }
     }
-    let skew = node.skew;
-    if skew.abs() > MAX_SKEW_MS {
+    let skew = node.skew - right_time;
+    // The clock of a node that is down may never have been measured.
+    if skew.abs() > MAX_SKEW_MS && (right_time == 0 || node.membership == Membership::Up) {
         let direction = if skew > 0 { "ahead of" } else { "behind" };
-        let what = format!(
-            "its clock is {} s {direction} this node's clock",
-            skew.abs() / 1000
-        );
-        add(
-            Code::ClockSkew,
-            &what,
-            "run `timedatectl set-ntp true` on both nodes".to_owned(),
-        );
+        let (other, hosts) = match right_time {
+            0 => ("this node's clock", "both nodes"),
+            _ => ("those of the other nodes", name.as_str()),
+        };
+        let what = format!("its clock is {} s {direction} {other}", skew.abs() / 1000);
+        let fix = format!("run `timedatectl set-ntp true` on {hosts}");
+        add(Code::ClockSkew, &what, fix);
     }
     if let Some(report) = node.current_report() {
         let of_clock = report.clock.conditions(name);

@@ -23,6 +23,8 @@ use std::collections::BTreeSet;
 
 use wharfie_time::Millis;
 
+use crate::cluster::clock::{MAX_CLOCK_SKEW_MS, skew_of_majority};
+use crate::cluster::snapshot::NodeSnapshot;
 use crate::model::condition::{Code, Condition, Subject};
 use crate::stack::schedule::Readiness;
 use crate::{ClusterSnapshot, NodeId};
@@ -31,11 +33,16 @@ use crate::{ClusterSnapshot, NodeId};
 pub const ADDRESS_SECRET: &str = "notify:";
 
 /// Id of the node that sends notifications. Unlike other duties, this one is done in a minority too: the last node that
-/// is up has the most to report.
+/// is up has the most to report. A node with a wrong clock would report what is not so.
 #[must_use]
 pub fn sender(snapshot: &ClusterSnapshot) -> &NodeId {
     let ranked = crate::cluster::duty::ranked(snapshot, "notifications");
-    ranked.first().map_or(snapshot.me(), |node| &node.id)
+    let right_time = skew_of_majority(ranked.iter().map(|node| node.skew), MAX_CLOCK_SKEW_MS);
+    let is_right = |node: &&&NodeSnapshot| (node.skew - right_time).abs() <= MAX_CLOCK_SKEW_MS;
+    // Without a majority for one time, each node would choose itself.
+    let has_majority = 2 * ranked.iter().filter(is_right).count() > ranked.len();
+    let chosen = ranked.iter().find(|node| !has_majority || is_right(node));
+    chosen.map_or(snapshot.me(), |node| &node.id)
 }
 
 /// The nodes that are down. `since` returns for an id when that node went down.

@@ -191,13 +191,19 @@ fn a_node_with_a_wrong_clock_decides_nothing() {
     start_with_clock(h2, "+1h");
     cluster.wait_until_all_up();
     // All nodes have exchanged messages, and the majority decides whose clock is wrong.
-    for (node, said) in [(h1, &["h2"][..]), (h3, &["h2"]), (h2, &["h1", "h3"])] {
+    for node in [h1, h2, h3] {
         wait_until(|| {
             let status = node.run("status");
-            for other in said {
-                let wrong = format!("node {other}: its clock is 3");
-                ensure!(status.stdout.contains(&wrong), "{}: {status}", node.name());
-            }
+            let blames = |other| {
+                status
+                    .stdout
+                    .contains(&format!("node {other}: its clock is 3"))
+            };
+            ensure!(
+                ["h1", "h2", "h3"].map(blames) == [false, true, false],
+                "{}: {status}",
+                node.name()
+            );
             Ok(())
         });
     }

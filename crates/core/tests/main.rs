@@ -24,6 +24,7 @@ mod model;
 mod network;
 mod notifications;
 mod pod;
+mod previous;
 mod receivers;
 mod reconcile;
 mod releases;

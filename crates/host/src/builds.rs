@@ -25,6 +25,12 @@ impl Fingerprints {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, String>> {
         self.0.lock()
     }
+
+    /// The images of the last list.
+    #[cfg(feature = "node")]
+    pub(crate) fn ids(&self) -> Vec<String> {
+        self.lock().keys().cloned().collect()
+    }
 }
 
 /// The platform of an image or an Engine; empty if it is unknown.
@@ -44,6 +50,11 @@ fn seconds(time: Option<String>) -> i64 {
 fn identified(image: ImageInspect) -> Image {
     Image {
         fingerprint: builds::fingerprint(&serde_json::to_value(&image).unwrap_or_default()),
+        has_volumes: image
+            .config
+            .iter()
+            .any(|c| c.volumes.iter().flatten().next().is_some()),
+        check: crate::early_checks::timing(image.config.and_then(|c| c.healthcheck).as_ref()),
         id: image.id.unwrap_or_default(),
         tagged: seconds(image.metadata.and_then(|m| m.last_tag_time)),
         created: seconds(image.created),
@@ -90,8 +101,12 @@ impl Engine {
     /// The Engine cannot be reached.
     #[compiled_here]
     pub async fn platform(&self) -> Result<String, Error> {
-        let version = self.version().await?;
-        Ok(platform(&version.os, &version.arch))
+        let ask = || async {
+            self.version()
+                .await
+                .map(|version| platform(&version.os, &version.arch))
+        };
+        self.platform.get_or_try_init(ask).await.cloned()
     }
 
     /// Finds a build on this Engine, whatever its image name means by now. Returns the reference that leads to it, and

@@ -93,6 +93,8 @@ pub struct Engine {
     pub(crate) logins: Option<crate::registry::GivenLogins>,
     pub(crate) internal_networks: Arc<InternalNetworks>,
     pub(crate) fingerprints: Arc<Fingerprints>,
+    /// Asking takes long, since the Engine runs its helper programs for their versions.
+    pub(crate) platform: Arc<tokio::sync::OnceCell<String>>,
     /// Held while an image is tagged.
     pub(crate) tagging: Arc<tokio::sync::Mutex<()>>,
     pub(crate) pending_stops: Arc<PendingStops>,
@@ -202,6 +204,7 @@ impl Engine {
             logins: None,
             internal_networks: Arc::default(),
             fingerprints: Arc::default(),
+            platform: Arc::default(),
             tagging: Arc::default(),
             pending_stops: Arc::default(),
         };
@@ -282,6 +285,12 @@ impl Engine {
     /// Whether the Engine runs on this host, and so shares its files and processes with us.
     pub(crate) fn is_here(&self) -> bool {
         self.socket().is_some()
+    }
+
+    /// Whether both are one connection. After a restart, an Engine may have another version or image store.
+    #[must_use]
+    pub fn is_same_connection(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.platform, &other.platform)
     }
 
     /// Opens a separate connection to the Engine's socket.

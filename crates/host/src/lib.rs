@@ -25,6 +25,7 @@ mod dial;
 mod digest;
 #[cfg(feature = "node")]
 pub mod doctor;
+mod early_checks;
 mod error;
 mod execute;
 pub mod finding;
@@ -36,6 +37,7 @@ mod image;
 mod image_files;
 mod inject;
 mod internal_networks;
+#[cfg(feature = "node")]
 #[cfg(feature = "node")]
 pub mod layers;
 #[cfg(feature = "node")]

@@ -200,7 +200,9 @@ impl Engine {
         let list = list
             .await
             .map_err(|e| Error::from_engine("cannot list containers", e))?;
-        Ok(list.into_iter().map(container).collect())
+        let mut containers = Vec::from_iter(list.into_iter().map(container));
+        self.mark_overdue(&mut containers).await;
+        Ok(containers)
     }
 
     async fn networks(&self, scope: Scope<'_>) -> Result<BTreeMap<String, Network>, Error> {

@@ -6,8 +6,8 @@ use std::time::Duration;
 use bollard::models::{ContainerInspectResponse, ContainerStateStatusEnum as Status};
 use futures_util::StreamExt;
 use wharfie_core::State;
-use wharfie_core::model::labels;
 use wharfie_core::model::outcome::{ContainerOutcome, LogLine};
+use wharfie_core::model::{labels, names};
 
 use crate::lines::Lines;
 use crate::{Engine, Error, LogOptions, compiled_here};
@@ -16,8 +16,6 @@ use crate::{Engine, Error, LogOptions, compiled_here};
 const MAX_LOG_BYTES: usize = 32 << 10;
 /// Time for reading them. A logging plugin may hang.
 const LOG_TIMEOUT: Duration = Duration::from_secs(2);
-/// The Engine's default for `retries` of a health check.
-const DEFAULT_RETRIES: i64 = 3;
 
 impl Engine {
     /// The state of a container, with up to `lines` last lines. They are missing if the logging driver cannot be read.
@@ -67,6 +65,7 @@ impl Engine {
 }
 
 fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
+    let is_unhealthy = crate::early_checks::is_unhealthy(&inspected, jiff::Timestamp::now());
     let config = inspected.config.unwrap_or_default();
     let all_labels = config.labels.unwrap_or_default();
     let label = |key: &str| all_labels.get(key).cloned().unwrap_or_default();
@@ -79,10 +78,7 @@ fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
         Some(_) => State::Exited,
     };
     let has_ended = matches!(state, State::Exited | State::Restarting);
-    // The Engine marks every stopped container as unhealthy, so its status says nothing.
     let health = reported.health.unwrap_or_default();
-    let retries = config.healthcheck.and_then(|check| check.retries);
-    let retries = retries.filter(|n| *n > 0).unwrap_or(DEFAULT_RETRIES);
     let last_check = health.log.and_then(|mut checks| checks.pop());
     let health_output = last_check.and_then(|check| {
         let code = check.exit_code.filter(|code| *code != 0)?;
@@ -91,9 +87,11 @@ fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
     });
     let created = inspected.created.and_then(|time| time.parse().ok());
     let name = inspected.name.unwrap_or_default();
+    let id = inspected.id.unwrap_or_default();
+    let name = final_name(name.trim_start_matches('/'));
     ContainerOutcome {
-        id: inspected.id.unwrap_or_default(),
-        name: final_name(name.trim_start_matches('/')).to_owned(),
+        name: names::before_previous(name, &id).unwrap_or(name).to_owned(),
+        id,
         stack: label(labels::PROJECT),
         service: label(labels::SERVICE),
         number: if label(labels::ONEOFF).eq_ignore_ascii_case("true") {
@@ -105,7 +103,7 @@ fn outcome(inspected: ContainerInspectResponse) -> ContainerOutcome {
         exit_code: if has_ended { reported.exit_code } else { None },
         out_of_memory: has_ended && reported.oom_killed == Some(true),
         restarts: u32::try_from(inspected.restart_count.unwrap_or(0)).unwrap_or(0),
-        is_unhealthy: health.failing_streak >= Some(retries),
+        is_unhealthy,
         health_output,
         created: created.map_or(0, jiff::Timestamp::as_millisecond),
         ..ContainerOutcome::default()

@@ -115,10 +115,6 @@ impl EventCache {
         report.containers.update(has_ended, |c| {
             (c.state, was_outdated) = (State::Exited, true)
         });
-        let is_dying = |c: &ReportedContainer| c.is_running() && self.stopping.contains_key(&c.id);
-        report
-            .containers
-            .update(|c| c.dying != is_dying(c), |c| c.dying = !c.dying);
         was_outdated
     }
 
@@ -126,8 +122,28 @@ impl EventCache {
         self.listening.insert(id.to_owned());
     }
 
-    /// Marks the containers of a report that have yet to open the port of their route.
-    pub(super) fn mark_closed_ports(&self, report: &mut Report, context: &Context) {
+    /// Marks the containers of a report that get no new requests.
+    fn mark_dying(&self, report: &mut Report) {
+        let is_stopping = |c: &ReportedContainer| self.stopping.contains_key(&c.id);
+        let has_successor = |previous: &ReportedContainer| {
+            report.containers.iter().any(|c| {
+                (&c.project, &c.service, c.number)
+                    == (&previous.project, &previous.service, previous.number)
+                    && !c.is_previous()
+                    && c.is_ready()
+                    && !is_stopping(c)
+            })
+        };
+        let running = report.containers.iter().filter(|c| c.is_running());
+        let dying = running.filter(|c| is_stopping(c) || c.is_previous() && has_successor(c));
+        let dying: BTreeSet<String> = dying.map(|c| c.id.clone()).collect();
+        report
+            .containers
+            .update(|c| c.dying != dying.contains(&c.id), |c| c.dying = !c.dying);
+    }
+
+    /// Marks the containers of a report that get no requests: they have yet to open the port of their route, or are leaving.
+    pub(super) fn mark_unavailable(&self, report: &mut Report, context: &Context) {
         let is_closed = |c: &ReportedContainer| {
             c.state == State::Running
                 && !self.listening.contains(&c.id)
@@ -140,6 +156,7 @@ impl EventCache {
             |c| c.is_port_closed != is_closed(c),
             |c| c.is_port_closed = !c.is_port_closed,
         );
+        self.mark_dying(report);
     }
 }
 
@@ -157,7 +174,7 @@ pub(super) async fn apply_events(
         }
         let mut new = report.borrow().as_ref().clone();
         lock().apply(&mut new, None);
-        lock().mark_closed_ports(&mut new, context);
+        lock().mark_unavailable(&mut new, context);
         new.time = now();
         super::report::replace_report(report, new);
     };
@@ -227,6 +244,7 @@ mod tests {
         );
         let mut observed = report();
         assert!(events.apply(&mut observed, Some(Instant::now())));
+        events.mark_dying(&mut observed);
         assert_eq!(
             states(&observed),
             [(false, false), (true, false), (true, true)]
@@ -236,6 +254,24 @@ mod tests {
         let mut observed = report();
         events.apply(&mut observed, Some(Instant::now()));
         assert_eq!(states(&observed)[2], (false, false));
+    }
+
+    #[test]
+    fn a_previous_container_serves_only_while_its_successor_does_not() {
+        let events = EventCache::default();
+        let mut observed = report();
+        observed.containers.0.truncate(2);
+        let name = wharfie_core::model::names::previous("web-1", "a");
+        observed
+            .containers
+            .update(|c| c.id == "a", |c| c.name.clone_from(&name));
+        events.mark_dying(&mut observed);
+        assert_eq!(states(&observed), [(true, true), (true, false)]);
+        observed
+            .containers
+            .update(|c| c.id == "b", |c| c.state = State::Restarting);
+        events.mark_dying(&mut observed);
+        assert!(!observed.containers[0].dying);
     }
 
     #[tokio::test]

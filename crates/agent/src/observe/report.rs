@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_api::Fault;
+use wharfie_core::Health;
 use wharfie_core::model::report::{DiskUsage, Report, ReportedImage};
 use wharfie_core::network::interest::only_adds_here;
 use wharfie_host::Engine;
@@ -31,6 +32,9 @@ const MAX_REST: Duration = Duration::from_millis(300);
 /// an event.
 const END_RECHECKS: u32 = 6;
 const RECHECK_PAUSES: Backoff = Backoff::from_millis(20, 640);
+
+/// Interval of observations while a container is starting. No event says that its early health checks have run out of time.
+const STARTING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Time in which the Engine has to list its volumes.
 const VOLUME_TIMEOUT: Duration = Duration::from_secs(2);
@@ -91,7 +95,12 @@ impl EngineCache {
         routes: &[(IpNet, String)],
     ) -> BTreeMap<String, String> {
         let devices: BTreeSet<&String> = routes.iter().map(|(_, device)| device).collect();
-        self.devices.retain(|device, _| devices.contains(device));
+        // The Engine lists a new network a moment after its bridge has a route.
+        let is_settled = |device: &str, network: &Option<String>| {
+            network.is_some() || !is_named_by_engine(device)
+        };
+        self.devices
+            .retain(|device, network| devices.contains(device) && is_settled(device, network));
         if devices.len() > self.devices.len()
             && let Ok(engine) = engine
             && let Ok(mut bridges) = engine.bridges().await
@@ -105,6 +114,12 @@ impl EngineCache {
             .filter_map(|(device, network)| Some((device.clone(), network.clone()?)))
             .collect()
     }
+}
+
+/// Whether a device has the name that the Engine gives a bridge.
+fn is_named_by_engine(device: &str) -> bool {
+    let id = device.strip_prefix("br-").unwrap_or_default();
+    id.len() == 12 && id.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
 /// Publishes every change of the report until the agent stops. [`leave`] publishes the last one.
@@ -269,7 +284,7 @@ async fn observe_loop(
         if !recent.apply(&mut new, Some(began)) {
             rechecks = 0;
         }
-        recent.mark_closed_ports(&mut new, context);
+        recent.mark_unavailable(&mut new, context);
         replace_report(report, new);
         drop(recent);
         if is_resync {
@@ -283,6 +298,16 @@ async fn observe_loop(
             _ if failed || report.borrow().unwritable => Duration::from_secs(1),
             0 => last_resync.map_or(resync, |at| resync.saturating_sub(at.elapsed())),
             left => RECHECK_PAUSES.pause(END_RECHECKS - left + 1),
+        };
+        let is_starting = report
+            .borrow()
+            .containers
+            .iter()
+            .any(|c| c.health == Health::Starting);
+        let pause = if is_starting {
+            pause.min(STARTING_INTERVAL)
+        } else {
+            pause
         };
         let loop_end = observer.stacks.crashes().next_end(now());
         let until = |end: i64| Duration::from_millis((end - now()).max(0).unsigned_abs());

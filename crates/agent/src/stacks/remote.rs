@@ -13,6 +13,7 @@ use wharfie_core::model::assignment::is_same_placement;
 use wharfie_core::model::condition::{Code, Condition, Subject, how_to_acknowledge};
 use wharfie_core::secrets::Kind;
 use wharfie_core::stack::controller::remove_surplus;
+use wharfie_core::stack::rollout;
 use wharfie_core::{NodeId, Stack};
 use wharfie_spawn::{spawn, spawn_blocking};
 
@@ -170,8 +171,13 @@ impl StackManager {
     /// Reads a stack that another node changed.
     pub(crate) async fn read_changed_stack(self: &Arc<Self>, name: &str) -> Result<(), AgentError> {
         let worker = self.worker(name);
-        let mut request = worker.request();
-        let mut state = worker.lock().await;
+        // An interrupted repair would remove the container that it has just started, or begin to drain one again.
+        let (mut request, mut state) = if self.is_only_progress(&worker).await? {
+            let state = worker.lock().await;
+            (worker.request(), state)
+        } else {
+            (worker.request(), worker.lock().await)
+        };
         let old = state.controller.stack.clone();
         let old_assignments = Arc::clone(&state.controller.assignments);
         // Read after locking: a request that held the lock may have written a later version.
@@ -185,6 +191,26 @@ impl StackManager {
         }
         self.act_on_change(&worker, &mut state, old).await;
         Ok(())
+    }
+
+    /// Whether the store differs from what this node works on only by steps of rollouts that give it nothing to start.
+    async fn is_only_progress(&self, worker: &StackWorker) -> Result<bool, AgentError> {
+        let name = worker.name.clone();
+        let known = self.context.cache.stack(&name);
+        let Some(known) =
+            known.filter(|known| !rollout::target_revisions(&known.assignments).is_empty())
+        else {
+            return Ok(false);
+        };
+        let me = self.context.nodes.id();
+        with_replica(&self.context.replica, move |r| {
+            let stored = cache::assignments(r, &name)?;
+            Ok(
+                rollout::is_progress_elsewhere(&known.assignments, &stored, &me)
+                    && STACK.get(r, &name)?.as_ref() == Some(&*known.stack),
+            )
+        })
+        .await
     }
 
     /// Acts on a version of a stack that has replaced `old` without a request to this node.

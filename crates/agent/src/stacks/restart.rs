@@ -143,7 +143,10 @@ impl StackManager {
         for key in tasks {
             let why = loop {
                 let is_it = |c: &&ReportedContainer| {
-                    c.project == stack && c.is_task() && task(&c.service, c.number) == *key
+                    c.project == stack
+                        && c.is_task()
+                        && !c.is_previous()
+                        && task(&c.service, c.number) == *key
                 };
                 let reports = Vec::from_iter(self.context.reports());
                 let containers = reports

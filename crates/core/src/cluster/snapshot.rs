@@ -382,12 +382,17 @@ impl ClusterSnapshot {
         let nodes = self.nodes.iter().filter(|n| used.contains(&n.id));
         let nodes: BTreeMap<&NodeId, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect();
         let mut containers = BTreeMap::new();
+        let mut with_previous = BTreeSet::new();
         let mut running: BTreeMap<_, usize> = BTreeMap::new();
         for (id, node) in &nodes {
             for c in node
                 .containers(stack)
                 .filter(|c| c.service == service && !c.oneoff)
             {
+                if c.is_previous() {
+                    with_previous.extend(c.is_running().then_some((*id, c.number)));
+                    continue;
+                }
                 // While a new container replaces the old one there are two.
                 let known = containers.entry((*id, c.number)).or_insert(c);
                 if c.state == State::Running || known.state != State::Running {
@@ -407,6 +412,7 @@ impl ClusterSnapshot {
             let trouble = troubles.into_iter().flatten().find(|t| t.task == key);
             let mut seen = ObservedTask {
                 reachable: node.has_engine(),
+                has_previous: with_previous.contains(&(id, *number)),
                 trouble: trouble.filter(|t| t.failed).map(|t| t.reason.clone()),
                 ..ObservedTask::default()
             };

@@ -221,7 +221,10 @@ pub fn share(
     let mut share = LocalTasks::default();
     // A stack may have many thousands of tasks.
     let mut there: BTreeMap<(&str, u32), Vec<&Reported>> = BTreeMap::new();
-    for r in others.iter().filter(|r| !r.container.oneoff) {
+    for r in others
+        .iter()
+        .filter(|r| !r.container.oneoff && !r.container.is_previous())
+    {
         let task = (r.container.service.as_str(), r.container.number);
         there.entry(task).or_default().push(r);
     }
@@ -326,6 +329,15 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
         let Some(rollout) = assignment.rollout.as_ref().filter(|r| !r.is_over()) else {
             continue;
         };
+        let keeps_previous = whole
+            .here(service)
+            .filter(|n| rollout.keeps_previous.contains(n));
+        let keeps_previous: BTreeSet<u32> = keeps_previous.collect();
+        if !keeps_previous.is_empty() {
+            new.share
+                .keeps_previous
+                .insert(service.clone(), keeps_previous);
+        }
         let wanted = versions::revision(stack, service);
         let late = wanted.is_some_and(|r| r != rollout.revision);
         let held: BTreeSet<u32> = whole
@@ -361,7 +373,10 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
             }
             let mut old = versions::replace_service(stack, &version.stack, service);
             old.active.clone_from(&version.stack.active);
-            let mut share = LocalTasks::default();
+            let mut share = LocalTasks {
+                keeps_previous: new.share.keeps_previous.clone(),
+                ..LocalTasks::default()
+            };
             for name in &old.active {
                 let others = whole.all(name).difference(&kept).copied().collect();
                 share.aside.insert(name.clone(), others);

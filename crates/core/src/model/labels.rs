@@ -52,6 +52,8 @@ pub const IMAGE_NAME: &str = "io.wharfie.image-name";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated
 /// by spaces.
 pub const PORTS: &str = "io.wharfie.ports";
+/// On containers with early health checks: the `start_period` of the file or the image, in nanoseconds. The container's own is longer.
+pub const START_PERIOD: &str = "io.wharfie.start-period";
 /// On networks: the DNS resolver for this network on this node.
 pub const RESOLVER: &str = "io.wharfie.resolver";
 

@@ -15,6 +15,8 @@ pub struct LocalTasks {
     /// Tasks whose containers on this node stay as they are for now: another plan covers them, or they are removed once
     /// they run elsewhere.
     pub aside: Numbers,
+    /// Tasks whose replaced container keeps running: see [`Rollout::keeps_previous`](super::rollout_state::Rollout::keeps_previous).
+    pub keeps_previous: Numbers,
     /// Tasks of other nodes, with their last reported containers.
     pub elsewhere: BTreeMap<String, BTreeMap<u32, Option<Container>>>,
 }
@@ -42,6 +44,14 @@ impl LocalTasks {
     #[must_use]
     pub fn is_aside(&self, service: &str, number: u32) -> bool {
         self.aside.get(service).is_some_and(|n| n.contains(&number))
+    }
+
+    /// Whether a task's replaced container keeps running.
+    #[must_use]
+    pub fn keeps_previous(&self, service: &str, number: u32) -> bool {
+        self.keeps_previous
+            .get(service)
+            .is_some_and(|n| n.contains(&number))
     }
 
     /// Whether a task has moved to another node, and its container here waits for the successor.

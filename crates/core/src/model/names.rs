@@ -43,9 +43,23 @@ pub fn split_image(name: &str) -> (&str, &str) {
 }
 
 pub(crate) const JOB_SUFFIX: &str = "-before-rollout";
+const PREVIOUS: &str = "-previous-";
 
 /// Name of the job of a service.
 #[must_use]
 pub fn job_name(service: &str) -> String {
     format!("{service}{JOB_SUFFIX}")
+}
+
+/// The name of a container that a rollout has replaced, and keeps running in case the new one fails.
+#[must_use]
+pub fn previous(name: &str, id: &str) -> String {
+    format!("{name}{PREVIOUS}{}", id.get(..12).unwrap_or(id))
+}
+
+/// The name that a container had before it got the one of [`previous`].
+#[must_use]
+pub fn before_previous<'n>(name: &'n str, id: &str) -> Option<&'n str> {
+    name.strip_suffix(id.get(..12).unwrap_or(id))?
+        .strip_suffix(PREVIOUS)
 }

@@ -234,6 +234,9 @@ pub enum Operation {
         /// Whether the new container starts before the old one stops.
         #[serde(default)]
         start_first: bool,
+        /// What becomes of the old container, or where the new one comes from.
+        #[serde(default, skip_serializing_if = "Swap::is_plain")]
+        swap: Swap,
         /// Stop timeout in seconds, overriding the service's own.
         timeout: Option<i64>,
     },
@@ -439,5 +442,24 @@ impl fmt::Display for Operation {
                 write!(f, "remove container {name}: {reason}")
             }
         }
+    }
+}
+
+/// How a task gets another container.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Swap {
+    /// A new one is created, and the old one is removed.
+    #[default]
+    Plain,
+    /// The old one keeps running under the name of [`previous`](super::names::previous).
+    KeepOld,
+    /// The task returns to such a container, which has this id.
+    Restore(String),
+}
+
+impl Swap {
+    fn is_plain(&self) -> bool {
+        *self == Self::Plain
     }
 }

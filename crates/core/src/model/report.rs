@@ -339,6 +339,12 @@ impl ReportedContainer {
         !self.oneoff && self.number > 0
     }
 
+    /// Whether a rollout has replaced it, and keeps it running in case its successor fails.
+    #[must_use]
+    pub fn is_previous(&self) -> bool {
+        crate::model::names::before_previous(&self.name, &self.id).is_some()
+    }
+
     /// The TCP ports that it exposes.
     pub fn tcp_ports(&self) -> impl Iterator<Item = u16> {
         let ports = self.ports.iter().filter(|port| port.protocol == "tcp");

@@ -29,6 +29,9 @@ pub struct Rollout {
     /// Updated tasks that the next ones wait for: those that were updated last.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub group: BTreeSet<u32>,
+    /// Tasks whose nodes keep the replaced container running, until the new one has passed `monitor`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub keeps_previous: BTreeSet<u32>,
     /// Updated tasks that the rollout no longer waits for: their node was away for too long.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub skipped: BTreeSet<u32>,

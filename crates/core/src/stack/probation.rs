@@ -64,7 +64,11 @@ fn rollout_of<'a>(assignments: &'a Assignments, service: &str) -> Option<&'a Rol
 /// Whether a rollout has yet to judge an updated task, or to roll it back.
 fn is_watched(rollout: &Rollout, number: u32) -> bool {
     match rollout.phase {
-        Phase::Updating => rollout.group.contains(&number) && !rollout.failed.contains(&number),
+        Phase::Updating => {
+            let is_monitored =
+                rollout.keeps_previous.contains(&number) && rollout.updated.contains(&number);
+            (rollout.group.contains(&number) || is_monitored) && !rollout.failed.contains(&number)
+        }
         Phase::RollingBack(_) => rollout.outdated_version(number).is_some(),
         _ => false,
     }

@@ -9,7 +9,7 @@ use bollard::query_parameters::{CreateContainerOptionsBuilder, UploadToContainer
 use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::Image;
 use wharfie_core::model::identity::Grant;
-use wharfie_core::model::labels;
+use wharfie_core::model::{labels, names};
 use wharfie_core::stack::builds;
 
 use super::Executor;
@@ -17,7 +17,7 @@ use crate::followed_files::{FileOwner, token_file};
 use crate::retry::retry_while;
 use crate::secrets::StoredFiles;
 use crate::translate::{self, ContainerSpec, NetworkAssignment};
-use crate::{Engine, Error, inject};
+use crate::{Engine, Error, early_checks, inject};
 
 /// The container that a new one replaces.
 pub(super) struct ReplacedContainer<'a> {
@@ -26,6 +26,8 @@ pub(super) struct ReplacedContainer<'a> {
     volumes: BTreeMap<String, String>,
     /// The image for the new container, as [`Executor::find_image`] returns it.
     image: (String, Image),
+    /// Whether it runs until the new one serves.
+    overlaps: bool,
 }
 
 /// The images of services with their references, and when they were found.
@@ -43,6 +45,8 @@ pub(super) struct RecreateOptions {
     pub(super) renew_volumes: bool,
     /// Start the new container before the old one is stopped.
     pub(super) start_first: bool,
+    /// With `start_first`: leave the old container running under another name.
+    pub(super) keeps_old: bool,
     /// Stop timeout in seconds, instead of the service's own.
     pub(super) timeout: Option<i64>,
 }
@@ -55,7 +59,7 @@ impl Executor<'_> {
         project: &Project,
         service: &Service,
     ) -> Result<(String, Image), Error> {
-        let name = wharfie_core::model::names::image(project, service);
+        let name = names::image(project, service);
         if let Some(build) = project.builds.get(&service.name) {
             if let Some(found) = self.engine.find_build(&name, build).await? {
                 return Ok(found);
@@ -196,6 +200,7 @@ impl Executor<'_> {
             id,
             volumes: BTreeMap::new(),
             image,
+            overlaps: true,
         };
         self.create(
             service,
@@ -242,6 +247,7 @@ impl Executor<'_> {
             return Err(Error::Local(format!("cannot create {name}: {why}")));
         }
         let others = self.shareable_containers(project, (&service.name, number));
+        let is_successor = former.as_ref().is_some_and(|former| former.overlaps);
         let (replaces, inherited, (reference, image)) = match former {
             Some(former) => (Some(former.id), former.volumes, former.image),
             None => (
@@ -266,6 +272,22 @@ impl Executor<'_> {
             linked_ports: self.engine.linked_ports(project, service).await,
         };
         let mut request = translate::request(&spec, name, self.engine.api);
+        // The images of databases run a temporary server while they set up new data, and the usual checks take that for the real one.
+        let mut volumes = service
+            .volumes
+            .iter()
+            .filter_map(|mount| project.volumes.get(&mount.source));
+        let sets_up_data = spec.image.has_volumes
+            && replaces.is_none()
+            && !volumes.any(|v| self.context.seen.volumes.contains_key(&v.name));
+        if !spec.oneoff && !sets_up_data {
+            early_checks::add(
+                &mut request.body,
+                spec.image.check,
+                self.engine.api,
+                is_successor,
+            );
+        }
         // Only an agent passes a starter. Without one, the Engine has to restart the container.
         if self.context.start.is_some()
             && wharfie_core::stack::needs::is_started_by_agent(project, service)
@@ -398,6 +420,7 @@ impl Executor<'_> {
         let RecreateOptions {
             renew_volumes,
             start_first,
+            keeps_old,
             timeout,
         } = how;
         let image = self.find_image(self.project()?, self.known_service(service)?);
@@ -430,6 +453,7 @@ impl Executor<'_> {
             id: old,
             volumes: inherited,
             image: image?,
+            overlaps: running && start_first,
         };
         let made = self.create(service, (number, name), &temporary, Some(former), note);
         let id = made.await?;
@@ -439,6 +463,10 @@ impl Executor<'_> {
                 self.start(service, &id).await?;
                 let ready = self.wait_until_serving(service, &id);
                 self.step_slots.release_while(ready).await?;
+                if keeps_old {
+                    engine.rename(old, &names::previous(name, old)).await?;
+                    return engine.rename(&id, name).await;
+                }
                 serves = true;
             }
             if running {
@@ -464,6 +492,29 @@ impl Executor<'_> {
         }
         self.record_container(service, number, id, name);
         Ok(())
+    }
+
+    /// Returns a task to its previous container, and removes the one that has replaced it.
+    pub(super) async fn restore_previous(
+        &self,
+        service: &str,
+        (number, name): (u32, &str),
+        (failed, previous): (&str, &str),
+        timeout: Option<i64>,
+    ) -> Result<(), Error> {
+        let engine = self.engine;
+        // If this is interrupted, the next plan removes the failed one as a previous container.
+        engine
+            .rename(failed, &names::previous(name, failed))
+            .await?;
+        engine.rename(previous, name).await?;
+        self.record_container(service, number, previous.to_owned(), name);
+        if engine.running_container(failed).await?.is_some() {
+            self.prepare_stop(service, failed, timeout).await?;
+            self.stop(failed, timeout).await?;
+        }
+        self.before_removal(failed).await;
+        engine.remove_only(failed, false, true).await
     }
 }
 

@@ -17,6 +17,7 @@ use futures_util::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use wharfie_compose::model::{Project, Service};
+use wharfie_core::model::plan::Swap;
 use wharfie_core::model::pod;
 use wharfie_core::{Container, Observed, Operation, Plan, Step};
 
@@ -135,7 +136,12 @@ impl Engine {
         progress: &dyn Progress,
     ) -> Result<(), Vec<Error>> {
         let mut containers = Containers::new();
-        for c in context.seen.containers.iter().filter(|c| !c.oneoff) {
+        for c in context
+            .seen
+            .containers
+            .iter()
+            .filter(|c| !c.oneoff && !c.is_previous())
+        {
             let other = ContainerRef {
                 id: c.id.clone(),
                 name: c.name.clone(),
@@ -350,14 +356,29 @@ impl Executor<'_> {
                 number,
                 name,
                 old,
+                timeout,
+                swap: Swap::Restore(previous),
+                ..
+            } => {
+                let restored =
+                    self.restore_previous(service, (*number, name), (old, previous), *timeout);
+                Box::pin(restored).await
+            }
+            Operation::RecreateContainer {
+                service,
+                number,
+                name,
+                old,
                 renew_volumes,
                 start_first,
+                swap,
                 timeout,
                 ..
             } => {
                 let how = RecreateOptions {
                     renew_volumes: *renew_volumes,
                     start_first: *start_first,
+                    keeps_old: *swap == Swap::KeepOld,
                     timeout: *timeout,
                 };
                 let recreated = self.recreate(service, (*number, name), old, how, note);

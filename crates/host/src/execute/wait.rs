@@ -8,15 +8,16 @@ use wharfie_compose::model::{Condition, Hook, Service};
 use wharfie_core::model::deploy_defaults::{PORT_IS_CLOSED, PORT_TIMEOUT_MS};
 use wharfie_core::stack::reconcile::{meets_condition, misses_condition};
 use wharfie_core::support::shell;
+use wharfie_time::Backoff;
 
 use super::Executor;
-use crate::Error;
 use crate::session::ExecOptions;
+use crate::{Error, early_checks};
 
 /// Interval for checking what other nodes report.
 const REMOTE_POLL_INTERVAL: Duration = Duration::from_millis(30);
-/// Interval for checking whether a new container serves.
-const SERVING_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Pauses between the checks whether a new container serves.
+const SERVING_PAUSES: Backoff = Backoff::from_millis(10, 100);
 /// Time that another node has to start or replace an optional dependency, before a report of its failure counts.
 const OPTIONAL_DEPENDENCY_GRACE: Duration = Duration::from_secs(10);
 
@@ -110,6 +111,7 @@ impl Executor<'_> {
             self.find_task(service, name).map_or_default(|(_, id)| id)
         };
         let began = tokio::time::Instant::now();
+        let mut round = 1;
         while self
             .context
             .serves
@@ -121,7 +123,8 @@ impl Executor<'_> {
             if began.elapsed() > Duration::from_millis(PORT_TIMEOUT_MS.unsigned_abs()) {
                 return Err(Error::Wait(format!("{subject} {PORT_IS_CLOSED}")));
             }
-            tokio::time::sleep(SERVING_POLL_INTERVAL).await;
+            tokio::time::sleep(SERVING_PAUSES.pause(round)).await;
+            round += 1;
             // It may have ended meanwhile.
             self.wait(service, name, Condition::Started).await?;
         }
@@ -139,7 +142,9 @@ impl Executor<'_> {
     ) -> Result<(), Error> {
         let mut pause = Duration::from_millis(20);
         loop {
-            let state = self.engine.inspect(name).await?.state.unwrap_or_default();
+            let inspected = self.engine.inspect(name).await?;
+            let is_unhealthy = early_checks::is_unhealthy(&inspected, jiff::Timestamp::now());
+            let state = inspected.state.unwrap_or_default();
             let status = state.status.unwrap_or(ContainerStateStatusEnum::EMPTY);
             let code = state.exit_code.unwrap_or(0);
             let ended = matches!(
@@ -152,7 +157,12 @@ impl Executor<'_> {
                 status,
                 ContainerStateStatusEnum::RUNNING | ContainerStateStatusEnum::PAUSED
             );
-            let health = state.health.and_then(|h| h.status);
+            let health = match state.health.and_then(|h| h.status) {
+                Some(HealthStatusEnum::STARTING) if is_unhealthy => {
+                    Some(HealthStatusEnum::UNHEALTHY)
+                }
+                health => health,
+            };
             let is_replacement = is_replacement(name);
             let subject = subject(service, name);
             // One that fails is removed.
@@ -204,7 +214,7 @@ impl Executor<'_> {
                 return Err(Error::Cancelled(format!("waiting for container {name}")));
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 3 / 2).min(Duration::from_millis(300));
+            pause = (pause * 5 / 4).min(Duration::from_millis(200));
         }
     }
 }

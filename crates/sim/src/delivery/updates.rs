@@ -176,6 +176,7 @@ impl World {
             revision: String::new(),
             updated: BTreeSet::new(),
             group: BTreeSet::new(),
+            keeps_previous: Default::default(),
             skipped: BTreeSet::new(),
             failed: BTreeSet::new(),
             back: None,

@@ -9,6 +9,7 @@ use wharfie_lab::throughout;
 
 use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Node};
+use crate::dashboard::Session;
 use crate::load::without_failed_requests;
 use crate::stack::wait_until;
 use crate::websocket::{self, WebSocket};
@@ -172,6 +173,7 @@ fn replicas_take_turns_and_a_release_goes_back_as_a_whole() {
     });
     wait_for_version(h1, "worker", "one");
     h1.fails(1, "undo").says(["would take db back too"]);
+    Session::of_root(h1).posts(h1, "undo", "stack=whole", "would take db back too");
     wait_for_version(h1, "db", "bad");
     wait_until(|| {
         let services = h1.ok("ps -a").stdout;
@@ -181,9 +183,76 @@ fn replicas_take_turns_and_a_release_goes_back_as_a_whole() {
     h1.sh("web", "test -e /kept");
 }
 
+/// With Docker's default interval, a check that is not early comes after 30 seconds. The version `late` fails its check for good, and
+/// `crash` ends when its file `/go` exists.
+fn checked(version: &str, check: &str) -> String {
+    let start = "[ $$VERSION != crash ] || { (until [ -e /go ]; do sleep 0.1; done; killall httpd) & }; sleep 1;";
+    let check = format!(
+        "    healthcheck: {{test: '[ $$VERSION != late ] && wget -qO- 127.0.0.1{PAGE}', {check}}}\n    deploy:"
+    );
+    shop(version, 1)
+        .replace("sleep 1;", start)
+        .replace("    deploy:", &check)
+}
+
+#[test]
+fn checks_come_early_and_a_version_that_fails_later_returns_to_its_old_container() {
+    let Some(cluster) = Cluster::standalone(1, "early", &checked("one", "interval: 1h")) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d --wait");
+    let old = h1.ok("ps -q").stdout;
+
+    // Its monitor outlasts the test.
+    let monitor = "replicas: 1, update_config: {monitor: 1h}";
+    h1.write(
+        "compose.yaml",
+        &checked("crash", "interval: 1h").replace("replicas: 1", monitor),
+    );
+    std::thread::scope(|scope| {
+        let up = scope.spawn(|| h1.fails(1, "up -d"));
+        wait_until(|| {
+            let listed = h1.ok("ps").stdout;
+            ensure!(listed.contains("early-web-1-previous-"), "{listed}");
+            begin_request(h1, PAGE, "crash")
+        });
+        h1.sh("web", "[ $VERSION = crash ]");
+        h1.run(["exec", "-T", "web", "touch", "/go"]);
+        up.join()
+            .unwrap()
+            .says(["the rollout of web was rolled back"]);
+    });
+    assert_eq!(h1.ok("ps -aq").stdout, old);
+    begin_request(h1, PAGE, "one").unwrap();
+
+    h1.write("compose.yaml", &checked("late", "interval: 1s, retries: 2"));
+    h1.fails(1, "up -d").says(["is unhealthy"]);
+    assert_eq!(h1.ok("ps -aq").stdout, old);
+}
+
+#[test]
+fn a_rollout_ends_without_previous_containers() {
+    let Some(cluster) = Cluster::standalone(1, "ahead", &checked("one", "interval: 1h")) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let replicas = |version| checked(version, "interval: 1h").replace("replicas: 1", "replicas: 3");
+    h1.write("compose.yaml", &replicas("one"));
+    h1.ok("up -d --wait");
+    wait_until(|| begin_request(h1, PAGE, "one"));
+    h1.write("compose.yaml", &replicas("two"));
+    without_failed_requests(cluster.nodes(), PAGE, || {
+        h1.ok("up -d");
+    });
+    let listed = h1.ok("ps -a");
+    listed.never_says("previous");
+    assert_eq!(listed.stdout.matches("(healthy)").count(), 3, "{listed}");
+}
+
 #[test]
 fn the_first_up_after_a_join_costs_no_request_behind_a_firewall() {
-    let firewall = "x-wharfie: {firewall: {ingress: [{ports: [80]}], egress: []}, ";
+    let firewall = "x-wharfie: {firewall: {ingress: [{ports: [80], network: default}], egress: [{interface: tun0}]}, ";
     let compose = shop("one", 1)
         .replace("replicas: 1", "replicas: 2")
         .replace("x-wharfie: {", firewall);

@@ -114,6 +114,12 @@ impl Container {
         !self.oneoff && (self.number > 0 || !self.config_hash.is_empty())
     }
 
+    /// Whether a rollout has replaced it, and keeps it running in case its successor fails.
+    #[must_use]
+    pub fn is_previous(&self) -> bool {
+        crate::model::names::before_previous(&self.name, &self.id).is_some()
+    }
+
     /// Names of its anonymous volumes.
     pub fn anonymous_volumes(&self) -> impl Iterator<Item = &String> {
         let sources = self.mounts.iter().map(|(source, _)| source);
@@ -229,6 +235,27 @@ pub struct Image {
     pub platform: String,
     /// Its references with a digest.
     pub repo_digests: Vec<String>,
+    /// Its `HEALTHCHECK`. Only known where the Engine was asked.
+    #[serde(skip)]
+    pub check: HealthCheck,
+    /// Whether it has a `VOLUME`. Only known where the Engine was asked.
+    #[serde(skip)]
+    pub has_volumes: bool,
+}
+
+/// The timing of a health check, in nanoseconds. As in Docker, 0 stands for the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct HealthCheck {
+    /// Whether it has a command; `None` if it does not say.
+    pub is_enabled: Option<bool>,
+    /// Pause between two checks.
+    pub interval: i64,
+    /// Number of failures in a row that make a container unhealthy.
+    pub retries: i64,
+    /// Time after the start in which failures do not count.
+    pub start_period: i64,
+    /// Pause between two checks in that time.
+    pub start_interval: i64,
 }
 
 impl Image {

@@ -191,7 +191,11 @@ fn to_start_again(
     healing: &mut Healing,
 ) -> Plan {
     let mut plan = Plan::default();
-    for container in seen.containers.iter().filter(|c| !c.oneoff) {
+    for container in seen
+        .containers
+        .iter()
+        .filter(|c| !c.oneoff && !c.is_previous())
+    {
         let reason = if container.stranded {
             STRANDED
         } else if container.health == Health::Unhealthy
@@ -329,7 +333,11 @@ fn to_replace(
     now: Millis,
 ) -> BTreeMap<String, String> {
     let mut replace = BTreeMap::new();
-    for container in seen.containers.iter().filter(|c| !c.oneoff) {
+    for container in seen
+        .containers
+        .iter()
+        .filter(|c| !c.oneoff && !c.is_previous())
+    {
         let Some(service) = stack.project.any_service(&container.service) else {
             continue;
         };
@@ -374,7 +382,11 @@ fn task_names(
             tasks.insert(container, task(name, *number));
         }
     }
-    for c in seen.containers.iter().filter(|c| !c.oneoff) {
+    for c in seen
+        .containers
+        .iter()
+        .filter(|c| !c.oneoff && !c.is_previous())
+    {
         let key = task(&c.service, c.number);
         if let Some(service) = stack.project.any_service(&c.service) {
             let name = names::container(&stack.project.name, service, c.number);

@@ -200,7 +200,7 @@ pub(crate) fn restart_except(
         }
         let begin = containers
             .iter()
-            .filter(|c| !pre_start::is_completed_step(c))
+            .filter(|c| !pre_start::is_completed_step(c) && !c.is_previous())
             .filter(|c| !spared.contains(&task(&c.service, c.number)));
         let steps = begin.map(|c| {
             let operation = Operation::RestartContainer {

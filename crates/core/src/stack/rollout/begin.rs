@@ -94,6 +94,7 @@ fn start_rollout(
     let mut next = Rollout::new(from.unwrap_or_default(), to, now);
     if let Some(going) = &going {
         next.from.clone_from(&going.revision);
+        next.keeps_previous.clone_from(&going.keeps_previous);
     }
     let (versions, unknown) = current_versions(before, service, going.as_ref(), &tasks);
     next.updated = unknown;

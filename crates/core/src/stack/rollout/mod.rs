@@ -35,7 +35,8 @@ pub use trial::{Split, judged_rollout, split, traffic_check};
 
 use wharfie_time::Millis;
 
-use crate::model::assignment::Assignments;
+use crate::NodeId;
+use crate::model::assignment::{Assignments, is_same_placement};
 pub use crate::model::rollout_state::{Phase, Rollout, Trial, Version};
 
 /// The reason of a rollback that a user has caused with `up` or `undo`.
@@ -51,6 +52,24 @@ pub fn target_revisions(assignments: &Assignments) -> BTreeMap<String, String> {
     each.collect()
 }
 
+/// Whether assignments differ only in how far rollouts have come, and no further task of the node `me` is to be updated.
+#[must_use]
+pub fn is_progress_elsewhere(old: &Assignments, new: &Assignments, me: &NodeId) -> bool {
+    is_same_placement(old, new)
+        && old
+            .values()
+            .zip(new.values())
+            .all(|(old, new)| match (&old.rollout, &new.rollout) {
+                (Some(before), Some(after)) => {
+                    let mut added = after.updated.difference(&before.updated);
+                    (before.began, &before.revision, &before.phase)
+                        == (after.began, &after.revision, &after.phase)
+                        && added.all(|number| new.tasks.get(number) != Some(me))
+                }
+                (before, after) => before == after,
+            })
+}
+
 impl Rollout {
     fn new(from: String, revision: String, now: Millis) -> Self {
         Self {
@@ -59,6 +78,7 @@ impl Rollout {
             revision,
             updated: BTreeSet::new(),
             group: BTreeSet::new(),
+            keeps_previous: BTreeSet::new(),
             skipped: BTreeSet::new(),
             failed: BTreeSet::new(),
             phase: Phase::Updating,

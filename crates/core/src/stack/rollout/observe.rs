@@ -30,6 +30,8 @@ pub struct ObservedTask {
     pub is_port_closed: bool,
     /// Whether it has data in an anonymous volume.
     pub has_written: bool,
+    /// Whether the container that it has replaced still runs.
+    pub has_previous: bool,
 }
 
 /// State of a task that has no container, on a node that answers.
@@ -42,6 +44,7 @@ pub(super) static NO_CONTAINER: ObservedTask = ObservedTask {
     reachable: true,
     is_port_closed: false,
     has_written: false,
+    has_previous: false,
 };
 
 impl ObservedTask {

@@ -19,6 +19,12 @@ pub(crate) const REPORT_GRACE_MS: Millis = 5_000;
 /// A stack and its assignments arrive one after the other, but within this time.
 pub(super) const SYNC_TIMEOUT_MS: Millis = 10_000;
 
+/// A rollout waits while a node keeps this many replaced containers of a service. They take memory and addresses.
+pub(super) const MAX_PREVIOUS_PER_NODE: usize = 3;
+
+/// How long the end of a rollout waits for the removal of replaced containers.
+pub(super) const REMOVAL_TIMEOUT_MS: Millis = 300_000;
+
 /// How long an updated task is monitored by default.
 pub const DEFAULT_MONITOR_MS: Millis = 5_000;
 
@@ -47,6 +53,10 @@ pub(super) struct UpdatePolicy {
     pub(super) action: FailureAction,
     /// Set if requests judge the new version.
     pub(super) check: Option<TrafficCheck>,
+    /// Whether the nodes keep replaced containers during `monitor`.
+    pub(super) keeps_previous: bool,
+    /// Whether the next tasks need not wait for the `monitor` of a task whose replaced container still runs.
+    pub(super) goes_ahead: bool,
 }
 
 /// Whether an automatic update has changed the image of a service, or of one of its sidecars, between two versions.
@@ -101,6 +111,12 @@ impl UpdatePolicy {
                 .project
                 .any_service(service)
                 .and_then(DeployDefaults::of);
+            policy.keeps_previous = defaults.as_ref().is_some_and(|d| d.starts_first);
+            // A node runs `post_start` after the swap, and its next step would interrupt that.
+            let mut definition = stack.project.any_service(service).into_iter();
+            let has_hooks = definition.any(|service| !service.post_start.is_empty());
+            policy.goes_ahead =
+                check.is_none() && !has_hooks && config.is_none_or(|c| c.monitor == Duration(0));
             policy.action = match defaults {
                 _ if is_update => FailureAction::Rollback,
                 _ if has_action => policy.action,
@@ -154,6 +170,8 @@ impl From<Option<&UpdateConfig>> for UpdatePolicy {
                 _ => FailureAction::Pause,
             },
             check: None,
+            keeps_previous: false,
+            goes_ahead: false,
         }
     }
 }

@@ -35,6 +35,7 @@ pub(super) fn roll_back(
         back: Some(why.to_owned()),
         restore: Some(former.stack),
         began: rollout.began,
+        keeps_previous: rollout.keeps_previous.clone(),
         ..Rollout::new(rollout.revision.clone(), former.revision, now)
     };
     Some((next, restore))

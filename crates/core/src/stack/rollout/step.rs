@@ -5,7 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use wharfie_time::Millis;
 
 use super::observe::{NO_CONTAINER, TaskProgress};
-use super::policy::{FailureAction, REPORT_GRACE_MS, SYNC_TIMEOUT_MS, UpdatePolicy};
+use super::policy::{
+    FailureAction, MAX_PREVIOUS_PER_NODE, REMOVAL_TIMEOUT_MS, REPORT_GRACE_MS, SYNC_TIMEOUT_MS,
+    UpdatePolicy,
+};
 use super::rollback::roll_back;
 use super::{Memory, ObservedTask, begin};
 use crate::cluster::clock::MAX_CLOCK_SKEW_MS;
@@ -171,6 +174,12 @@ impl StepBuilder<'_> {
                 return;
             }
         }
+        let Rollout {
+            keeps_previous,
+            failed,
+            ..
+        } = &mut self.next;
+        keeps_previous.retain(|number| !failed.contains(number));
         if !waits {
             self.update_next();
         }
@@ -187,12 +196,14 @@ impl StepBuilder<'_> {
     /// Judges the updated tasks. Returns whether the rollout has to wait for any, and the new
     /// failures.
     fn judge_updated(&mut self) -> (bool, Vec<String>) {
-        let watched: Vec<u32> = self.next.group.union(&self.next.skipped).copied().collect();
+        let monitored = &self.next.keeps_previous & &self.next.updated;
+        let watched = &(&self.next.group | &self.next.skipped) | &monitored;
         let mut waits = false;
         let mut failures = Vec::new();
         for number in watched {
             let known = self.next.failed.contains(&number);
             if known || self.is_stopped(number) || !self.assignment.tasks.contains_key(&number) {
+                self.next.keeps_previous.remove(&number);
                 continue;
             }
             let key = task(self.service, number);
@@ -201,7 +212,9 @@ impl StepBuilder<'_> {
                 .memory
                 .judge(number, observed, &self.next, &self.policy, self.now);
             match progress {
-                TaskProgress::Done => {}
+                TaskProgress::Done => {
+                    self.next.keeps_previous.remove(&number);
+                }
                 TaskProgress::Failed(why) => {
                     self.next.failed.insert(number);
                     failures.push(format!("{key}: {why}"));
@@ -211,7 +224,10 @@ impl StepBuilder<'_> {
                 TaskProgress::Waits(_)
                     if self.next.skipped.contains(&number) && !observed.reachable => {}
                 TaskProgress::Waits(until) => {
-                    waits = true;
+                    let is_covered = self.policy.goes_ahead
+                        && observed.has_previous
+                        && self.memory.healthy_since(number).is_some();
+                    waits |= !is_covered;
                     self.wake_at(until);
                 }
             }
@@ -302,9 +318,17 @@ impl StepBuilder<'_> {
                     }
                 }
             }
-            if away.iter().all(|n| self.next.updated.contains(n)) {
+            if away.iter().all(|n| self.next.updated.contains(n)) && !self.awaits_previous(1) {
                 self.finish();
             }
+            return;
+        }
+        let limit = if self.policy.goes_ahead {
+            MAX_PREVIOUS_PER_NODE
+        } else {
+            1
+        };
+        if self.awaits_previous(limit) {
             return;
         }
         let due = self.next_update_at();
@@ -313,8 +337,11 @@ impl StepBuilder<'_> {
             return;
         }
         // Tasks that are not healthy come first: updating them interrupts nothing.
-        here.sort_by_key(|n| (self.is_healthy_before_update(*n), *n));
-        let mut count = self.policy.parallelism;
+        // Nor does the return to a container that still runs, so those go back together.
+        let returns = |n: &u32| self.next.back.is_some() && self.observed(*n).has_previous;
+        here.sort_by_key(|n| (!returns(n), self.is_healthy_before_update(*n), *n));
+        let returning = here.iter().copied().filter(returns).count();
+        let mut count = self.policy.parallelism.max(returning);
         if let (Some(check), Trial::First) = (self.policy.check, self.next.trial) {
             if !self.next.group.is_empty() {
                 self.next.trial = Trial::Later;
@@ -326,6 +353,9 @@ impl StepBuilder<'_> {
         self.next.group = here.into_iter().collect();
         self.next.updated.extend(stopped);
         self.next.updated.extend(&self.next.group);
+        if self.policy.keeps_previous {
+            self.next.keeps_previous.extend(&self.next.group);
+        }
         self.next.stepped = self.now;
         self.wake_at(Some(self.now + REPORT_GRACE_MS));
         let tasks = self.task_names(&self.next.group);
@@ -341,6 +371,24 @@ impl StepBuilder<'_> {
             self.count_updated(),
             self.assignment.tasks.len()
         ));
+    }
+
+    /// Whether some node still runs this many containers that the rollout has replaced: their successors are being monitored, or
+    /// they are being removed.
+    fn awaits_previous(&mut self, limit: usize) -> bool {
+        let mut counts = BTreeMap::new();
+        for (number, node) in &self.assignment.tasks {
+            let task = self.observed(*number);
+            if task.reachable && task.has_previous && self.next.updated.contains(number) {
+                *counts.entry(node).or_insert(0) += 1;
+            }
+        }
+        let until = self.next_update_at() + self.policy.monitor + REMOVAL_TIMEOUT_MS;
+        let waits = self.now < until && counts.values().any(|count| *count >= limit);
+        if waits {
+            self.wake_at(Some(until));
+        }
+        waits
     }
 
     /// When the next tasks may be updated.
@@ -382,6 +430,7 @@ impl StepBuilder<'_> {
             before: Vec::new(),
             updated: BTreeSet::new(),
             group: BTreeSet::new(),
+            keeps_previous: BTreeSet::new(),
             skipped: BTreeSet::new(),
             back: None,
             phase,
@@ -392,6 +441,7 @@ impl StepBuilder<'_> {
 
     /// Continues without a task whose node is away.
     fn skip(&mut self, number: u32) {
+        self.next.keeps_previous.remove(&number);
         if self.next.skipped.insert(number) {
             self.notes.push(format!(
                 "rollout of {} does not wait for {}: its node is down; it is updated once the node is back",

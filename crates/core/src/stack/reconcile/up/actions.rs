@@ -102,7 +102,7 @@ impl<'a> Planner<'a> {
         let desired = self.local_numbers(service)?;
         let mut numbers: BTreeSet<u32> = BTreeSet::new();
         let mut tasks = Vec::new();
-        for (container, outdated) in present {
+        for (container, why) in present {
             // A number identifies a task: a container with any other number is removed, even if it
             // is up to date.
             if !desired.contains(&container.number) || !numbers.insert(container.number) {
@@ -110,14 +110,23 @@ impl<'a> Planner<'a> {
                 continue;
             }
             let named = names::container(&self.project.name, service, container.number);
-            let name = if outdated.is_some() {
-                named
+            let is_current = |previous: &Container| {
+                let name = named.clone();
+                outdated(&Container {
+                    name,
+                    ..previous.clone()
+                })
+                .is_none()
+            };
+            let name = if why.is_some() {
+                named.clone()
             } else {
                 // A container that is kept may have another name.
                 container.name.clone()
             };
-            let action = match outdated {
+            let action = match why {
                 Some(reason) => TaskAction::Recreate {
+                    swap: self.choose_swap(service, (container, &reason), is_current),
                     old: container.id.clone(),
                     reason,
                 },

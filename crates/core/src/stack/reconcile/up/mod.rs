@@ -4,6 +4,7 @@ mod actions;
 mod dependents;
 mod handover;
 mod networks;
+mod previous;
 mod starts;
 
 use handover::{Removal, Removals};
@@ -20,7 +21,7 @@ use crate::model::deploy_defaults;
 use crate::model::labels;
 use crate::model::names;
 use crate::model::observed::{Container, Observed};
-use crate::model::plan::{Operation, Plan};
+use crate::model::plan::{Operation, Plan, Swap};
 use crate::model::pod;
 use crate::model::published_port::{self, PublishedPort};
 use crate::model::reason::Reason;
@@ -39,7 +40,11 @@ enum TaskAction {
     /// It does not exist.
     Create,
     /// It is outdated or unusable.
-    Recreate { old: String, reason: Reason },
+    Recreate {
+        old: String,
+        reason: Reason,
+        swap: Swap,
+    },
     /// It belongs to another node.
     Elsewhere,
 }
@@ -65,10 +70,14 @@ fn positions_of<T>(
     first..items.partition_point(|item| number_of(item) <= number)
 }
 
-/// The containers of each service without one-off ones, sorted by number.
+/// The containers of each service without one-off and previous ones, sorted by number.
 fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
     let mut groups: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-    for container in observed.containers.iter().filter(|c| !c.oneoff) {
+    for container in observed
+        .containers
+        .iter()
+        .filter(|c| !c.oneoff && !c.is_previous())
+    {
         groups
             .entry(&container.service)
             .or_default()
@@ -95,6 +104,11 @@ pub fn up(project: &Project, observed: &Observed, options: &UpOptions) -> Result
         changed_networks: BTreeSet::new(),
         removals: Removals::default(),
         containers: group_by_service(observed),
+        previous: observed
+            .containers
+            .iter()
+            .filter(|c| c.is_previous())
+            .collect(),
         container_ids: observed.containers.iter().map(|c| c.id.as_str()).collect(),
         restarted_with: dependents::restarted_with(&services),
     };
@@ -111,6 +125,7 @@ pub fn up(project: &Project, observed: &Observed, options: &UpOptions) -> Result
     for name in &order {
         let list = planner.decide_tasks(services[name], &tasks, &mut surplus)?;
         tasks.insert(name, list);
+        planner.remove_previous(name);
     }
     planner.plan_steps(&services, &order, &tasks, &surplus, &image_steps)?;
     Ok(planner.plan)
@@ -127,6 +142,8 @@ struct Planner<'a> {
     removals: Removals<'a>,
     /// The observed containers of each service, sorted by number.
     containers: BTreeMap<&'a str, Vec<&'a Container>>,
+    /// The containers that rollouts have replaced and kept.
+    previous: Vec<&'a Container>,
     /// Ids of all observed containers.
     container_ids: BTreeSet<&'a str>,
     /// The services that restart when a service is recreated, by its name.
@@ -436,8 +453,11 @@ impl<'a> Planner<'a> {
                 number,
                 name,
             },
-            TaskAction::Recreate { old, reason } => {
+            TaskAction::Recreate { old, reason, swap } => {
                 after.extend(stopped.get(old));
+                let (project, scale) = (self.project, &self.options.scale);
+                let start_first =
+                    starts_first(project, scale, task.service, task.container) && !awaits_job;
                 Operation::RecreateContainer {
                     service,
                     number,
@@ -445,12 +465,11 @@ impl<'a> Planner<'a> {
                     old: old.clone(),
                     reason: reason.clone(),
                     renew_volumes: self.options.renew_anonymous_volumes,
-                    start_first: starts_first(
-                        self.project,
-                        &self.options.scale,
-                        task.service,
-                        task.container,
-                    ) && !awaits_job,
+                    start_first,
+                    swap: match swap {
+                        Swap::KeepOld if !start_first => Swap::Plain,
+                        swap => swap.clone(),
+                    },
                     timeout: self.options.timeout,
                 }
             }

@@ -22,7 +22,7 @@ impl<'a> Planner<'a> {
             .collect()
     }
 
-    fn is_aside(&self, container: &Container) -> bool {
+    pub(super) fn is_aside(&self, container: &Container) -> bool {
         let mut local = self.options.local_tasks.iter();
         container.is_task()
             && local.any(|local| local.is_aside(&container.service, container.number))

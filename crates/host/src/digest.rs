@@ -36,7 +36,7 @@ impl Engine {
 
 /// Expands a name with all defaults: the registry, `library/` and `:latest`. If there is a digest,
 /// the tag is dropped, because it adds nothing.
-fn full_name(image: &str) -> String {
+pub(crate) fn full_name(image: &str) -> String {
     let (name, digest) = match image.split_once('@') {
         Some((name, digest)) => (name, Some(digest)),
         None => (image, None),

@@ -48,7 +48,7 @@ const STAGING_DIR: &str = "images";
 pub(crate) struct ImageManager {
     context: Arc<Context>,
     secrets: Arc<SecretManager>,
-    /// For the current Engine. A newer one may use another version of the API.
+    /// For the current Engine.
     transfer: Mutex<Option<ImageTransfer>>,
     /// Ids of the fetched builds that have no fingerprint, by image name. This Engine may have other ids for them.
     pub(crate) fetched_ids: Mutex<BTreeMap<String, String>>,
@@ -83,9 +83,7 @@ impl ImageManager {
     fn transfer(&self) -> Result<ImageTransfer, AgentError> {
         let engine = self.context.engine().map_err(AgentError::from)?;
         let mut transfer = self.transfer.lock();
-        let same = |m: &&ImageTransfer| {
-            m.engine.address() == engine.address() && m.engine.api() == engine.api()
-        };
+        let same = |known: &&ImageTransfer| known.engine.is_same_connection(&engine);
         if let Some(transfer) = transfer.as_ref().filter(same) {
             return Ok(transfer.clone());
         }
@@ -213,7 +211,6 @@ async fn fetch_with_progress(
 ) -> Result<Fetching, AgentError> {
     let transfer = manager.transfer()?;
     let sources = sources(&manager.context.nodes, request)?;
-    let is_new = transfer.engine.image(&request.image).await?.is_none();
     let mut noted = 0;
     let mut on_status = |status: &Status| {
         for note in status.notes.iter().skip(noted) {
@@ -230,8 +227,8 @@ async fn fetch_with_progress(
     let fetched = transfer
         .fetcher
         .fetch(&request.image, sources, &mut on_status);
-    let fetched = fetched.await?;
-    if is_new {
+    let (former, fetched) = tokio::try_join!(transfer.engine.image(&request.image), fetched)?;
+    if former.is_none() {
         manager.claim(&request.image, &request.image).await;
     }
     Ok(Fetching::Done {

@@ -114,19 +114,25 @@ impl Image {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
         let mut nodes: Vec<Node> = agent.call(routes::NODE_LS).await?;
+        let pushes_own = match &self.what {
+            What::Push(push) => is_on_this_node(&agent, &nodes, &push.image).await,
+            _ => false,
+        };
         // Ask the nodes to list their images again: Engines send no event for some new images.
-        let looks = nodes.iter().filter(|n| n.may_answer()).map(|node| async {
-            let looked = agent.send(routes::IMAGE_REFRESH.on(&node.id), &());
-            tokio::time::timeout(REFRESH_TIMEOUT, looked).await
-        });
-        join_all(looks).await;
-        nodes = agent.call(routes::NODE_LS).await?;
+        if !pushes_own {
+            let looks = nodes.iter().filter(|n| n.may_answer()).map(|node| async {
+                let looked = agent.send(routes::IMAGE_REFRESH.on(&node.id), &());
+                tokio::time::timeout(REFRESH_TIMEOUT, looked).await
+            });
+            join_all(looks).await;
+            nodes = agent.call(routes::NODE_LS).await?;
+        }
         let work = async {
             match &self.what {
                 What::Ls(ls) => ls.run(&nodes).and_then(|()| check_reached(context, &nodes)),
                 What::Outdated(outdated) => outdated.run(&agent).await,
                 What::Update(update) => update.run(context, &agent).await,
-                What::Push(push) => push.run(context, &agent, &nodes).await,
+                What::Push(push) => push.run(context, &agent, &nodes, pushes_own).await,
                 What::Pull(pull) => pull.run(context, &agent).await,
                 What::Rm(rm) => rm.run(context, &agent, &nodes).await,
                 What::Prune(prune) => prune.run(context, &agent, &nodes).await,
@@ -265,6 +271,17 @@ pub(super) fn has_image(node: &Node, image: &str) -> bool {
     report.is_some_and(|r| r.image(image).is_some())
 }
 
+/// Whether the Engine of the agent's node has an image. Its report may not have it yet, and listing all images takes long.
+async fn is_on_this_node(agent: &Client, nodes: &[Node], image: &str) -> bool {
+    let Some(me) = nodes.iter().find(|node| node.me) else {
+        return false;
+    };
+    match agent.connect_engine(me).await {
+        Ok(engine) => matches!(engine.image(image).await, Ok(Some(_))),
+        Err(_) => false,
+    }
+}
+
 /// Makes a node fetch an image from other nodes, and shows the progress. An empty `node` is that of the agent.
 pub(super) async fn fetch_image(
     agent: &Client,
@@ -314,12 +331,19 @@ fn combine_failures(results: Vec<(NodeName, Result<(), Failure>)>) -> Result<(),
 }
 
 impl Push {
-    async fn run(&self, context: &Context, agent: &Client, nodes: &[Node]) -> Result<(), Failure> {
+    /// `is_own` says that this node has the image, whatever it has reported.
+    async fn run(
+        &self,
+        context: &Context,
+        agent: &Client,
+        nodes: &[Node],
+        is_own: bool,
+    ) -> Result<(), Failure> {
         // Prefer this node's image: other nodes may have a different one with the same name.
         let here = nodes
             .iter()
             .find(|n| n.me)
-            .filter(|n| has_image(n, &self.image));
+            .filter(|n| is_own || has_image(n, &self.image));
         let from: Vec<NodeName> = match here {
             Some(me) => vec![me.name.clone()],
             None => {

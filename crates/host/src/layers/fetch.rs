@@ -8,19 +8,20 @@ use std::time::{Duration, SystemTime};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{OnceCell, watch};
 use tokio::task::AbortHandle;
 use wharfie_core::stack::builds::runs_on;
 use wharfie_spawn::{join_all, spawn, spawn_blocking};
 
-use super::gather::{ImageFile, Peer, fetch_missing, staged_file};
-use super::load::ImageArchive;
-use super::local_images::ImageName;
+use super::gather::{ImageFile, Kept, Peer, fetch_missing, staged_file};
+use super::load::{Blob, ImageArchive};
+use super::local_images::{ImageName, LocalImage};
 use super::receive::{PeerError, describe};
 use super::split::count_present_layers;
 use super::staging::{Staging, remove_leftovers};
 use super::status::{Phase, Status, Tracker};
-use super::{Contents, Digest, Source};
+use super::store::{Storage, Store};
+use super::{Contents, Digest, Layer, Source};
 use crate::compiled_here;
 use crate::{Engine, Error};
 
@@ -45,6 +46,7 @@ pub struct Fetcher(Arc<FetcherState>);
 #[derive(Debug)]
 struct FetcherState {
     engine: Engine,
+    storage: OnceCell<Storage>,
     staging: PathBuf,
     transfers: Mutex<BTreeMap<String, Weak<Transfer>>>,
     /// One lock for each image that is being fetched, because an image may have several names.
@@ -71,6 +73,7 @@ impl Fetcher {
     pub fn new(engine: Engine, staging: &Path) -> Self {
         Self(Arc::new(FetcherState {
             engine,
+            storage: OnceCell::new(),
             staging: staging.to_owned(),
             transfers: Mutex::default(),
             images: Mutex::default(),
@@ -220,32 +223,43 @@ impl ImageFetch {
             image_lock
         };
         let _only = image_lock.lock().await;
-        for id in [&contents.id, &contents.config] {
-            if let Some(here) = self.engine().local_image(&id.to_string()).await? {
-                if let Some(name) = &name {
-                    self.engine().tag_image(&here.id, name).await?;
-                }
-                self.tracker.phase(Phase::Done);
-                return Ok(Fetched {
-                    id: here.id.to_string(),
-                    from: BTreeMap::new(),
-                    kept: contents.layers.len(),
-                });
+        let storage = self
+            .fetcher
+            .storage
+            .get_or_try_init(|| Storage::of(self.engine()))
+            .await?;
+        if let Some(here) = self.find_here(&contents, storage).await? {
+            if let Some(name) = &name {
+                self.engine().tag_image(&here.id, name).await?;
             }
+            self.tracker.phase(Phase::Done);
+            return Ok(Fetched {
+                id: here.id.to_string(),
+                from: BTreeMap::new(),
+                kept: contents.layers.len(),
+            });
         }
         let staging = self.open_staging(&contents.config).await?;
-        let mut kept = self.count_reusable_layers(&contents).await?;
-        loop {
-            let gathered = fetch_missing(&mut peers, kept, &staging, &self.tracker).await;
+        let mut kept = self.find_kept_layers(&contents, storage).await?;
+        let here = loop {
+            let gathered = fetch_missing(&mut peers, &kept, &staging, &self.tracker).await;
             gathered.map_err(|why| self.failed(why))?;
             self.tracker.phase(Phase::Loading);
-            let archive = archive_for_engine(&peers, kept, &staging, name.clone());
+            let (config, layers) = files_for_engine(&peers, &kept, &staging);
+            let archive = ImageArchive {
+                config,
+                layers,
+                name: name.clone(),
+                is_oci: storage.uses_containerd,
+            };
             match self.engine().load(archive).await {
-                Ok(()) => break,
-                // The Engine may need all layers, even those that it already has.
-                Err(Error::Refused { message, .. }) if kept > 0 && !is_full(&message) => {
-                    self.tracker.note(format!("fetching all layers: {message}"));
-                    kept = 0;
+                Ok(id) => break id,
+                // A layer may have been removed meanwhile.
+                Err(e @ (Error::Refused { .. } | Error::Local(_)))
+                    if !kept.is_empty() && !is_full(&e.to_string()) =>
+                {
+                    self.tracker.note(format!("fetching all layers: {e}"));
+                    kept.clear();
                 }
                 Err(e) => {
                     if matches!(&e, Error::Refused { message, .. } if message.contains("diffID")) {
@@ -255,8 +269,7 @@ impl ImageFetch {
                     return Err(e);
                 }
             }
-        }
-        let here = self.find_loaded_image(&contents, name.as_ref()).await?;
+        };
         // If this fails, a later cleanup removes the files after a week.
         let _ = staging.remove();
         self.tracker.phase(Phase::Done);
@@ -266,7 +279,7 @@ impl ImageFetch {
             from: from
                 .map(|p| (p.source.name().to_owned(), p.bytes))
                 .collect(),
-            kept,
+            kept: kept.len(),
         })
     }
 
@@ -367,40 +380,68 @@ impl ImageFetch {
         opened.map_err(|e| self.failed(format!("cannot create a directory in {dir}: {e}")))
     }
 
-    /// The number of layers, from the lowest on, that the Engine already has and does not need to
-    /// receive.
-    async fn count_reusable_layers(&self, contents: &Contents) -> Result<usize, Error> {
-        if self.engine().uses_containerd_store().await? {
-            return Ok(0);
-        }
-        let wanted: Vec<Digest> = contents.layers.iter().map(|l| l.diff.clone()).collect();
-        let images = self.engine().all_local_images().await?;
-        let here: Vec<Vec<Digest>> = images.into_iter().map(|image| image.layers).collect();
-        Ok(count_present_layers(&wanted, &here))
-    }
-
-    /// Finds the image on this Engine after it was loaded.
-    async fn find_loaded_image(
+    /// The image, if the Engine has it under the id that it would get or that the sender has.
+    async fn find_here(
         &self,
         contents: &Contents,
-        name: Option<&ImageName>,
-    ) -> Result<Digest, Error> {
-        let layers: Vec<Digest> = contents.layers.iter().map(|l| l.diff.clone()).collect();
-        let called = match name {
-            Some(name) => name.to_string(),
-            None => contents.config.to_string(),
-        };
-        if let Some(here) = self.engine().local_image(&called).await?
-            && here.layers == layers
-        {
-            return Ok(here.id);
+        storage: &Storage,
+    ) -> Result<Option<LocalImage>, Error> {
+        let engine = self.engine();
+        if !storage.uses_containerd {
+            return engine.local_image(&contents.config.to_string()).await;
         }
-        // An Engine with containerd's image store gives the image a different id.
-        let images = self.engine().all_local_images().await?;
-        let found = images.into_iter().find(|image| image.layers == layers);
-        found.map(|image| image.id).ok_or_else(|| {
-            self.failed("the Engine accepted the image, but does not have it; see the Engine's log")
-        })
+        // Asking containerd for an id that it lacks takes as long as loading a small layer.
+        if !engine.recent_image_ids().await?.contains(&contents.id) {
+            return Ok(None);
+        }
+        engine.local_image(&contents.id.to_string()).await
+    }
+
+    /// The layers that the Engine has, and does not need to receive.
+    async fn find_kept_layers(
+        &self,
+        contents: &Contents,
+        storage: &Storage,
+    ) -> Result<Kept, Error> {
+        let layers = contents.layers.clone();
+        let count = match storage.files.clone() {
+            Some(Store::Containerd(store)) => {
+                let images = self.engine().recent_image_ids().await?;
+                let found = spawn_blocking(move || {
+                    let present = store.layers_of(&images);
+                    let each = layers.iter().enumerate().filter_map(|(at, layer)| {
+                        let digest = present.get(&layer.diff)?.clone();
+                        let path = store.blob(&digest);
+                        Some((
+                            at,
+                            Blob {
+                                digest,
+                                path,
+                                is_present: true,
+                            },
+                        ))
+                    });
+                    each.collect()
+                });
+                return Ok(found.await.unwrap_or_default());
+            }
+            Some(Store::Overlay(store)) => spawn_blocking(move || store.count_present(&layers))
+                .await
+                .unwrap_or(0),
+            None if storage.uses_containerd => 0,
+            None => {
+                let wanted: Vec<Digest> = layers.into_iter().map(|layer| layer.diff).collect();
+                let images = self.engine().all_local_images().await?;
+                let here: Vec<Vec<Digest>> = images.into_iter().map(|image| image.layers).collect();
+                count_present_layers(&wanted, &here)
+            }
+        };
+        let unread = contents.layers[..count].iter().map(|layer| Blob {
+            digest: layer.diff.clone(),
+            path: PathBuf::new(),
+            is_present: true,
+        });
+        Ok(unread.enumerate().collect())
     }
 }
 
@@ -409,36 +450,24 @@ fn is_full(message: &str) -> bool {
     message.contains("no space left")
 }
 
-/// Collects the files of the archive for the Engine.
-fn archive_for_engine(
-    peers: &[Peer],
-    kept: usize,
-    staging: &Staging,
-    name: Option<ImageName>,
-) -> ImageArchive {
+/// The configuration and the layers of the image.
+fn files_for_engine(peers: &[Peer], kept: &Kept, staging: &Staging) -> (Blob, Vec<Blob>) {
     let contents = &peers[0].contents;
-    let path_of = |file| staged_file(peers, file, staging);
-    let config = contents.config.clone();
-    let layers = contents.layers.iter().enumerate();
-    ImageArchive {
-        // If the file is missing, loading reports the error.
-        config: (
-            config.clone(),
-            path_of(ImageFile::Config).unwrap_or_else(|| staging.file(&config)),
-        ),
-        layers: layers
-            .map(|(at, layer)| {
-                let needed = at >= kept;
-                (
-                    layer.diff.clone(),
-                    if needed {
-                        path_of(ImageFile::Layer(at))
-                    } else {
-                        None
-                    },
-                )
-            })
-            .collect(),
-        name,
-    }
+    // If a file is missing, loading reports the error.
+    let staged = |file, expected: &Digest| {
+        let digest = staged_file(peers, file, staging).unwrap_or_else(|| expected.clone());
+        let path = staging.file(&digest);
+        Blob {
+            digest,
+            path,
+            is_present: false,
+        }
+    };
+    let layer = |(at, layer): (usize, &Layer)| {
+        kept.get(&at)
+            .cloned()
+            .unwrap_or_else(|| staged(ImageFile::Layer(at), &layer.blob))
+    };
+    let layers = contents.layers.iter().enumerate().map(layer).collect();
+    (staged(ImageFile::Config, &contents.config), layers)
 }

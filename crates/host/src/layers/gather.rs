@@ -1,7 +1,6 @@
 //! Fetches missing files from several nodes in parallel, and copes with nodes that fail.
 
-use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,11 +8,12 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
+use super::load::Blob;
 use super::receive::{FileRequest, PeerError, Received, fetch_files};
 use super::split::split;
 use super::staging::Staging;
 use super::status::{LayerStatus, Phase, Tracker};
-use super::{Contents, Source};
+use super::{Contents, Digest, Source};
 
 /// Number of consecutive failures without any data after which a node is no longer asked.
 const MAX_FAILURES: u32 = 3;
@@ -36,6 +36,9 @@ pub(super) struct Peer {
 
 /// A node, the files it was asked for, and the result. There is no result if the node only paused.
 type Outcome = (usize, Vec<ImageFile>, Option<Received>);
+
+/// The layers that the Engine has, by their index in the image.
+pub(super) type Kept = BTreeMap<usize, Blob>;
 
 /// A file of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -98,15 +101,15 @@ impl Peer {
     }
 }
 
-/// Path of a complete file in the staging directory. Nodes may have different digests for the same
+/// Digest of a complete file in the staging directory. Nodes may have different digests for the same
 /// layer.
-pub(super) fn staged_file(peers: &[Peer], file: ImageFile, staging: &Staging) -> Option<PathBuf> {
+pub(super) fn staged_file(peers: &[Peer], file: ImageFile, staging: &Staging) -> Option<Digest> {
     let blobs = peers.iter().filter_map(|p| p.request_for(file));
     let mut whole = blobs.filter(|want| staging.complete_size(&want.blob).is_some());
-    whole.next().map(|want| staging.file(&want.blob))
+    whole.next().map(|want| want.blob)
 }
 
-/// Divides the missing files among idle nodes. Each node reads the whole image to send its part, so
+/// Divides the missing files among idle nodes. A node may have to export the whole image for its part, so
 /// small amounts are not divided.
 fn assign_files(
     peers: &[Peer],
@@ -140,14 +143,14 @@ fn assign_files(
         .collect()
 }
 
-/// Fetches the configuration and all layers from index `kept` on, except what is already in the
+/// Fetches the configuration and all layers but those with an index in `kept`, except what is already in the
 /// staging directory. Data of failed transfers stays there.
 ///
 /// # Errors
 /// Why the image is incomplete, in words that follow "cannot fetch …: ".
 pub(super) async fn fetch_missing(
     peers: &mut [Peer],
-    kept: usize,
+    kept: &Kept,
     staging: &Staging,
     tracker: &Tracker,
 ) -> Result<(), String> {
@@ -155,7 +158,7 @@ pub(super) async fn fetch_missing(
         return Err("no node has the image".to_owned());
     };
     report_layers(first, kept, staging, tracker);
-    let layers = kept..first.contents.layers.len();
+    let layers = (0..first.contents.layers.len()).filter(|at| !kept.contains_key(at));
     let all = std::iter::once(ImageFile::Config).chain(layers.map(ImageFile::Layer));
     // Fetch a layer only once if the image contains it twice.
     let mut once = BTreeSet::new();
@@ -242,18 +245,20 @@ fn fetch_from(
 }
 
 /// Reports the layers to fetch, and how much of them is already here.
-fn report_layers(peer: &Peer, kept: usize, staging: &Staging, tracker: &Tracker) {
-    let layers = peer.contents.layers.iter().skip(kept);
-    let told = layers.map(|layer| {
-        let whole = staging.complete_size(&layer.blob);
-        let done = whole.unwrap_or_else(|| staging.partial_size(&layer.blob));
-        LayerStatus {
-            digest: layer.diff.clone(),
-            done,
-            total: whole.unwrap_or(layer.size),
-            from: None,
-            whole: whole.is_some(),
-        }
-    });
+fn report_layers(peer: &Peer, kept: &Kept, staging: &Staging, tracker: &Tracker) {
+    let layers = peer.contents.layers.iter().enumerate();
+    let told = layers
+        .filter(|(at, _)| !kept.contains_key(at))
+        .map(|(_, layer)| {
+            let whole = staging.complete_size(&layer.blob);
+            let done = whole.unwrap_or_else(|| staging.partial_size(&layer.blob));
+            LayerStatus {
+                digest: layer.diff.clone(),
+                done,
+                total: whole.unwrap_or(layer.size),
+                from: None,
+                whole: whole.is_some(),
+            }
+        });
     tracker.layers(told.collect());
 }

@@ -91,16 +91,16 @@ impl Engine {
         Ok(found.into_iter().filter_map(|f| f.ok().flatten()).collect())
     }
 
-    /// Whether the Engine uses containerd's image store. Images then have different ids, and must
-    /// be loaded with all layers.
-    pub(super) async fn uses_containerd_store(&self) -> Result<bool, Error> {
-        let info = self.docker.info().await;
-        let info =
-            info.map_err(|e| Error::from_engine("cannot read the Engine's system information", e))?;
-        let status = info.driver_status.unwrap_or_default();
-        Ok(status
-            .iter()
-            .any(|pair| matches!(&pair[..], [key, value] if key == "driver-type" && value.contains("snapshotter"))))
+    /// The ids of the Engine's images, as of the last list if there was one. Listing is slow with containerd's store.
+    pub(super) async fn recent_image_ids(&self) -> Result<Vec<Digest>, Error> {
+        let mut ids = self.fingerprints.ids();
+        if ids.is_empty() {
+            let images = self
+                .list_images(ListImagesOptionsBuilder::default().build())
+                .await?;
+            ids.extend(images.into_iter().map(|image| image.id));
+        }
+        Ok(ids.iter().filter_map(|id| Digest::parse(id)).collect())
     }
 
     /// Tags an image with a name.

@@ -5,23 +5,27 @@
 //! image is complete. An interrupted transfer therefore continues where it stopped, even with
 //! another node. Every layer is verified against its digest before the Engine gets it.
 //!
-//! - `wire`: the protocol; `serve`: the sending side.
+//! - `wire`: the protocol.
+//! - `serve`: the sending side. It reads from the Engine's `store`, or else from an `export` of the image, whose files
+//!   `archive_index` identifies.
 //! - `fetch`: the receiving side. `gather` fetches from all nodes in parallel, `split` divides the
 //!   work, `receive` fetches from one node, `staging` stores partial images, `load` passes the
 //!   image to the Engine.
-//! - `archive_index`: identifies the files in an Engine's image archive.
 
 mod archive_index;
 mod digest;
+mod export;
 mod fetch;
 mod gather;
 mod load;
 mod local_images;
+mod outbox;
 mod receive;
 mod serve;
 mod split;
 mod staging;
 mod status;
+mod store;
 #[cfg(test)]
 mod tests;
 mod wire;
@@ -37,6 +41,7 @@ pub use digest::Digest;
 pub use fetch::{Fetched, Fetcher};
 pub use serve::Server;
 pub use status::{LayerStatus, Phase, Status};
+pub use store::decode_for_fuzzing;
 
 /// A node that may have the image.
 pub trait Source: Send + Sync {

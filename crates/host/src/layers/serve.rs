@@ -1,44 +1,29 @@
 //! Serves images to other nodes.
-//!
-//! An Engine only provides layers as part of an archive of the whole image. The archive is read
-//! once for each request: requested files are forwarded as they arrive, and the rest is skipped.
 
-use std::collections::{BTreeMap, HashMap};
-use std::io::{self, Read};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bollard::query_parameters::ExportImageOptions;
-use bytes::Bytes;
-use futures_util::StreamExt;
 use parking_lot::Mutex;
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 use wharfie_spawn::spawn_blocking;
 
-use super::archive_index::{self, ArchiveIndex};
-use super::local_images::LocalImage;
-use super::wire::{self, Answer, Part, Request, invalid};
-use super::{Contents, Digest, Layer};
-use crate::archive::ChannelReader;
+use super::export::Exporter;
+use super::outbox::{Outbox, Piece};
+use super::store::{Storage, Store};
+use super::wire::{self, Answer, Part, Request};
+use super::{Contents, Digest};
 use crate::{Engine, Error};
 
-/// Number of archives that the Engine writes in parallel. Each of them takes disk space.
-const MAX_PARALLEL_ARCHIVES: usize = 4;
 /// Interval of messages that keep the connection alive while there is nothing else to send.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout for receiving the request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for sending data. An archive is not kept open for a receiver that no longer reads.
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
-/// Size of a piece of a layer in bytes.
-const PIECE_BYTES: usize = 256 << 10;
-/// Number of pieces that may be queued.
-const MAX_QUEUED_PIECES: usize = 4;
-/// Seconds that the Engine may take before an archive starts.
-const ARCHIVE_START_TIMEOUT_SECS: u64 = 3600;
 /// Number of images whose contents are cached.
 const MAX_CACHED_IMAGES: usize = 64;
 
@@ -46,19 +31,17 @@ const MAX_CACHED_IMAGES: usize = 64;
 #[derive(Debug, Clone)]
 pub struct Server {
     engine: Engine,
-    archives: Arc<Semaphore>,
-    /// Contents of images by id. Some can only be determined by reading a whole archive.
-    cache: Arc<Mutex<BTreeMap<Digest, Contents>>>,
+    exporter: Exporter,
+    storage: Arc<OnceCell<Storage>>,
+    /// Images by id. The contents of some can only be determined by reading a whole archive.
+    cache: Arc<Mutex<BTreeMap<Digest, KnownImage>>>,
 }
 
-/// Data from the thread that reads the archive, on its way to the stream.
-enum Piece {
-    Part {
-        digest: Digest,
-        size: u64,
-        from: u64,
-    },
-    Data(Bytes),
+#[derive(Debug, Clone)]
+struct KnownImage {
+    contents: Contents,
+    /// Where its files can be read. Without that, it is exported.
+    store: Option<Store>,
 }
 
 impl Server {
@@ -66,8 +49,9 @@ impl Server {
     #[must_use]
     pub fn new(engine: Engine) -> Self {
         Self {
+            exporter: Exporter::new(engine.clone()),
             engine,
-            archives: Arc::new(Semaphore::new(MAX_PARALLEL_ARCHIVES)),
+            storage: Arc::default(),
             cache: Arc::default(),
         }
     }
@@ -91,7 +75,7 @@ impl Server {
                 let work = self.describe(&image);
                 with_keepalive(&mut stream, work)
                     .await?
-                    .map(Answer::Contents)
+                    .map(|known| Answer::Contents(known.contents))
             }
             Request::Send { image, parts } => self.send(&mut stream, &image, parts).await?,
         };
@@ -105,8 +89,8 @@ impl Server {
         tokio::io::AsyncWriteExt::shutdown(&mut stream).await
     }
 
-    /// Describes the contents of an image.
-    async fn describe(&self, image: &str) -> Result<Contents, Error> {
+    /// Describes an image by its name or id.
+    async fn describe(&self, image: &str) -> Result<KnownImage, Error> {
         let Some(here) = self.engine.local_image(image).await? else {
             return Err(Error::Refused {
                 context: format!("cannot send {image}"),
@@ -114,125 +98,74 @@ impl Server {
                 status: 404,
             });
         };
-        if let Some(cached) = self.cache().get(&here.id) {
-            return Ok(cached.clone());
+        if let Some(known) = self.cache.lock().get(&here.id) {
+            return Ok(known.clone());
         }
-        if self.engine.uses_containerd_store().await? {
-            return self.describe_from_archive(here).await;
-        }
-        let sizes = self.engine.layer_sizes(&here).await?;
-        let layers = here.layers.into_iter().zip(sizes);
-        let contents = Contents {
-            platform: here.platform,
-            config: here.id.clone(),
-            id: here.id,
-            layers: layers
-                .map(|(diff, size)| Layer {
-                    blob: diff.clone(),
-                    diff,
-                    size,
-                })
-                .collect(),
+        let storage = self
+            .storage
+            .get_or_try_init(|| Storage::of(&self.engine))
+            .await?;
+        let store = storage.files.clone();
+        let copy = here.clone();
+        let stored = spawn_blocking(move || {
+            let contents = store.as_ref()?.describe(&copy).ok()?;
+            Some(KnownImage { contents, store })
+        });
+        let known = match stored.await {
+            Ok(Some(known)) => known,
+            _ => KnownImage {
+                contents: self
+                    .exporter
+                    .describe(here, storage.uses_containerd)
+                    .await?,
+                store: None,
+            },
         };
-        self.cache_contents(&contents);
-        Ok(contents)
-    }
-
-    fn cache(&self) -> parking_lot::MutexGuard<'_, BTreeMap<Digest, Contents>> {
-        self.cache.lock()
-    }
-
-    fn cache_contents(&self, contents: &Contents) {
-        let mut cache = self.cache();
+        let mut cache = self.cache.lock();
         if cache.len() >= MAX_CACHED_IMAGES {
             cache.pop_first();
         }
-        cache.insert(contents.id.clone(), contents.clone());
+        cache.insert(known.contents.id.clone(), known.clone());
+        Ok(known)
     }
 
-    /// Describes an image in containerd's store. Only the archive contains the digests of its
-    /// configuration and of compressed layers.
-    async fn describe_from_archive(&self, here: LocalImage) -> Result<Contents, Error> {
-        let id = &here.id;
-        let diffs = here.layers;
-        let _slot = self.archives.acquire().await;
-        let found = self
-            .read_archive(id, |archive| {
-                let mut sizes = HashMap::new();
-                let mut manifest = Value::Null;
-                for entry in tar::Archive::new(archive).entries()? {
-                    let mut entry = entry?;
-                    let path = entry.path()?.to_string_lossy().into_owned();
-                    if path == "manifest.json" {
-                        manifest = serde_json::from_slice(&read_small(&mut entry)?)?;
-                    } else if sizes.len() < 10_000 {
-                        sizes.insert(path, entry.size());
-                    }
-                }
-                Ok((sizes, manifest))
-            })
-            .await?;
-        let (sizes, manifest) = found;
-        let strange = || {
-            Error::Local(format!(
-                "the Engine's archive of {id} has an unknown format"
-            ))
+    /// Reads the requested files of an image.
+    async fn read_files(&self, image: &str, parts: Vec<Part>, to: Outbox) -> Result<(), Error> {
+        let cached = Digest::parse(image).and_then(|id| self.cache.lock().get(&id).cloned());
+        let KnownImage { contents, store } = match cached {
+            Some(known) if known.store.is_some() => known,
+            _ => self.describe(image).await?,
         };
-        let paths = archive_index::find_image(&manifest, diffs.len()).ok_or_else(strange)?;
-        let mut layers = Vec::new();
-        for (diff, path) in diffs.into_iter().zip(&paths.layers) {
-            layers.push(Layer {
-                diff,
-                blob: archive_index::digest_of_path(path).ok_or_else(strange)?,
-                size: sizes.get(path).copied().unwrap_or(0),
-            });
-        }
-        let contents = Contents {
-            platform: here.platform,
-            id: id.clone(),
-            config: archive_index::digest_of_path(&paths.config).ok_or_else(strange)?,
-            layers,
+        let requested = parts
+            .into_iter()
+            .map(|part| (part.digest, part.from))
+            .collect();
+        let Some(store) = store else {
+            return self.exporter.send(&contents, requested, &to).await;
         };
-        self.cache_contents(&contents);
-        Ok(contents)
-    }
-
-    /// Reads an archive on a separate thread.
-    async fn read_archive<T: Send + 'static>(
-        &self,
-        image: &Digest,
-        read: impl FnOnce(ChannelReader) -> io::Result<T> + Send + 'static,
-    ) -> Result<T, Error> {
-        let context = format!("cannot read image {image}");
-        let (sender, receiver) = mpsc::channel(MAX_QUEUED_PIECES);
-        let thread = spawn_blocking(move || read(ChannelReader::new(receiver)));
-        let client = self
-            .engine
-            .client_with_extra_timeout(ARCHIVE_START_TIMEOUT_SECS);
-        let mut pieces =
-            Box::pin(client.export_image(&image.to_string(), None::<ExportImageOptions>));
-        let mut failure = None;
-        while let Some(piece) = pieces.next().await {
-            match piece {
-                Ok(piece) => {
-                    if sender.send(piece).await.is_err() {
-                        // The thread has finished, or returns its own error.
-                        break;
-                    }
-                }
-                Err(e) => {
-                    failure = Some(Error::from_engine(context.clone(), e));
-                    break;
-                }
+        let id = contents.id.clone();
+        let copied = spawn_blocking(move || {
+            requested
+                .into_iter()
+                .try_for_each(|(digest, from): (Digest, u64)| {
+                    let mut data = to.data();
+                    store.copy(
+                        &contents,
+                        (&digest, from),
+                        &|size| to.announce(&digest, size, from),
+                        &mut data,
+                    )?;
+                    data.flush()
+                })
+        });
+        let copied = copied.await.unwrap_or_else(|e| Err(io::Error::other(e)));
+        copied.map_err(|e| {
+            // The receiver asks again, and then gets the rest from an export.
+            if let Some(known) = self.cache.lock().get_mut(&id) {
+                known.store = None;
             }
-        }
-        drop(sender);
-        let read = thread.await.unwrap_or_else(|e| Err(io::Error::other(e)));
-        match (failure, read) {
-            (_, Ok(read)) => Ok(read),
-            (Some(failure), Err(_)) => Err(failure),
-            (None, Err(e)) => Err(Error::Local(format!("{context}: {e}"))),
-        }
+            Error::Local(format!("cannot read image {id}: {e}"))
+        })
     }
 
     /// Sends parts of an image, and returns the final message.
@@ -245,57 +178,21 @@ impl Server {
     where
         S: AsyncWrite + Send + Unpin,
     {
-        let described = with_keepalive(stream, self.describe(image)).await?;
-        let contents = match described {
-            Ok(contents) => contents,
-            Err(e) => return Ok(Err(e)),
-        };
-        let slot = with_keepalive(stream, self.archives.acquire()).await?;
-        let (sender, mut pieces) = mpsc::channel(MAX_QUEUED_PIECES);
-        let work = async {
-            let mut index = ArchiveIndex::new(&contents);
-            let mut requested: BTreeMap<Digest, u64> =
-                parts.into_iter().map(|p| (p.digest, p.from)).collect();
-            // A second pass is only needed if the names of the files could not be predicted.
-            for _ in 0..2 {
-                let sender = sender.clone();
-                let read = move |archive| {
-                    send_requested_files(archive, &mut index, &mut requested, &sender)?;
-                    Ok((index, requested))
-                };
-                (index, requested) = self.read_archive(&contents.id, read).await?;
-                if requested.is_empty() {
-                    return Ok(Answer::Done);
+        let (outbox, mut pieces) = Outbox::new();
+        let reading = async { Ok(self.read_files(image, parts, outbox).await) };
+        let writing = async {
+            while let Some(piece) = with_keepalive(stream, pieces.recv()).await? {
+                match piece {
+                    Piece::Message(message) => wire::send_message(stream, &message).await?,
+                    Piece::Data(data) => {
+                        timeout(SEND_TIMEOUT, wire::send_data(stream, &data)).await??
+                    }
                 }
             }
-            Err(Error::Local(format!(
-                "the Engine's archive of {image} lacks requested files"
-            )))
+            Ok::<_, io::Error>(())
         };
-        let mut work = std::pin::pin!(work);
-        let mut result = None;
-        loop {
-            tokio::select! {
-                biased;
-                piece = pieces.recv(), if !pieces.is_empty() || result.is_none() => match piece {
-                    Some(Piece::Part { digest, size, from }) => {
-                        wire::send_message(stream, &Answer::Part { digest, size, from }).await?;
-                    }
-                    Some(Piece::Data(data)) => {
-                        let given = timeout(SEND_TIMEOUT, wire::send_data(stream, &data)).await;
-                        given.map_err(|_| io::ErrorKind::TimedOut)??;
-                    }
-                    None => {}
-                },
-                done = &mut work, if result.is_none() => result = Some(done),
-                () = tokio::time::sleep(KEEPALIVE_INTERVAL), if result.is_none() => {
-                    wire::send_message(stream, &Answer::Working).await?;
-                }
-                else => break,
-            }
-        }
-        drop(slot);
-        Ok(result.unwrap_or_else(|| Err(Error::Cancelled("sending an image".to_owned()))))
+        let (read, ()) = tokio::try_join!(reading, writing)?;
+        Ok(read.map(|()| Answer::Done))
     }
 }
 
@@ -311,63 +208,4 @@ async fn with_keepalive<T>(
             Err(_) => wire::send_message(stream, &Answer::Working).await?,
         }
     }
-}
-
-/// Reads an archive once, sends the requested files and removes them from `requested`. This blocks
-/// the thread.
-fn send_requested_files(
-    archive: impl Read,
-    index: &mut ArchiveIndex,
-    requested: &mut BTreeMap<Digest, u64>,
-    to: &mpsc::Sender<Piece>,
-) -> io::Result<()> {
-    let put = |piece| {
-        to.blocking_send(piece)
-            .map_err(|_| io::ErrorKind::BrokenPipe)
-    };
-    for entry in tar::Archive::new(archive).entries()? {
-        if requested.is_empty() {
-            return Ok(());
-        }
-        let mut entry = entry?;
-        // Identical layers are stored once; the other copies are links.
-        if !entry.header().entry_type().is_file() {
-            continue;
-        }
-        let path = entry.path()?.to_string_lossy().into_owned();
-        if ArchiveIndex::is_metadata(&path) && entry.size() <= archive_index::MAX_METADATA_BYTES {
-            index.read_metadata(&path, &read_small(&mut entry)?);
-            continue;
-        }
-        let size = entry.size();
-        let Some((digest, from)) = index.find(&path).and_then(|d| requested.remove_entry(d)) else {
-            continue;
-        };
-        if from > size {
-            return Err(invalid(format!(
-                "{digest} has {size} bytes, but was requested from byte {from} on"
-            )));
-        }
-        io::copy(&mut entry.by_ref().take(from), &mut io::sink())?;
-        put(Piece::Part { digest, size, from })?;
-        let mut left = size - from;
-        while left > 0 {
-            let length = usize::try_from(left)
-                .unwrap_or(PIECE_BYTES)
-                .min(PIECE_BYTES);
-            let mut piece = vec![0; length];
-            entry.read_exact(&mut piece)?;
-            put(Piece::Data(piece.into()))?;
-            left -= u64::try_from(length).unwrap_or(left);
-        }
-    }
-    Ok(())
-}
-
-fn read_small(entry: &mut impl Read) -> io::Result<Vec<u8>> {
-    let mut text = Vec::new();
-    entry
-        .take(archive_index::MAX_METADATA_BYTES)
-        .read_to_end(&mut text)?;
-    Ok(text)
 }

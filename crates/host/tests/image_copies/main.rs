@@ -287,8 +287,7 @@ async fn parallel_requests_for_an_image_share_a_transfer() {
     assert_eq!(id_on(to, "once:2"), Some(image.id));
 }
 
-/// Engines with containerd's image store have other image ids, compress layers, and need all layers
-/// of an image.
+/// Engines with containerd's image store have other image ids, and compress layers.
 #[tokio::test(flavor = "multi_thread")]
 async fn images_in_containerds_store_are_transferred() {
     let feature = ["--feature", "containerd-snapshotter=true"];
@@ -314,6 +313,7 @@ async fn images_in_containerds_store_are_transferred() {
     };
     let image = packed("cd:1", 7, &[2 * MB, MB], gzip);
     image.load(newer.host(1));
+    packed("cd:2", 7, &[2 * MB, 1000], gzip).load(newer.host(1));
     let node = Node::of(newer.host(1)).await;
     for (host, classic) in [(newer.host(2), false), (older.host(1), true)] {
         let fetcher = fetcher(host).await;
@@ -321,9 +321,19 @@ async fn images_in_containerds_store_are_transferred() {
         let fetched = fetched.unwrap();
         assert_eq!(id_on(host, "cd:1"), Some(fetched.id.clone()));
         assert_eq!(fetched.id == image.id, classic);
-        assert_eq!(fetched.kept, usize::from(classic));
+        assert_eq!(fetched.kept, 1, "the base layer is there in another form");
         let ran = host.engine().run("cd:1", &["wc", "-c", "/data0"]).unwrap();
         assert_eq!((ran.status, ran.output.trim()), (0, "2097152 /data0"));
+
+        let before = node.sent();
+        let fetched = fetcher.fetch("cd:2", sources(&[&node]), &mut |_| {}).await;
+        assert_eq!(fetched.unwrap().kept, 2);
+        assert!(
+            node.sent() - before < WORDS,
+            "only the changed layer is sent"
+        );
+        let ran = host.engine().run("cd:2", &["wc", "-c", "/data1"]).unwrap();
+        assert_eq!((ran.status, ran.output.trim()), (0, "1000 /data1"));
     }
     // Transfer the image back from an Engine that does not compress layers.
     newer

@@ -170,7 +170,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/prerequisites bench
 	@scripts/peers traefik caddy envoy
 	@scripts/bench
-	@scripts/bench-images
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.bench.deploys
 	@scripts/bench-cluster
 	@scripts/bench-networks
 	@scripts/bench-secrets

@@ -360,9 +360,9 @@ fn services_wait_for_the_late_mounts_of_the_host() {
     assert_eq!(local.here.keys().collect::<Vec<_>>(), ["other"]);
 }
 
-#[test]
-fn a_release_that_ends_after_its_job_is_a_condition() {
-    let mut project = project("services: {web: {image: x, x-wharfie: {before-rollout: migrate}}}");
+/// The conditions before and after the end of the job `web-before-rollout`, and after the whole release.
+fn unfinished_releases(file: &str) -> [Option<String>; 3] {
+    let mut project = project(file);
     jobs::before_rollout::expand(&mut project, &UpOptions::default()).unwrap();
     let up = |before: Option<&Stack>, services: &[&str]| {
         let options = UpOptions {
@@ -370,7 +370,7 @@ fn a_release_that_ends_after_its_job_is_a_condition() {
             ..UpOptions::default()
         };
         let mut stack = Stack::after_up(before, &project, &options, &Observed::default()).unwrap();
-        let project = Box::default();
+        let project = Box::new((&project).into());
         let intent = Intent::Up { project, options };
         jobs::update_versions(&mut stack, before, &intent, |_| Ledger::default(), START);
         stack
@@ -383,15 +383,24 @@ fn a_release_that_ends_after_its_job_is_a_condition() {
     let text = |stack, cron: &Cron| {
         jobs::before_rollout::unfinished(stack, &cron.ledgers, cron.now).map(|found| found.text)
     };
-    assert_eq!(text(&step, cron.at(0).at(5)), None);
+    let during = text(&step, cron.at(0).at(5));
     cron.end("s/web-before-rollout", Succeeded).at(6);
-    assert!(
-        text(&step, &cron)
-            .unwrap()
-            .contains("web was not rolled out")
-    );
     let whole = up(Some(&step), &[]);
-    assert_eq!(text(&whole, &cron), None);
+    [during, text(&step, &cron), text(&whole, &cron)]
+}
+
+#[test]
+fn a_release_that_ends_after_its_job_is_a_condition() {
+    let [during, after, whole] =
+        unfinished_releases("services: {web: {image: x, x-wharfie: {before-rollout: migrate}}}");
+    assert!(after.unwrap().contains("web was not rolled out"));
+    assert_eq!((during, whole), (None, None));
+}
+
+#[test]
+fn a_job_of_the_file_is_no_release_whatever_its_name() {
+    let file = "services: {web: {image: x}, web-before-rollout: {image: x, deploy: {mode: replicated-job}}}";
+    assert_eq!(unfinished_releases(file), [None, None, None]);
 }
 
 #[test]

@@ -28,13 +28,16 @@ pub fn command(project: &Project, service: &Service) -> Option<Vec<String>> {
         .filter(|words| !words.is_empty())
 }
 
+/// Whether [`expand`] gives a service a job.
+pub(super) fn has_job(project: &Project, service: &str) -> bool {
+    let service = project.any_service(service);
+    service.is_some_and(|service| command(project, service).is_some())
+}
+
 /// Gives each job the build of its service. A release that has failed in its job has left that with another one.
 pub fn share_builds(project: &mut Project) {
     for (name, build) in project.builds.clone() {
-        let has_job = project
-            .any_service(&name)
-            .is_some_and(|service| command(project, service).is_some());
-        if has_job
+        if has_job(project, &name)
             && let Some(of_job) = project
                 .builds
                 .get_mut(&job_name(&name))

@@ -7,6 +7,7 @@ use wharfie_compose::model::{Project, Service};
 use wharfie_time::Millis;
 
 use super::Ledger;
+use super::before_rollout::has_job;
 use crate::model::desired::JobVersion;
 use crate::model::job_task::RunState;
 use crate::model::names::JOB_SUFFIX;
@@ -69,9 +70,12 @@ pub fn update_versions(
             let is_new = kept.is_none() && selected.contains_key(service.name.as_str());
             let mut version = kept.cloned().unwrap_or(new);
             if let Some(served) = job.name.strip_suffix(JOB_SUFFIX) {
+                // A file may give a job of its own such a name.
+                let begins_release =
+                    is_new && intent.project().is_some_and(|p| has_job(&p, served));
                 let is_settled =
                     selected.contains_key(served) || matches!(intent, Intent::Restore { .. });
-                version.is_ahead = (version.is_ahead || is_new) && !is_settled;
+                version.is_ahead = (version.is_ahead || begins_release) && !is_settled;
             }
             versions.insert(job.name, version);
         }

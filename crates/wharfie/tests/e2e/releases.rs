@@ -188,7 +188,7 @@ fn replicas_take_turns_and_a_release_goes_back_as_a_whole() {
 fn checked(version: &str, check: &str) -> String {
     let start = "[ $$VERSION != crash ] || { (until [ -e /go ]; do sleep 0.1; done; killall httpd) & }; sleep 1;";
     let check = format!(
-        "    healthcheck: {{test: '[ $$VERSION != late ] && wget -qO- 127.0.0.1{PAGE}', {check}}}\n    deploy:"
+        "    healthcheck: {{test: '[ $$VERSION != late ] && wget -qO- 127.0.0.1{PAGE}', {check}}}\n    post_start: [{{command: sh -c 'echo >>/started'}}]\n    deploy:"
     );
     shop(version, 1)
         .replace("sleep 1;", start)
@@ -225,6 +225,7 @@ fn checks_come_early_and_a_version_that_fails_later_returns_to_its_old_container
     });
     assert_eq!(h1.ok("ps -aq").stdout, old);
     begin_request(h1, PAGE, "one").unwrap();
+    h1.sh("web", "[ $(wc -l </started) = 1 ]");
 
     h1.write("compose.yaml", &checked("late", "interval: 1s, retries: 2"));
     h1.fails(1, "up -d").says(["is unhealthy"]);

@@ -6,7 +6,7 @@ use wharfie_compose::model::{Condition, Project, Service};
 
 use super::{Planner, Task, TaskAction, positions_of};
 use crate::model::observed::{Container, Health, State};
-use crate::model::plan::Operation;
+use crate::model::plan::{Operation, Swap};
 use crate::model::{deploy_defaults, labels, pod, services};
 use crate::stack::pre_start;
 
@@ -61,7 +61,20 @@ impl<'a> Planner<'a> {
                 let is_paused = task.container.is_some_and(|c| c.state == State::Paused);
                 let is_stopped = task.container.is_some_and(|c| stopped.contains_key(&c.id));
                 let runs = task.action == TaskAction::Keep { running: true };
-                let operation = if is_paused || is_stopped || !runs {
+                let operation = if let TaskAction::Recreate {
+                    swap: Swap::Restore(_),
+                    ..
+                } = task.action
+                {
+                    // It has never stopped, so its `post_start` must not run again.
+                    Operation::Wait {
+                        service,
+                        name,
+                        condition: Condition::Started,
+                        required: true,
+                        elsewhere: false,
+                    }
+                } else if is_paused || is_stopped || !runs {
                     Operation::StartContainer { service, name }
                 } else if let Some(other) = recreated {
                     Operation::RestartContainer {

@@ -227,9 +227,9 @@ async fn fetch_with_progress(
     let fetched = transfer
         .fetcher
         .fetch(&request.image, sources, &mut on_status);
-    let (former, fetched) = tokio::try_join!(transfer.engine.image(&request.image), fetched)?;
-    if former.is_none() {
-        manager.claim(&request.image, &request.image).await;
+    let fetched = fetched.await?;
+    if fetched.is_new {
+        manager.claim(&fetched.id, &request.image).await;
     }
     Ok(Fetching::Done {
         id: fetched.id,

@@ -37,6 +37,8 @@ pub struct Fetched {
     pub from: BTreeMap<String, u64>,
     /// Number of layers that were already here.
     pub kept: usize,
+    /// Whether the Engine lacked the image.
+    pub is_new: bool,
 }
 
 /// Fetches images from other nodes. Clones share running transfers.
@@ -228,7 +230,12 @@ impl ImageFetch {
             .storage
             .get_or_try_init(|| Storage::of(self.engine()))
             .await?;
-        if let Some(here) = self.find_here(&contents, storage).await? {
+        let recent = if storage.uses_containerd {
+            self.engine().recent_image_ids().await?
+        } else {
+            Vec::new()
+        };
+        if let Some(here) = self.find_here(&contents, storage, &recent).await? {
             if let Some(name) = &name {
                 self.engine().tag_image(&here.id, name).await?;
             }
@@ -237,10 +244,11 @@ impl ImageFetch {
                 id: here.id.to_string(),
                 from: BTreeMap::new(),
                 kept: contents.layers.len(),
+                is_new: false,
             });
         }
         let staging = self.open_staging(&contents.config).await?;
-        let mut kept = self.find_kept_layers(&contents, storage).await?;
+        let mut kept = self.find_kept_layers(&contents, storage, recent).await?;
         let here = loop {
             let gathered = fetch_missing(&mut peers, &kept, &staging, &self.tracker).await;
             gathered.map_err(|why| self.failed(why))?;
@@ -280,6 +288,7 @@ impl ImageFetch {
                 .map(|p| (p.source.name().to_owned(), p.bytes))
                 .collect(),
             kept: kept.len(),
+            is_new: true,
         })
     }
 
@@ -385,13 +394,14 @@ impl ImageFetch {
         &self,
         contents: &Contents,
         storage: &Storage,
+        recent: &[Digest],
     ) -> Result<Option<LocalImage>, Error> {
         let engine = self.engine();
         if !storage.uses_containerd {
             return engine.local_image(&contents.config.to_string()).await;
         }
         // Asking containerd for an id that it lacks takes as long as loading a small layer.
-        if !engine.recent_image_ids().await?.contains(&contents.id) {
+        if !recent.contains(&contents.id) {
             return Ok(None);
         }
         engine.local_image(&contents.id.to_string()).await
@@ -402,13 +412,13 @@ impl ImageFetch {
         &self,
         contents: &Contents,
         storage: &Storage,
+        recent: Vec<Digest>,
     ) -> Result<Kept, Error> {
         let layers = contents.layers.clone();
         let count = match storage.files.clone() {
             Some(Store::Containerd(store)) => {
-                let images = self.engine().recent_image_ids().await?;
                 let found = spawn_blocking(move || {
-                    let present = store.layers_of(&images);
+                    let present = store.layers_of(&recent);
                     let each = layers.iter().enumerate().filter_map(|(at, layer)| {
                         let digest = present.get(&layer.diff)?.clone();
                         let path = store.blob(&digest);

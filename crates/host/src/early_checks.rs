@@ -4,8 +4,6 @@
 //! failure meanwhile. So that period is extended over the time in which the container could have become healthy anyway. The Engine
 //! would then call it unhealthy too late, which [`is_overdue`] makes up for.
 
-use std::time::Duration;
-
 use bollard::models::{
     ContainerCreateBody, ContainerInspectResponse, HealthConfig, HealthStatusEnum,
 };
@@ -14,20 +12,19 @@ use wharfie_core::model::labels;
 use wharfie_core::model::observed::{Container, Health, HealthCheck};
 use wharfie_spawn::join_all;
 
+use crate::observe::INSPECT_TIMEOUT;
 use crate::{ApiVersion, Engine};
 
 const MILLISECOND: i64 = 1_000_000;
 /// The Engine's defaults.
 const DEFAULT_INTERVAL: i64 = 30_000 * MILLISECOND;
 const DEFAULT_RETRIES: i64 = 3;
-/// Pause between early checks. Each costs the Engine about 40 ms, and dozens of containers may start together.
+/// Pause between early checks. Each starts a process in the container, and dozens of containers may start together.
 const EARLY_INTERVAL: i64 = 500 * MILLISECOND;
 /// Pause between those of a container that replaces a running one. A rollout starts few of these at a time.
 const EARLY_INTERVAL_OF_SUCCESSOR: i64 = 100 * MILLISECOND;
 /// Makes sure that an early check begins after the container's time is up.
 const LAST_CHECK_MARGIN: i64 = 1_000 * MILLISECOND;
-/// The Engine does not answer for a container that hangs.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(crate) fn timing(config: Option<&HealthConfig>) -> HealthCheck {
     config.map_or_default(|config| HealthCheck {

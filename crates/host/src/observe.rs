@@ -23,7 +23,7 @@ use crate::{Engine, Error, podman};
 
 /// Timeout for inspecting a container. If a container hangs, the Engine waits for it before it
 /// answers.
-const INSPECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
+pub(crate) const INSPECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
 /// What to observe.
 #[derive(Debug, Clone, Copy)]

@@ -234,7 +234,7 @@ pub enum Operation {
         /// Whether the new container starts before the old one stops.
         #[serde(default)]
         start_first: bool,
-        /// What becomes of the old container, or where the new one comes from.
+        /// Whether the old container is removed or kept, and whether its successor exists already.
         #[serde(default, skip_serializing_if = "Swap::is_plain")]
         swap: Swap,
         /// Stop timeout in seconds, overriding the service's own.

@@ -136,12 +136,7 @@ impl Engine {
         progress: &dyn Progress,
     ) -> Result<(), Vec<Error>> {
         let mut containers = Containers::new();
-        for c in context
-            .seen
-            .containers
-            .iter()
-            .filter(|c| !c.oneoff && !c.is_previous())
-        {
+        for c in context.seen.containers.iter().filter(|c| c.is_current()) {
             let other = ContainerRef {
                 id: c.id.clone(),
                 name: c.name.clone(),

@@ -120,6 +120,12 @@ impl Container {
         crate::model::names::before_previous(&self.name, &self.id).is_some()
     }
 
+    /// Whether it is neither a one-off container nor a [previous](Self::is_previous) one.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        !self.oneoff && !self.is_previous()
+    }
+
     /// Names of its anonymous volumes.
     pub fn anonymous_volumes(&self) -> impl Iterator<Item = &String> {
         let sources = self.mounts.iter().map(|(source, _)| source);

@@ -136,7 +136,7 @@ impl TaskHistory {
             None => number <= stack.count(service),
             Some(local) => local.is_here(service, number) || local.is_aside(service, number),
         };
-        let own = |c: &&Container| !c.oneoff && !c.is_previous() && wanted(&c.service, c.number);
+        let own = |c: &&Container| c.is_current() && wanted(&c.service, c.number);
         for container in seen.containers.iter().filter(own) {
             let record = self
                 .tasks

@@ -191,11 +191,7 @@ fn to_start_again(
     healing: &mut Healing,
 ) -> Plan {
     let mut plan = Plan::default();
-    for container in seen
-        .containers
-        .iter()
-        .filter(|c| !c.oneoff && !c.is_previous())
-    {
+    for container in seen.containers.iter().filter(|c| c.is_current()) {
         let reason = if container.stranded {
             STRANDED
         } else if container.health == Health::Unhealthy
@@ -333,11 +329,7 @@ fn to_replace(
     now: Millis,
 ) -> BTreeMap<String, String> {
     let mut replace = BTreeMap::new();
-    for container in seen
-        .containers
-        .iter()
-        .filter(|c| !c.oneoff && !c.is_previous())
-    {
+    for container in seen.containers.iter().filter(|c| c.is_current()) {
         let Some(service) = stack.project.any_service(&container.service) else {
             continue;
         };
@@ -382,11 +374,7 @@ fn task_names(
             tasks.insert(container, task(name, *number));
         }
     }
-    for c in seen
-        .containers
-        .iter()
-        .filter(|c| !c.oneoff && !c.is_previous())
-    {
+    for c in seen.containers.iter().filter(|c| c.is_current()) {
         let key = task(&c.service, c.number);
         if let Some(service) = stack.project.any_service(&c.service) {
             let name = names::container(&stack.project.name, service, c.number);

@@ -73,11 +73,7 @@ fn positions_of<T>(
 /// The containers of each service without one-off and previous ones, sorted by number.
 fn group_by_service(observed: &Observed) -> BTreeMap<&str, Vec<&Container>> {
     let mut groups: BTreeMap<&str, Vec<&Container>> = BTreeMap::new();
-    for container in observed
-        .containers
-        .iter()
-        .filter(|c| !c.oneoff && !c.is_previous())
-    {
+    for container in observed.containers.iter().filter(|c| c.is_current()) {
         groups
             .entry(&container.service)
             .or_default()

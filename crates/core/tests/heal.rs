@@ -378,9 +378,17 @@ fn the_next_agent_starts_a_suspended_task_once_and_reports_no_crash() {
 
 #[test]
 fn a_failed_task_of_a_rollout_is_repaired_after_its_verdict_or_a_timeout() {
+    for exit_code in [None, Some(1), Some(137), Some(143)] {
+        assert_repair_waits_for_verdict(exit_code);
+    }
+}
+
+/// Without an exit code, the task is unhealthy.
+fn assert_repair_waits_for_verdict(exit_code: Option<i64>) {
     let version = |user: &str| {
         let mut web = service("web");
         web.user = user.to_owned();
+        web.restart = "always".to_owned();
         web.deploy.get_or_insert_default().update_config = Some(Default::default());
         stack(&project(vec![web]))
     };
@@ -415,6 +423,10 @@ fn a_failed_task_of_a_rollout_is_repaired_after_its_verdict_or_a_timeout() {
     seen.containers[0].health = Health::Healthy;
     history.observe((&new, None), &seen, &events, &backoff, 0);
     seen.containers[0].health = Health::Unhealthy;
+    if exit_code.is_some() {
+        seen.containers[0].state = State::Exited;
+        seen.containers[0].exit_code = exit_code;
+    }
     let observation = Observation {
         stack: &new,
         local: &assignment::share(&new, &watched, &"me".into(), &[], &[]),

@@ -44,8 +44,9 @@ impl Evidence<'_> {
             None => container.health == Health::Unhealthy,
             Some(_) if record.asked => false,
             Some(End::Own(code)) => code != 0,
-            // The kernel may have killed it for its memory. One that has ended with its Engine has not run since.
-            Some(End::Cut(code)) => code == exit_code::BY_SIGKILL && record.has_run,
+            // The signal may be the kernel's, for its memory, or that of its own processes. One that has ended with its
+            // Engine has not run since.
+            Some(End::Cut(code)) => exit_code::KILLED.contains(&code) && record.has_run,
         };
         let project = &self.stack.project;
         let desired = || {

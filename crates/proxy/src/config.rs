@@ -24,6 +24,8 @@ pub struct Config {
     pub services: BTreeMap<String, Vec<SocketAddr>>,
     /// Further tasks behind each target, which the agents connect to.
     pub relayed: BTreeMap<String, Vec<RelayedTask>>,
+    /// Containers of an earlier version behind each target. They get the requests that its tasks fail.
+    pub fallbacks: BTreeMap<String, Vec<SocketAddr>>,
     /// The targets whose requests judge rollouts, by their keys.
     pub judged: BTreeMap<String, JudgedTarget>,
     /// The agent's socket for relayed tasks.

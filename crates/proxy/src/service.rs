@@ -49,6 +49,8 @@ pub(crate) type Backends = HashMap<(SocketAddr, Option<RelayedTask>), Arc<Backen
 #[derive(Debug, Default)]
 pub(crate) struct Service {
     pub(crate) backends: Vec<Arc<Backend>>,
+    /// See [`crate::Config::fallbacks`].
+    fallbacks: Vec<Arc<Backend>>,
     turn: AtomicUsize,
     /// Set if its requests judge its rollouts.
     pub(crate) judged: Option<Judged>,
@@ -98,6 +100,12 @@ impl Backend {
     /// Whether it may get a request that these tasks have failed.
     fn is_candidate(&self, tried: &[u64]) -> bool {
         !tried.contains(&self.id) && self.failed_checks.load(Relaxed) == 0
+    }
+
+    /// Whether it has failed lately.
+    fn is_paused(&self) -> bool {
+        let until = self.paused_until.load(Relaxed);
+        until != 0 && until > uptime_ms()
     }
 
     /// Whether the way through the agents is tried first.
@@ -159,9 +167,16 @@ impl Service {
         });
         Self {
             backends: each.collect(),
-            turn: AtomicUsize::new(0),
-            judged: None,
+            ..Self::default()
         }
+    }
+
+    pub(crate) fn set_fallbacks(&mut self, addresses: &[SocketAddr]) {
+        let retired = |address: &SocketAddr| Backend {
+            is_retired: AtomicBool::new(true),
+            ..Backend::new(*address, None)
+        };
+        self.fallbacks = addresses.iter().map(retired).map(Arc::new).collect();
     }
 
     /// Notes the status of a task's response, or that it gave none.
@@ -177,8 +192,20 @@ impl Service {
         own.find(|b| b.is_candidate(tried))
     }
 
-    /// The task for the next request: the one with the fewest open requests. Tasks in `tried` are left out.
+    /// The task for the next request. Tasks in `tried` are left out.
     pub(crate) fn pick(&self, tried: &[u64]) -> Option<&Arc<Backend>> {
+        let task = self.least_loaded(tried);
+        // After two tasks, it is probably their version that has failed.
+        if self.fallbacks.is_empty() || tried.len() < 2 && task.is_some_and(|t| !t.is_paused()) {
+            return task;
+        }
+        let mut fallbacks = self.fallbacks.iter();
+        let fallback = fallbacks.find(|f| f.is_candidate(tried) && !f.is_paused());
+        fallback.or(task)
+    }
+
+    /// The task with the fewest open requests.
+    fn least_loaded(&self, tried: &[u64]) -> Option<&Arc<Backend>> {
         // Threads that write to the same counter wait for each other.
         if let [only] = &self.backends[..] {
             return only.is_candidate(tried).then_some(only);
@@ -186,17 +213,18 @@ impl Service {
         let count = self.backends.len();
         let first = self.turn.fetch_add(1, Relaxed);
         let mut best: Option<(_, &Arc<Backend>)> = None;
-        let mut now = None;
         for i in 0..count {
             let backend = &self.backends[(first + i) % count];
             if !backend.is_candidate(tried) {
                 continue;
             }
-            let until = backend.paused_until.load(Relaxed);
-            let paused = until != 0 && until > *now.get_or_insert_with(uptime_ms);
             let judged = self.judged.as_ref();
             let is_out_of_turn = judged.is_some_and(|j| j.is_out_of_turn(backend.id, first));
-            let rank = (paused, is_out_of_turn, backend.open.load(Relaxed));
+            let rank = (
+                backend.is_paused(),
+                is_out_of_turn,
+                backend.open.load(Relaxed),
+            );
             if best.is_none_or(|(known, _)| rank < known) {
                 best = Some((rank, backend));
             }

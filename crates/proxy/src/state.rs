@@ -61,6 +61,7 @@ impl State {
         let each = config.services.iter().map(|(name, tasks)| {
             let relayed = config.relayed.get(name).map_or(&[][..], Vec::as_slice);
             let mut service = Service::new(tasks, relayed, &config.relay_socket, &mut backends);
+            service.set_fallbacks(config.fallbacks.get(name).map_or(&[], Vec::as_slice));
             service.judged = config.judged.get(name).map(|target| {
                 Judged::new(
                     target,

@@ -92,6 +92,7 @@ impl IngressManager {
         let Tasks {
             direct,
             relayed,
+            fallbacks,
             judged,
         } = self.tasks(of_routes());
         let mut services = self.services(forwarded.iter());
@@ -144,6 +145,7 @@ impl IngressManager {
             routes,
             services,
             relayed,
+            fallbacks,
             judged,
             relay_socket: self.relay_socket(),
             log: self.context.state_dir().join("access.log"),

@@ -8,7 +8,7 @@ use wharfie_core::Stack;
 use wharfie_core::ingress::Target;
 use wharfie_core::ingress::task_ports::{ExposedPorts, TaskPorts};
 use wharfie_core::model::pod;
-use wharfie_core::network::TaskIndex;
+use wharfie_core::network::{TaskIndex, TaskPath};
 use wharfie_core::stack::rollout;
 use wharfie_proxy::{JudgedTarget, JudgedTask, RelayedTask};
 
@@ -22,6 +22,7 @@ type Definition<'d> = (&'d Stack, &'d Service, TaskPorts);
 pub(super) struct Tasks {
     pub(super) direct: Services,
     pub(super) relayed: BTreeMap<String, Vec<RelayedTask>>,
+    pub(super) fallbacks: Services,
     pub(super) judged: BTreeMap<String, JudgedTarget>,
 }
 
@@ -45,6 +46,17 @@ impl Tasks {
             .chain(relayed.map(|task| format!("{} through {}", task.address, task.node)))
             .collect()
     }
+}
+
+/// The addresses of the paths that are direct.
+fn addresses(paths: Vec<TaskPath>, ports: &TaskPorts) -> Vec<SocketAddr> {
+    let address = |path: TaskPath| {
+        Some(SocketAddr::new(
+            path.direct?,
+            ports.of_revision(&path.revision),
+        ))
+    };
+    paths.into_iter().filter_map(address).collect()
 }
 
 impl IngressManager {
@@ -83,13 +95,7 @@ impl IngressManager {
         let mut services = Services::new();
         self.for_services(targets, &mut |index, key, found| {
             let tasks = found.into_iter().flat_map(|(stack, service, ports)| {
-                let paths = index.direct_paths(stack, service).into_iter();
-                paths.filter_map(move |path| {
-                    Some(SocketAddr::new(
-                        path.direct?,
-                        ports.of_revision(&path.revision),
-                    ))
-                })
+                addresses(index.direct_paths(stack, service), &ports)
             });
             services.insert(key, tasks.collect());
         });
@@ -156,6 +162,10 @@ impl IngressManager {
                 if let Some(task) = relayed {
                     tasks.relayed.entry(key.clone()).or_default().push(task);
                 }
+            }
+            let fallbacks = addresses(index.fallback_paths(stack, service), &ports);
+            if !fallbacks.is_empty() {
+                tasks.fallbacks.insert(key.clone(), fallbacks);
             }
             tasks.judged.extend(judged.map(|judged| (key, judged)));
         });

@@ -84,22 +84,49 @@ impl<'a> TaskIndex<'a> {
     pub fn paths(&self, stack: &Stack, service: &Service) -> Vec<TaskPath> {
         best_paths(self, stack, service, |_| true)
     }
+
+    /// The direct paths to the containers that a rollout keeps in case their successors fail. A proxy cannot wait for a report
+    /// of that: the agent takes a moment to notice, and may be down.
+    #[must_use]
+    pub fn fallback_paths(&self, stack: &Stack, service: &Service) -> Vec<TaskPath> {
+        let mut all = all_paths(self, stack, service, NodeContainer::is_fallback);
+        all.retain(|(.., path)| path.direct.is_some());
+        all.into_iter().map(|(.., path)| path).collect()
+    }
 }
 
 fn best_paths(
-    TaskIndex { snapshot, by_stack }: &TaskIndex<'_>,
+    index: &TaskIndex<'_>,
     stack: &Stack,
     service: &Service,
     is_usable: fn(&TaskPath) -> bool,
 ) -> Vec<TaskPath> {
+    let mut found = all_paths(index, stack, service, NodeContainer::is_ready);
+    found.retain(|(readiness, .., path)| *readiness <= TaskReadiness::Silent && is_usable(path));
+    let best = found.iter().map(|(readiness, ..)| *readiness).min();
+    found.retain(|(readiness, ..)| Some(*readiness) == best);
+    crate::cluster::site::prefer(index.snapshot.site(), &mut found, |(_, _, site, _)| *site);
+    found.sort_unstable();
+    found.into_iter().map(|(.., path)| path).collect()
+}
+
+/// The paths to some containers of a service, each with its readiness, its task number and its site.
+fn all_paths<'a>(
+    TaskIndex { snapshot, by_stack }: &TaskIndex<'a>,
+    stack: &Stack,
+    service: &Service,
+    is_meant: fn(&NodeContainer) -> bool,
+) -> Vec<(TaskReadiness, u32, &'a str, TaskPath)> {
     let network = ingress_network(stack, service, snapshot.networks);
     let is_joined = network.is_some_and(|network| !is_replacing(snapshot, network));
-    let mut found: Vec<(TaskReadiness, u32, &str, TaskPath)> = Vec::new();
+    let mut found = Vec::new();
     let of_stack = by_stack
         .get(stack.project.name.as_str())
         .into_iter()
         .flatten();
-    for &(number, node, container) in of_stack.filter(|(.., c)| c.service == service.name) {
+    for &(number, node, container) in
+        of_stack.filter(|(.., c)| c.service == service.name && is_meant(c))
+    {
         // A container in the network namespace of another one has its addresses.
         let owner = if container.joined.is_empty() {
             container
@@ -148,21 +175,14 @@ fn best_paths(
             container,
             at: &at,
         };
-        found.extend(is_usable(&path).then(|| {
-            (
-                member.readiness(),
-                container.number,
-                node.site.as_str(),
-                path,
-            )
-        }));
+        found.push((
+            member.readiness(),
+            container.number,
+            node.site.as_str(),
+            path,
+        ));
     }
-    found.retain(|(readiness, ..)| *readiness <= TaskReadiness::Silent);
-    let best = found.iter().map(|(readiness, ..)| *readiness).min();
-    found.retain(|(readiness, ..)| Some(*readiness) == best);
-    crate::cluster::site::prefer(snapshot.site(), &mut found, |(_, _, site, _)| *site);
-    found.sort_unstable();
-    found.into_iter().map(|(.., path)| path).collect()
+    found
 }
 
 /// Whether this node is still replacing its Engine's network by the cluster's. It cannot rely on the overlay meanwhile.

@@ -55,6 +55,13 @@ impl NodeContainer {
         self.state == State::Running && well && !self.dying
     }
 
+    /// Whether a rollout has replaced it, and it gets requests only if its successor fails.
+    pub(super) fn is_fallback(&self) -> bool {
+        self.dying
+            && self.state == State::Running
+            && crate::model::names::before_previous(&self.name, &self.id).is_some()
+    }
+
     /// Whether both containers are the same task of a service, on any nodes.
     fn is_same_task(&self, other: &Self) -> bool {
         let task = |c: &Self| (c.number, c.oneoff);

@@ -62,6 +62,32 @@ async fn each_path_leads_to_its_service() {
 }
 
 #[tokio::test]
+async fn an_earlier_version_gets_only_the_requests_that_the_tasks_fail() {
+    let (old, new) = (Task::start(say("old")).await, Task::start(say("new")).await);
+    let mut crashed = Vec::new();
+    for _ in 0..4 {
+        crashed.push(Task::start(|_| async {}).await);
+    }
+    let crashed = Vec::from_iter(&crashed);
+    let cases = [
+        (&[&new][..], "new"),
+        (&crashed[..1], "old"),
+        (&crashed, "old"),
+    ];
+    for (tasks, version) in cases {
+        let fallbacks = config(&[("/", &[&old])]).services;
+        let proxy = Proxy::start(&wharfie_proxy::Config {
+            fallbacks,
+            ..config(&[("/", tasks)])
+        });
+        for _ in 0..3 {
+            let answer = get(&proxy, "/").await;
+            assert!(answer.ends_with(&format!("{version} GET /")), "{answer}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_connection_serves_many_requests() {
     let task = Task::start(say("a")).await;
     let proxy = Proxy::start(&config(&[("/", &[&task])]));

@@ -1,6 +1,6 @@
 //! Rollouts in the API: their status, and requests to pause, resume or undo them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,6 +78,7 @@ impl StackManager {
         cancel: &mut watch::Receiver<bool>,
     ) -> Result<(), Vec<Fault>> {
         let mut told: BTreeMap<String, String> = BTreeMap::new();
+        let mut unfinished: BTreeSet<String> = BTreeSet::new();
         loop {
             let entry = self.context.cache.stack(name);
             let assignments = entry.map(|e| e.assignments).unwrap_or_default();
@@ -86,7 +87,9 @@ impl StackManager {
             };
             let mut left = false;
             let mut faults = Vec::new();
-            let mut undone = Vec::new();
+            // A later change has removed these services, or the stack.
+            let removed = unfinished.iter().filter(|s| !assignments.contains_key(*s));
+            let mut undone = Vec::from_iter(removed.map(|service| replaced(name, service)));
             for rollout in self.rollouts(name) {
                 let assignment = assignments.get(&rollout.status.service).filter(|a| mine(a));
                 let Some(of) = assignment.and_then(|a| a.rollout.as_ref()) else {
@@ -96,6 +99,11 @@ impl StackManager {
                 if goals.get(service).is_some_and(|goal| of.replaces(goal)) {
                     faults.push(replaced(name, service));
                     continue;
+                }
+                if rollout.over {
+                    unfinished.remove(service);
+                } else {
+                    unfinished.insert(service.clone());
                 }
                 let line = rollout.status.to_string();
                 if told.get(&rollout.status.service) != Some(&line) {

@@ -10,6 +10,7 @@ use wharfie_lab::throughout;
 use crate::WAIT_TIMEOUT;
 use crate::cluster::{Cluster, Node};
 use crate::dashboard::Session;
+use crate::director::docker;
 use crate::load::without_failed_requests;
 use crate::stack::wait_until;
 use crate::websocket::{self, WebSocket};
@@ -218,7 +219,11 @@ fn checks_come_early_and_a_version_that_fails_later_returns_to_its_old_container
             begin_request(h1, PAGE, "crash")
         });
         h1.sh("web", "[ $VERSION = crash ]");
-        h1.run(["exec", "-T", "web", "touch", "/go"]);
+        // The proxy needs no agent to go back.
+        h1.with_frozen_agent(|| {
+            docker(h1, "exec -d early-web-1 touch /go");
+            wait_until(|| begin_request(h1, PAGE, "one"));
+        });
         up.join()
             .unwrap()
             .says(["the rollout of web was rolled back"]);
@@ -249,6 +254,21 @@ fn a_rollout_ends_without_previous_containers() {
     let listed = h1.ok("ps -a");
     listed.never_says("previous");
     assert_eq!(listed.stdout.matches("(healthy)").count(), 3, "{listed}");
+
+    let monitor = "replicas: 3, update_config: {monitor: 1h}";
+    h1.write(
+        "compose.yaml",
+        &replicas("three").replace("replicas: 3", monitor),
+    );
+    std::thread::scope(|scope| {
+        let up = scope.spawn(|| h1.fails(1, "up -d"));
+        wait_until(|| begin_request(h1, PAGE, "three"));
+        h1.ok("down");
+        up.join()
+            .unwrap()
+            .says(["the rollout of web was superseded"]);
+    });
+    h1.ok("ps -a").never_says("ahead-web");
 }
 
 #[test]

@@ -114,6 +114,7 @@ impl ContainerOutcome {
             (_, Some(_)) if self.is_unhealthy => "was unhealthy".to_owned(),
             (Some(code), _) => format!("exited with code {code}"),
             (None, _) if self.state == State::Created => "never started".to_owned(),
+            (None, Some(_)) => format!("was {}", self.state.as_str()),
             (None, _) if self.is_unhealthy => "is unhealthy".to_owned(),
             (None, _) if self.failed_check().is_some() => "is not healthy yet".to_owned(),
             (None, _) => format!("is {}", self.state.as_str()),

@@ -1,10 +1,11 @@
 //! What stacks have to know about protected data. The module `data` is above this one, and answers through [`DataGuard`].
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use wharfie_compose::model::{Project, Service};
+use wharfie_compose::model::{ImageBuild, Project, Service};
 use wharfie_core::cluster::sole_writer;
 use wharfie_core::data::{self, BACKUP_PASSWORD, DataSet, content};
 use wharfie_core::model::{names, protection};
@@ -12,6 +13,7 @@ use wharfie_core::secrets::own_name;
 use wharfie_core::stack::needs::Need;
 use wharfie_core::{NodeName, Plan, Stack};
 use wharfie_host::{Engine, Error};
+use wharfie_spawn::join_all;
 
 use super::StackManager;
 use super::apply::{Extent, observe};
@@ -98,9 +100,7 @@ impl StackManager {
         }
         data::check(stack)?;
         let sets = data::sets(stack);
-        for set in sets.iter().filter(|set| set.protection.promises_copies()) {
-            self.check_image_volumes(&stack.project, set).await?;
-        }
+        self.check_image_volumes(&stack.project, &sets).await?;
         if sets.iter().any(|set| set.protection.backup().is_some()) {
             self.check_backups(name).await?;
             if let Some(guard) = self.data_guard.get() {
@@ -145,49 +145,60 @@ impl StackManager {
     async fn check_image_volumes(
         &self,
         project: &Project,
-        set: &DataSet,
+        sets: &[DataSet],
     ) -> Result<(), AgentError> {
-        let nodes = &self.context.nodes;
-        for service in set
-            .services
-            .iter()
-            .filter_map(|name| project.any_service(name))
-        {
-            let image = names::image(project, service);
-            let build = project.builds.get(&service.name);
-            let mut having = nodes.remaining();
-            having.retain(|node| {
-                let report = nodes.report_of(node).unwrap_or_default();
-                let mut images = report.images.iter();
-                node.me
-                    || node.may_answer()
-                        && images.any(|i| build.is_some_and(|b| b.fingerprint == i.fingerprint))
-            });
-            having.sort_by_key(|node| !node.me);
-            let mut targets = Vec::new();
-            for node in having.iter().take(2) {
-                let read = async {
-                    let engine = self.context.engine_on(node).await.ok()?;
-                    let reference = match build {
-                        Some(build) => engine.find_build(&image, build).await.ok()??.0,
-                        None => image.clone(),
-                    };
-                    engine.image_volumes(&reference).await.ok()
-                };
-                if let Ok(Some(found)) = tokio::time::timeout(IMAGE_TIMEOUT, read).await {
-                    targets = found;
-                    break;
-                }
-            }
-            if let Some(target) = targets
-                .iter()
-                .find(|t| content::hides_data(project, set, service, t))
-            {
-                let problem = content::uncovered(&service.name, target);
-                return Err(AgentError::failed(problem.text).help(problem.fix));
+        let mut users = BTreeMap::<_, Vec<_>>::new();
+        for set in sets.iter().filter(|set| set.protection.promises_copies()) {
+            let services = set.services.iter();
+            for service in services.filter_map(|name| project.any_service(name)) {
+                let build = project.builds.get(&service.name);
+                let image = (names::image(project, service), build.map(|build| &build.id));
+                users.entry(image).or_default().push((set, service));
             }
         }
-        Ok(())
+        let checks = users.iter().map(|((image, _), users)| async move {
+            let build = users
+                .first()
+                .and_then(|(_, service)| project.builds.get(&service.name));
+            let targets = self.image_volumes(image, build).await;
+            for (set, service) in users {
+                let is_hiding = |t: &&String| content::hides_data(project, set, service, t);
+                if let Some(target) = targets.iter().find(is_hiding) {
+                    let problem = content::uncovered(&service.name, target);
+                    return Err(AgentError::failed(problem.text).help(problem.fix));
+                }
+            }
+            Ok(())
+        });
+        join_all(checks).await.into_iter().collect()
+    }
+
+    /// The paths of an image's `VOLUME`. None if neither this node nor one that has the build can tell.
+    async fn image_volumes(&self, image: &str, build: Option<&ImageBuild>) -> Vec<String> {
+        let nodes = &self.context.nodes;
+        let mut having = nodes.remaining();
+        having.retain(|node| {
+            let report = nodes.report_of(node).unwrap_or_default();
+            let mut images = report.images.iter();
+            node.me
+                || node.may_answer()
+                    && images.any(|i| build.is_some_and(|b| b.fingerprint == i.fingerprint))
+        });
+        having.sort_by_key(|node| !node.me);
+        for node in having.iter().take(2) {
+            let read = async {
+                let engine = self.context.engine_on(node).await.ok()?;
+                let reference = match build {
+                    Some(build) => engine.find_build(image, build).await.ok()??.0,
+                    None => image.to_owned(),
+                };
+                engine.image_volumes(&reference).await.ok()
+            };
+            if let Ok(Some(targets)) = tokio::time::timeout(IMAGE_TIMEOUT, read).await {
+                return targets;
+            }
+        }
+        Vec::new()
     }
 
     /// Gets the images of some services from other nodes or registries, so that they could start here.

@@ -61,11 +61,11 @@ def deployed(world: World, front: Front) -> World:
 
 
 def up(revision: str) -> Effect:
-    """All files have the same number of replicas, so that of `scale` lasts until `down`."""
+    """All files have the same image and number of replicas, so those of `promote` and `scale` last until `down`."""
 
     def effect(world: World) -> set[World]:
-        replicas = REPLICAS if world.front.phase is Phase.DOWN else world.front.replicas
-        return {deployed(world, Front(revision, replicas, flag=world.front.flag))}
+        kept = Front("", flag=world.front.flag) if world.front.phase is Phase.DOWN else world.front
+        return {deployed(world, replace(kept, revision=revision, phase=Phase.RUNNING))}
 
     return effect
 

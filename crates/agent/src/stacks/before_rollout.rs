@@ -53,6 +53,10 @@ impl StackManager {
             .map_err(|refusal| vec![refusal.into()])?;
         **definition = Definition::from(&project);
         let options = options.clone();
+        if !services.is_empty() {
+            // No migration runs for a release that is then refused.
+            Box::pin(self.rehearse(name, request.clone(), tell, cancel.clone())).await?;
+        }
         for service in services {
             let job = before_rollout::job_name(&service);
             let first =

@@ -218,6 +218,20 @@ impl StackManager {
             .collect())
     }
 
+    /// Fails if a request would be refused now, and changes nothing.
+    pub(super) async fn rehearse(
+        self: &Arc<Self>,
+        name: &str,
+        request: Request,
+        tell: &UnboundedSender<Message>,
+        mut cancel: watch::Receiver<bool>,
+    ) -> Result<(), Vec<Fault>> {
+        let worker = self.worker(name);
+        let _request = worker.request();
+        let state = self.lock_for(&worker, tell, &mut cancel).await?;
+        self.decide(&state, request).await.map(drop)
+    }
+
     /// Locks the state of a stack. Tells the client if it has to wait for another request.
     async fn lock_for<'w>(
         &self,

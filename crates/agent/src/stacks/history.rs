@@ -282,8 +282,8 @@ fn only_adds_source(older: &Stack, newer: &Stack) -> bool {
 
 /// The version that `undo` restores by default: the last one before the current one that ran well. Versions that a
 /// concurrent edit overwrote were never the state of the stack. Versions that were rolled back did not run well. If the
-/// current version is itself a rollback, or a commit, versions equal to it are skipped too. So are the steps within an
-/// update of several services.
+/// current version is itself a rollback, an `undo` or a commit, versions equal to it are skipped too. So are the steps
+/// within an update of several services.
 fn last_good(
     history: Vec<(wharfie_cluster::Version, Option<Stack>)>,
 ) -> Option<(wharfie_cluster::Version, Option<Stack>)> {
@@ -291,6 +291,7 @@ fn last_good(
     let (first, current) = versions.next()?;
     let came_back = first.record.note == ROLLBACK;
     let must_differ = came_back
+        || first.record.note == "undo"
         || current
             .as_ref()
             .is_some_and(|stack| stack.running_commit().is_some());

@@ -427,4 +427,17 @@ fn a_renamed_service_serves_on_after_its_migration_has_failed() {
     h1.ok("up -d --remove-orphans");
     wait_until(|| begin_request(h1, PAGE, "new"));
     h1.ok("ps -a").never_says("renamed-old");
+
+    let history = h1.ok("history").stdout;
+    let rival = "  rival: {image: busybox, x-wharfie: {ingress: {host: shop, port: 80}}}\n";
+    h1.write("compose.yaml", &(migrated("new", "echo refused") + rival));
+    h1.fails(1, "up -d").never_says("before-rollout");
+    assert_eq!(h1.ok("history").stdout, history);
+
+    // The first `undo` gives the failed release up, and the second takes back the one before it.
+    h1.write("compose.yaml", &migrated("new", "false"));
+    h1.fails(1, "up -d");
+    h1.ok("undo");
+    h1.ok("undo");
+    wait_until(|| begin_request(h1, PAGE, "old"));
 }

@@ -317,7 +317,7 @@ impl Nodes {
     /// Connects to a service of a node.
     ///
     /// # Errors
-    /// The node is down, does not answer within [`NODE_RESPONSE_TIMEOUT`], or does not offer the service.
+    /// The node is or goes down, does not answer within [`NODE_RESPONSE_TIMEOUT`], or does not offer the service.
     pub(crate) async fn open(&self, node: &Node, service: &str) -> Result<BoxedStream, AgentError> {
         if node.me {
             let handler = self.serve(service).await?;
@@ -329,14 +329,29 @@ impl Nodes {
             return Err(AgentError::node_unreachable(node.unreachable_reason()));
         }
         let opened =
-            tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.peers.open(&node.id, service)).await;
-        opened.unwrap_or_else(|_| {
-            Err(AgentError::node_unreachable(format!(
-                "node {} does not answer within {} s",
-                node.name,
-                NODE_RESPONSE_TIMEOUT.as_secs()
-            )))
-        })
+            tokio::time::timeout(NODE_RESPONSE_TIMEOUT, self.peers.open(&node.id, service));
+        let why = tokio::select! {
+            opened = opened => match opened {
+                Ok(opened) => return opened,
+                Err(_) => format!(
+                    "node {} does not answer within {} s",
+                    node.name,
+                    NODE_RESPONSE_TIMEOUT.as_secs()
+                ),
+            },
+            down = self.wait_until_down(&node.id) => down.unreachable_reason(),
+        };
+        Err(AgentError::node_unreachable(why))
+    }
+
+    /// Returns a node once it counts as down. A command that asks it several times then waits only once.
+    async fn wait_until_down(&self, id: &NodeId) -> Node {
+        loop {
+            tokio::time::sleep(SUSPECTS_LIFETIME).await;
+            if let Some(node) = self.by_id(id).filter(|node| !node.may_answer()) {
+                return node;
+            }
+        }
     }
 
     /// Whether a node answers now, even if it counts as down.

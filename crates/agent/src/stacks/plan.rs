@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Request as HttpRequest, State};
-use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use wharfie_api::{Fault, Node, NodePlan, Planned, Request, What};
 use wharfie_core::ingress::maintenance::Maintenance;
@@ -17,11 +16,10 @@ use super::StackManager;
 use super::apply::{DryRun, Prepared, Target, extent};
 use super::decide::Decided;
 use super::local::images;
-use super::request::{one, read};
+use super::request::{one, read, rewrite};
 use super::status::Coordinator;
 use super::worker::StackState;
 use crate::context::NetworkObjects;
-use crate::handler::error_response;
 use crate::json::Json;
 use crate::nodes::proxy::forward_request;
 
@@ -31,16 +29,18 @@ pub(super) async fn plan(
     Path(name): Path<String>,
     request: HttpRequest,
 ) -> Response {
-    if let Coordinator::Other(node) = manager.coordinator(&name, &request) {
-        return match forward_request(&manager.context.nodes, &node, request).await {
-            Ok(answer) => answer,
-            Err(failure) => error_response(StatusCode::BAD_GATEWAY, failure),
-        };
-    }
-    let mut asked = match read(request).await {
-        Ok((_, asked)) => asked,
+    let coordinator = manager.coordinator(&name, &request);
+    let (head, mut asked) = match read(request).await {
+        Ok(read) => read,
         Err(answer) => return answer,
     };
+    // If the coordinator went down a moment ago, this node would carry the request out.
+    if let Coordinator::Other(node) = coordinator
+        && let Ok(answer) =
+            forward_request(&manager.context.nodes, &node, rewrite(head, &asked)).await
+    {
+        return answer;
+    }
     manager.context.nodes.wait_for_first_reports().await;
     if let Err(failure) = manager.check_requirements(&name, &asked.what).await {
         return Json(refused(vec![failure.into()])).into_response();
@@ -88,20 +88,18 @@ impl StackManager {
         let objects = self.context.cache.networks().with(&decided.networks);
         let plans = nodes.iter().map(|node| async {
             let plan = self.plan_for(node, &decided, before.as_deref(), &objects);
-            match plan.await {
-                Ok(plan) => Ok(NodePlan {
-                    node: node.name.clone(),
-                    plan,
-                    away: None,
-                }),
-                // The node does its part when it is back.
-                Err(_) if !node.me && !node.may_answer() => Ok(NodePlan {
-                    node: node.name.clone(),
-                    plan: Plan::default(),
-                    away: Some(node.unreachable_reason()),
-                }),
-                Err(fault) => Err(fault),
-            }
+            let (plan, away) = match plan.await {
+                Ok(plan) => (plan, None),
+                Err(fault) => match self.context.nodes.by_id(&node.id) {
+                    // The node does its part when it is back. It may have gone down while it was asked.
+                    Some(node) if !node.me && !node.may_answer() => {
+                        (Plan::default(), Some(node.unreachable_reason()))
+                    }
+                    _ => return Err(fault),
+                },
+            };
+            let node = node.name.clone();
+            Ok(NodePlan { node, plan, away })
         });
         let (mut planned, mut faults) = (Vec::new(), Vec::new());
         for plan in join_all(plans).await {

@@ -80,10 +80,7 @@ pub(super) async fn act(
     if let Coordinator::Other(node) = coordinator {
         // The home of a new stack is the node that received the request.
         asked.on = asked.on.or_else(|| Some(manager.context.nodes.id().into()));
-        let body = serde_json::to_vec(&asked).unwrap_or_default();
-        let mut request = HttpRequest::from_parts(parts, Body::from(body));
-        request.headers_mut().remove(CONTENT_LENGTH);
-        match forward_counted(&manager.context, &node, request).await {
+        match forward_counted(&manager.context, &node, rewrite(parts, &asked)).await {
             Ok(answer) => return answer,
             // The coordinator went down a moment ago, so this node takes over.
             Err(failure) => tracing::warn!(
@@ -107,6 +104,13 @@ pub(super) async fn read(
     let (parts, body) = request.into_parts();
     let asked = read_json(body).await?;
     Ok((parts, asked))
+}
+
+/// Puts together what [`read`] has taken apart, for another node.
+pub(super) fn rewrite(mut head: axum::http::request::Parts, asked: &Request) -> HttpRequest {
+    head.headers.remove(CONTENT_LENGTH);
+    let body = serde_json::to_vec(asked).unwrap_or_default();
+    HttpRequest::from_parts(head, Body::from(body))
 }
 
 impl StackManager {

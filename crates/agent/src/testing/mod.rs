@@ -31,6 +31,8 @@ pub struct TestNetwork {
     agents: Mutex<BTreeMap<NodeId, Weak<Nodes>>>,
     /// Ids of nodes that accept connections and never answer.
     silent: Mutex<Vec<NodeId>>,
+    /// Number of connections to them.
+    unanswered: Mutex<usize>,
     /// Number of further reads that find no report.
     hidden_reads: Mutex<usize>,
     /// The reports that nodes have published, in order.
@@ -61,6 +63,11 @@ impl TestNetwork {
     /// Makes a node stop answering. The others still count it as up.
     pub fn stop_answering(&self, name: &str) {
         self.silent.lock().push(format!("{name}-id").into());
+    }
+
+    /// The number of connections to such nodes so far.
+    pub fn count_unanswered(&self) -> usize {
+        *self.unanswered.lock()
     }
 }
 
@@ -107,6 +114,7 @@ impl Peers for InMemoryPeers {
     ) -> BoxFuture<'a, Result<BoxedStream, AgentError>> {
         Box::pin(async move {
             if self.net.silent.lock().iter().any(|s| s == id) {
+                *self.net.unanswered.lock() += 1;
                 return std::future::pending().await;
             }
             let down = |n: &Node| n.id == id && n.state == NodeState::Down;

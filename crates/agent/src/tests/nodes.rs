@@ -273,6 +273,35 @@ async fn changes_for_an_unreachable_node_are_deferred() {
 }
 
 #[tokio::test]
+async fn a_plan_goes_on_without_a_node_that_dies_while_it_is_asked() {
+    let cluster = Cluster::start(&["alpha", "beta"]).await;
+    let alpha = &cluster.members[0];
+    let client = Client::new(alpha.socket.clone());
+    cluster.members[1].engine.run_container("b1", "shop", "web");
+    wait_for_report(&client, "b1").await;
+    for coordinator in ["alpha-id", "beta-id"] {
+        let mut names = (0..).map(|number| format!("shop{number}"));
+        let coordinates =
+            |name: &String| alpha.agent.context.coordinator(name).unwrap() == coordinator;
+        let stack = names.find(coordinates).unwrap();
+        put_everywhere(&cluster, &stack, "beta-id").await;
+        cluster.net.stop_answering("beta");
+        let asked = cluster.net.count_unanswered();
+        let death = async {
+            wait_until(|| cluster.net.count_unanswered() > asked).await;
+            cluster.net.set("beta", NodeState::Down);
+        };
+        let request = stop(None);
+        let (planned, ()) = tokio::join!(client.plan_stack(&stack, &request), death);
+        let planned = planned.unwrap().unwrap();
+        assert!(planned.faults.is_empty(), "{planned:?}");
+        let away = planned.nodes[1].away.as_ref().unwrap();
+        assert!(away.contains("node beta has been down since"), "{away}");
+        cluster.net.set("beta", NodeState::Up);
+    }
+}
+
+#[tokio::test]
 async fn an_answer_that_is_cut_off_names_the_agent_that_is_gone() {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 

@@ -171,6 +171,7 @@ bench: ## compare with docker compose, Swarm and the bare Engine API
 	@scripts/peers traefik caddy envoy
 	@scripts/bench
 	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.bench.deploys
+	@WHARFIE_BIN=$(TARGET)/release python3 -B -m tests.bench.everything
 	@scripts/bench-cluster
 	@scripts/bench-networks
 	@scripts/bench-secrets

@@ -12,7 +12,7 @@ import os
 import statistics
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -29,13 +29,13 @@ def report(what: str, ours: list[float], theirs: list[float], goal: float) -> No
     print(f"| {what} | {one:.2f} | {other:.2f} | {one / other:.2f} | {goal} |", flush=True)
 
 
-def start_registries(lab: Lab) -> None:
+def start_registries(lab: Lab, hosts: Iterable[LabHost]) -> None:
     """They share one storage, and end with the lab. An Engine needs no TLS for one on its loopback."""
     settings = {"version": "0.1", "log": {"level": "error"}, "http": {"addr": REGISTRY}}
     settings["storage"] = {"filesystem": {"rootdirectory": str(lab.directory / "registry")}}
     file = lab.directory / "registry.yaml"
     file.write_text(json.dumps(settings))
-    for host in lab.hosts.values():
+    for host in hosts:
         host.run("sh", "-c", 'setsid docker-registry serve "$0" </dev/null >/dev/null 2>&1 &', str(file))
         eventually(lambda host=host: host.run("curl", "-fsS", "--noproxy", "*", f"http://{REGISTRY}/v2/"))
 
@@ -211,7 +211,7 @@ def main() -> None:
             try:
                 lab.project.mkdir()
                 lab.start([ENGINES[store]])
-                start_registries(lab)
+                start_registries(lab, lab.hosts.values())
                 parts[part](lab, store, options)
             finally:
                 lab.remove()

@@ -95,12 +95,15 @@ class Engine:
         version = {"Version": "28.0.0", "ApiVersion": "1.48", "Os": "linux", "Arch": self.image["Architecture"]}
         routes: dict[str, Callable[..., object]] = {
             "GET /_ping": lambda: "OK",
+            "GET /events": lambda: None,
             "GET /version": lambda: version,
             "GET /info": lambda: {"NCPU": 16, "MemTotal": 64 << 30, "Labels": ["kind=stand-in"]},
             "GET /volumes": lambda: {"Volumes": []},
+            "GET /volumes/(.+)": lambda name: find({}, name),
             "GET /images/json": self.list_images,
             "GET /images/(.+)/json": self.inspect_image,
             "POST /images/.+/tag": lambda: self.tag_image(f"{query['repo']}:{query['tag']}"),
+            "POST /images/prune": lambda: {"ImagesDeleted": [], "SpaceReclaimed": 0},
             "GET /networks": lambda: select(self.networks, query),
             "GET /networks/(.+)": lambda name: find(self.networks, name),
             "POST /networks/create": lambda: self.create_network(body),
@@ -249,7 +252,7 @@ class Handler(BaseHTTPRequestHandler):
         url = urlsplit(self.path)
         path = re.sub(r"^/v[\d.]+/", "/", unquote(url.path))
         body = json.loads(self.rfile.read(int(self.headers.get("Content-Length", 0))) or "{}")
-        if path == "/events":
+        if path == "/events" and "until=" not in url.query:
             self.stream_events()
             return
         try:

@@ -7,10 +7,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from tests.lab import LabHost
 from tests.scale.cluster import Cluster, route, service
 
 UPS = 5
 SECONDS_PER_UP = 6
+CURL = ("curl", "-fsS", "--noproxy", "*")
+DASHBOARD = "http://127.0.0.1:7701/ui/"
 
 
 def processor_seconds(pid: int) -> float:
@@ -32,13 +35,10 @@ def median_seconds(command: Callable[[], object]) -> float:
     return statistics.median(times)
 
 
-def overview_request(cluster: Cluster) -> Callable[[], str]:
-    """Logs in to the dashboard, and returns a request for its first page."""
-    host = cluster.first
+def log_in(host: LabHost) -> str:
+    """Returns the key of a session of the dashboard."""
     link = host.wharfie("dashboard").strip().split("#")[1]
-    curl, url = ("curl", "-fsS", "--noproxy", "*"), "http://127.0.0.1:7701/ui/"
-    key = host.run(*curl, "-H", "X-Wharfie-Key: none", "-d", f"link={link}", f"{url}login").split('"')[1]
-    return lambda: host.run(*curl, "-H", f"X-Wharfie-Key: {key}", url)
+    return host.run(*CURL, "-H", "X-Wharfie-Key: none", "-d", f"link={link}", f"{DASHBOARD}login").split('"')[1]
 
 
 def print_figures(cluster: Cluster, idle_seconds: int) -> None:
@@ -66,9 +66,10 @@ def print_figures(cluster: Cluster, idle_seconds: int) -> None:
     for kind in ("plain", "routed"):
         used, elapsed = measure(lambda kind=kind: deploy(kind))
         print(f"a {kind} `up` elsewhere: {1000 * (used - idle * elapsed) / UPS:.0f} ms", flush=True)
+    key = log_in(cluster.first)
     for name, command in {
         "status": lambda: cluster.first.wharfie("status"),
         "ps -A": lambda: cluster.first.wharfie("ps", "-A"),
-        "the dashboard's overview": overview_request(cluster),
+        "the dashboard's overview": lambda: cluster.first.run(*CURL, "-H", f"X-Wharfie-Key: {key}", DASHBOARD),
     }.items():
         print(f"{name}: {median_seconds(command):.2f} s", flush=True)

@@ -38,8 +38,8 @@ use tokio::sync::{OnceCell, watch};
 use tokio::time::Instant;
 use tracing::warn;
 use wharfie_api::data::DataProgress;
-use wharfie_core::data::DataSet;
 use wharfie_core::data::content::Known;
+use wharfie_core::data::{DataSet, Term, Terms};
 use wharfie_core::model::condition::{Code, Condition};
 use wharfie_core::model::report::DataReport;
 
@@ -201,6 +201,7 @@ impl DataManager {
         work.push(Box::pin(Arc::clone(&self).forget_departed()));
         let mut changes = self.context.cache.changes();
         let mut terms = self.context.cache.terms();
+        let mut stacks = Arc::default();
         changes.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -213,14 +214,37 @@ impl DataManager {
                     }
                 }
                 Ok(()) = changes.changed() => {
-                    let former = std::mem::replace(&mut terms, self.context.cache.terms());
-                    if self.refresh_sets() || former != terms {
-                        self.state().replicas.values().for_each(|replica| replica.wake());
+                    let former_terms = std::mem::replace(&mut terms, self.context.cache.terms());
+                    let former_sets = self.sets();
+                    let former_stacks = std::mem::replace(&mut stacks, self.context.cache.extended_stacks());
+                    let has_new_sets = !Arc::ptr_eq(&former_stacks, &stacks) && self.refresh_sets();
+                    if has_new_sets || former_terms != terms {
+                        self.wake_changed_replicas(&former_terms, &former_sets);
                     }
                 }
                 Some(()) = work.next() => {}
             }
             work.extend(self.start_replicas());
+        }
+    }
+
+    /// A primary that is woken asks all nodes, so only the replicas whose term or set has changed are.
+    fn wake_changed_replicas(&self, former_terms: &Terms, former_sets: &[DataSet]) {
+        let terms = self.context.cache.terms();
+        let sets = self.sets();
+        let have_sets_changed = former_sets != *sets;
+        for (lineage, replica) in &self.state().replicas {
+            let term = terms.0.get(lineage);
+            let has_other_set = |term: &Term| {
+                let [old, new] =
+                    [former_sets, &sets].map(|all| all.iter().find(|set| term.is_of(set)));
+                old != new
+            };
+            if term != former_terms.0.get(lineage)
+                || have_sets_changed && term.is_some_and(has_other_set)
+            {
+                replica.wake();
+            }
         }
     }
 

@@ -190,9 +190,15 @@ impl DataManager {
             }
             _ => Succession::default(),
         };
+        // Every node has a controller for every set, and only the primary's needs this.
+        let others_up = if term.node == nodes.id() {
+            nodes.shared().iter().filter(stays).count()
+        } else {
+            0
+        };
         FailoverFacts {
             members: nodes.count(),
-            others_up: nodes.remaining().iter().filter(stays).count(),
+            others_up,
             wants_failover: set.is_some_and(|set| set.protection.is_automatic()),
             is_closing: self.context.is_closing(),
             starting: replica.shown().starting,

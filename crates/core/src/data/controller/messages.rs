@@ -48,7 +48,7 @@ pub struct FailoverFacts {
     pub term: Term,
     /// Number of members.
     pub members: usize,
-    /// Number of the other members that answer, and whose agents are not stopping.
+    /// Number of the other members that answer, and whose agents are not stopping. Only the primary needs it.
     pub others_up: usize,
     /// Whether the set has `failover: auto`.
     pub wants_failover: bool,

@@ -206,6 +206,7 @@ impl Agent {
         loops.spawn("kept logs", Arc::clone(&stacks).prune_kept_logs());
         loops.spawn("kept images", images::keep_images(Arc::clone(&images)));
         loops.spawn("unused images", images::release_images(Arc::clone(&images)));
+        loops.spawn("images of rollouts", images::prefetch(Arc::clone(&images)));
         loops.spawn("spare images", images::keep_spares(images));
         loops.spawn("bundles", bundles::keep_bundles(Arc::clone(&context)));
         loops.spawn("repositories", Arc::clone(&agent.git).run(api.clone()));

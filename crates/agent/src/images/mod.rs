@@ -4,6 +4,7 @@ mod identify;
 mod keep;
 mod logins;
 mod own;
+mod prefetch;
 mod provide;
 mod spare;
 mod supply;
@@ -37,6 +38,7 @@ use crate::nodes::{ConnectionHandler, Nodes};
 use crate::secrets::SecretManager;
 
 pub(crate) use keep::{keep_images, release_images};
+pub(crate) use prefetch::prefetch;
 pub(crate) use spare::keep_spares;
 
 /// Name of the service that provides image layers.

@@ -101,6 +101,42 @@ services:
 }
 
 #[test]
+fn the_next_nodes_of_a_rollout_have_its_build_before_their_turn() {
+    let compose = BUILT.replace("replicas: 2", "replicas: 3");
+    let Some(cluster) = Cluster::new(3, "ahead", &compose) else {
+        return;
+    };
+    let [h1, h2, h3] = [1, 2, 3].map(|n| &**cluster.node(n));
+    write_version(h1, "1");
+    h1.ok("up -d");
+    write_version(h1, "2");
+    h1.write(
+        "compose.yaml",
+        &compose.replace("monitor: 1s", "monitor: 1h"),
+    );
+    std::thread::scope(|scope| {
+        let up = scope.spawn(|| h1.fails(1, "up -d --build"));
+        // A spare copy is only the second one.
+        wait_until(|| {
+            let is_everywhere = |image: &&Value| {
+                let nodes = image["Nodes"].as_array().map_or(0, Vec::len);
+                nodes == 3 && !image["Names"].to_string().contains("busybox")
+            };
+            let all = images(h1);
+            ensure!(all.iter().filter(is_everywhere).count() == 2, "{all:?}");
+            Ok(())
+        });
+        wait_until(|| {
+            let versions = versions(&[h1, h2, h3])?;
+            ensure!(versions.iter().filter(|v| *v == "1").count() == 2);
+            Ok(())
+        });
+        h1.ok("down");
+        up.join().unwrap();
+    });
+}
+
+#[test]
 fn a_build_is_the_same_on_nodes_with_both_stores() {
     let lab = Lab::builder().hosts(3).engine_of(3, EngineKind::Debian);
     let compose = BUILT.replace("replicas: 2", "replicas: 3");

@@ -2,6 +2,7 @@
 
 mod choose;
 mod keep;
+mod prefetch;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -10,6 +11,7 @@ use wharfie_compose::model::{ImageBuild, Project, Service};
 
 pub use choose::{Candidates, Choice, choose};
 pub use keep::Needed;
+pub use prefetch::needed_next;
 pub use spare::needs_spare_here;
 
 use crate::model::image_identity::{digits, is_build};

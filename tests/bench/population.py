@@ -12,6 +12,7 @@ from tests.scale.cluster import REAL_ENGINES, Cluster, route, service
 
 ON_REAL_ENGINES = "engine.labels.kind != stand-in"
 ON_FIRST = "node.hostname == h1"
+VOLUMES_AT_A_TIME = 10
 
 
 def idle(*constraints: str, **attributes: object) -> dict[str, object]:
@@ -73,9 +74,12 @@ def populate(cluster: Cluster, count: int) -> dict[str, str]:
     lab, host = cluster.lab, cluster.first
     start_registries(lab, list(lab.hosts.values())[:REAL_ENGINES])
     write_projects(cluster, count)
-    cluster.add_stacks(count)
-    for file in ("compose.yaml", "data.yaml", "jobs.yaml"):
+    # All agents share the processors, and would take each other for dead if the first copies began together.
+    for first in range(0, count, VOLUMES_AT_A_TIME):
+        host.wharfie("-f", "data.yaml", "up", "-d", *(f"d{first + n}" for n in range(VOLUMES_AT_A_TIME)))
+    for file in ("compose.yaml", "jobs.yaml"):
         host.wharfie("-f", file, "up", "-d")
+    cluster.add_stacks(count)
 
     def add(number: int) -> None:
         host.wharfie("secret", "create", f"secret{number}", "--random", "32")

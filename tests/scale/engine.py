@@ -83,8 +83,10 @@ def select(objects: dict[str, Object], query: dict[str, str]) -> list[Object]:
 
 
 class Engine:
-    def __init__(self, image: Object) -> None:
+    def __init__(self, image: Object, root: Path) -> None:
         self.image = image
+        self.info = {"NCPU": 16, "MemTotal": 64 << 30, "Labels": ["kind=stand-in"], "DockerRootDir": str(root)}
+        (root / "volumes").mkdir(parents=True, exist_ok=True)
         self.containers: dict[str, Object] = {}
         self.networks: dict[str, Object] = {}
         self.tasks: dict[str, tuple[int, socket.socket]] = {}
@@ -97,7 +99,7 @@ class Engine:
             "GET /_ping": lambda: "OK",
             "GET /events": lambda: None,
             "GET /version": lambda: version,
-            "GET /info": lambda: {"NCPU": 16, "MemTotal": 64 << 30, "Labels": ["kind=stand-in"]},
+            "GET /info": lambda: self.info,
             "GET /volumes": lambda: {"Volumes": []},
             "GET /volumes/(.+)": lambda name: find({}, name),
             "GET /images/json": self.list_images,
@@ -287,5 +289,5 @@ class Server(socketserver.ThreadingUnixStreamServer):
 if __name__ == "__main__":
     disable_ipv6()
     Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-    Handler.engine = Engine(json.loads(sys.argv[2]))
+    Handler.engine = Engine(json.loads(sys.argv[2]), Path(sys.argv[1]).with_suffix(".root"))
     Server(sys.argv[1], Handler).serve_forever(poll_interval=60)

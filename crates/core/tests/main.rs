@@ -37,4 +37,5 @@ mod routes;
 mod rules;
 mod schedule;
 mod share;
+mod standbys;
 mod traffic;

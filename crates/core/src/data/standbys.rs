@@ -8,7 +8,7 @@ use super::descent::node_with_newer_copy;
 use super::lease::{LEASE_MS, MIN_VOTERS};
 use super::{DataSet, Term};
 use crate::NodeId;
-use crate::cluster::snapshot::{ClusterSnapshot, NodeSnapshot, tasks};
+use crate::cluster::snapshot::{ClusterSnapshot, NodeSnapshot};
 use crate::model::report::DataReport;
 use crate::stack::schedule::{self, Readiness};
 use crate::support::hash;
@@ -69,13 +69,24 @@ pub fn eligible_nodes(snapshot: &ClusterSnapshot, set: &DataSet) -> BTreeSet<Nod
         && !snapshot.is_alone()
     {
         let stack = &entry.stack;
-        let jobs = set
-            .services
-            .intersection(&stack.jobs)
-            .filter_map(|job| stack.project.any_service(job));
-        let whole = crate::jobs::stack_with(stack, jobs);
+        // Other services have no say in where a set runs, unless they share a volume that belongs to no set.
+        let mut volumes = stack.project.volumes.values();
+        // The set of an anonymous volume lacks the other services of its pod.
+        let is_named = DataSet::named(&set.members).next().is_some();
+        let part = if is_named && volumes.all(|volume| volume.driver_opts.is_empty()) {
+            crate::jobs::part_of(stack, &set.services)
+        } else {
+            let jobs = set.services.intersection(&stack.jobs);
+            crate::jobs::stack_with(stack, jobs.filter_map(|job| stack.project.any_service(job)))
+        };
+        let current = part.active.iter().filter_map(|service| {
+            Some((
+                service.clone(),
+                entry.assignments.get(service)?.tasks.clone(),
+            ))
+        });
         let cluster = schedule::Cluster::new(&snapshot.places, &snapshot.stored.volumes);
-        let allowed = schedule::allowed_nodes(&whole, &tasks(&entry.assignments), &cluster);
+        let allowed = schedule::allowed_nodes(&part, &current.collect(), &cluster);
         for allowed in set
             .services
             .iter()

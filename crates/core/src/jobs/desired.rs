@@ -1,6 +1,6 @@
 //! Jobs in the desired state of a stack.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use wharfie_compose::job::{has_job_mode, jobs_of};
 use wharfie_compose::model::{Project, Service};
@@ -114,10 +114,13 @@ pub fn project_with(stack: &Stack, others: impl IntoIterator<Item = Service>) ->
     let active = stack
         .active
         .iter()
-        .filter_map(|name| whole.any_service(name))
-        .cloned();
-    let services: BTreeMap<String, Service> =
-        active.chain(others).map(|s| (s.name.clone(), s)).collect();
+        .filter_map(|name| whole.any_service(name));
+    project_of(whole, active.cloned().chain(others))
+}
+
+/// A project that has only these services.
+fn project_of(whole: &Project, services: impl Iterator<Item = Service>) -> Project {
+    let services: BTreeMap<String, Service> = services.map(|s| (s.name.clone(), s)).collect();
     let builds = services
         .keys()
         .filter_map(|name| Some((name.clone(), whole.builds.get(name)?.clone())));
@@ -141,7 +144,23 @@ pub fn project_with(stack: &Stack, others: impl IntoIterator<Item = Service>) ->
 /// A stack in which some of its jobs are ordinary services, for placement.
 #[must_use]
 pub fn stack_with<'a>(stack: &Stack, jobs: impl IntoIterator<Item = &'a Service>) -> Stack {
-    let project = project_with(stack, jobs.into_iter().map(as_task));
+    with_project(stack, project_with(stack, jobs.into_iter().map(as_task)))
+}
+
+/// The same with only some services and jobs, which must share no pod, namespace or local volume with the others.
+pub(crate) fn part_of(stack: &Stack, names: &BTreeSet<String>) -> Stack {
+    let services = names.iter().filter_map(|name| {
+        let service = stack.project.any_service(name)?;
+        if stack.jobs.contains(name) {
+            Some(as_task(service))
+        } else {
+            stack.active.contains(name).then(|| service.clone())
+        }
+    });
+    with_project(stack, project_of(&stack.project, services))
+}
+
+fn with_project(stack: &Stack, project: Project) -> Stack {
     Stack {
         active: project.services.keys().cloned().collect(),
         project,

@@ -21,6 +21,7 @@ pub mod vote;
 use std::collections::BTreeMap;
 
 pub use absence::AbsentNode;
+pub(crate) use desired::part_of;
 pub use desired::stack_with;
 pub use desired::{as_task, project_with, update_versions};
 pub use journal::{Attempt, Journal};

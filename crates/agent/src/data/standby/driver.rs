@@ -124,7 +124,7 @@ impl DataManager {
     /// Returns the pause until the next one.
     async fn tick(&self, replica: &Replica, term: &Term) -> Duration {
         let mut driver = replica.driver.lock().await;
-        let was_blocked = self.obstacle(term).is_some();
+        let was_blocked = term.node == self.context.nodes.id() && self.obstacle(term).is_some();
         let driven = self.drive(replica, &mut driver, term, Event::Tick).await;
         if was_blocked && self.obstacle(term).is_none() {
             self.context.notify.repair_stacks();

@@ -16,6 +16,7 @@ import subprocess
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from tests.bench import rows as table
 from tests.bench.population import populate
@@ -23,7 +24,7 @@ from tests.bench.relay import Relay
 from tests.bench.rows import Row
 from tests.lab import Failure, Lab, eventually, expect, run
 from tests.lab.checks import complete
-from tests.scale.cluster import Cluster
+from tests.scale.cluster import SETTLE_TIMEOUT_SECONDS, Cluster
 from tests.scale.figures import log_in
 
 # Nodes, and objects of each kind.
@@ -116,6 +117,17 @@ class Bench:
             self.cluster.wait_until_up(list(lab.hosts.values()))
 
 
+def expect_idle_processors() -> None:
+    """All agents share them, and go on working for a while after the last change."""
+
+    def idle_seconds() -> float:
+        return float(Path("/proc/uptime").read_text().split()[1])
+
+    before = idle_seconds()
+    time.sleep(10)
+    expect(idle_seconds() - before > 5, "less than half a processor is idle")
+
+
 def measure(size: str, rows: list[Row], times: Times, options: argparse.Namespace) -> list[str]:
     """Returns the failures."""
     nodes, count = SIZES[size]
@@ -124,11 +136,15 @@ def measure(size: str, rows: list[Row], times: Times, options: argparse.Namespac
         cluster = Cluster(lab, nodes, "3s")
         bench = Bench(cluster, populate(cluster, count), times)
         first_change = next((at for at, row in enumerate(rows) if row.kind == "changes"), len(rows))
-        bench.run_rows(rows[:first_change], size)
+        first_read = next(at for at, row in enumerate(rows) if row.kind == "reads")
+        bench.run_rows(rows[:first_read], size)
+        eventually(expect_idle_processors, SETTLE_TIMEOUT_SECONDS)
+        bench.run_rows(rows[first_read:first_change], size)
         if not options.no_deaths:
             bench.run_after_deaths([row for row in rows[:first_change] if row.kind == "reads"], f"{size}, death")
         bench.run_rows(rows[first_change:], size)
         if options.hold:
+            print_table(times, rows)
             print(f"the logs are in {lab.directory}, and the sockets in {lab.memory}", flush=True)
             with contextlib.suppress(KeyboardInterrupt):
                 signal.pause()
@@ -137,7 +153,8 @@ def measure(size: str, rows: list[Row], times: Times, options: argparse.Namespac
         lab.remove()
 
 
-def print_table(times: Times, only_reads: set[str]) -> None:
+def print_table(times: Times, rows: list[Row]) -> None:
+    only_reads = {row.line for row in rows if row.kind == "reads"}
     columns = list(dict.fromkeys(column for row in times.values() for column in row))
     print(f"| seconds | only reads | {' | '.join(columns)} |\n|{' --- |' * (len(columns) + 2)}")
     for name, row in sorted(times.items(), key=lambda item: -max(item[1].values())):
@@ -163,7 +180,7 @@ def main() -> int:
         rows = list(itertools.takewhile(lambda row: row.kind != "changes", rows))
     times: Times = collections.defaultdict(dict)
     failures = [failure for size in options.size or SIZES for failure in measure(size, rows, times, options)]
-    print_table(times, {row.line for row in rows if row.kind == "reads"})
+    print_table(times, rows)
     if not options.only_reads:
         missing |= table.routes().keys() - times.keys() - untimed
     for name in sorted(missing):

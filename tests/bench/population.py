@@ -60,7 +60,8 @@ def write_projects(cluster: Cluster, count: int) -> None:
     (project / "Dockerfile").write_text("FROM busybox\nEXPOSE 80\n")
     (project / "new").mkdir()
     shutil.copy(project / "Dockerfile", project / "new")
-    copied = {"x-wharfie": {"standby": 1}, "network_mode": "none"}
+    # Their copies would take the processors that all hosts share.
+    copied = {"x-wharfie": {"standby": 1, "every": "1h"}, "network_mode": "none"}
     services = {f"d{n}": idle(ON_REAL_ENGINES, volumes=[f"v{n}:/data"], **copied) for n in range(count)}
     data = {"name": "data", "services": services, "volumes": {f"v{n}": {} for n in range(count)}}
     (project / "data.yaml").write_text(json.dumps(data))

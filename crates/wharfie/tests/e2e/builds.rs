@@ -128,7 +128,8 @@ fn the_next_nodes_of_a_rollout_have_its_build_before_their_turn() {
         });
         wait_until(|| {
             let versions = versions(&[h1, h2, h3])?;
-            ensure!(versions.iter().filter(|v| *v == "1").count() == 2);
+            let updated = versions.iter().filter(|v| *v == "2");
+            ensure!(updated.count() == 1, "{versions:?}");
             Ok(())
         });
         h1.ok("down");

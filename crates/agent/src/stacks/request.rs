@@ -19,6 +19,7 @@ use wharfie_core::{Intent, promote, updates};
 
 use super::StackManager;
 use super::carry_out::Done;
+use super::rollouts::Followed;
 use super::status::Coordinator;
 use crate::bundles;
 use crate::context::now;
@@ -210,6 +211,7 @@ impl StackManager {
         };
         let is_deployment =
             matches!(&request.what, What::Intent(intent) if matches!(**intent, Intent::Up { .. }));
+        let is_from_files = matches!(&request.what, What::Intent(intent) if intent.deploys_files());
         let stoppable = self.stoppable_containers(&name, &request.what);
         let mut span = self.context.tracer.begin(&format!("stack {word}"));
         span.set("wharfie.stack", name.as_str());
@@ -227,7 +229,11 @@ impl StackManager {
         };
         let followed = match span.around(Box::pin(done)).await {
             Ok(done) => {
-                let of = (since, &done.goals);
+                let of = Followed {
+                    since,
+                    goals: &done.goals,
+                    is_from_files,
+                };
                 let rollouts = self.follow_rollouts(&name, of, &tell, &mut cancel);
                 let added = async {
                     match &done.stack {

@@ -30,6 +30,16 @@ use crate::nodes::proxy::forward_request;
 /// Pause between progress messages of a rollout.
 const TELL: Duration = Duration::from_millis(100);
 
+/// The request whose rollouts are followed.
+pub(super) struct Followed<'a> {
+    /// When the first of them began, at the earliest.
+    pub since: Millis,
+    /// The revisions that it rolls out, by service.
+    pub goals: &'a BTreeMap<String, String>,
+    /// Whether it deploys compose files. Who sends any other request may have none.
+    pub is_from_files: bool,
+}
+
 impl StackManager {
     /// The current or last rollout of each service of a stack.
     pub(crate) fn rollouts(&self, name: &str) -> Vec<Rollout> {
@@ -69,14 +79,15 @@ impl StackManager {
     }
 
     /// Reports the progress of the rollouts that a request began, until they have ended. Fails if one was paused or
-    /// rolled back, or if a later change replaced it. `goals` are the revisions that the request rolls out.
-    pub(crate) async fn follow_rollouts(
+    /// rolled back, or if a later change replaced it.
+    pub(super) async fn follow_rollouts(
         &self,
         name: &str,
-        (since, goals): (Millis, &BTreeMap<String, String>),
+        request: Followed<'_>,
         tell: &UnboundedSender<Message>,
         cancel: &mut watch::Receiver<bool>,
     ) -> Result<(), Vec<Fault>> {
+        let Followed { since, goals, .. } = request;
         let mut told: BTreeMap<String, String> = BTreeMap::new();
         let mut unfinished: BTreeSet<String> = BTreeSet::new();
         loop {
@@ -138,7 +149,7 @@ impl StackManager {
                         faults.push(halted(service, "is paused", why, help));
                     }
                     Phase::RolledBack(why) => {
-                        let help = self.after_rollback(name, service);
+                        let help = self.after_rollback(name, service, request.is_from_files);
                         faults.push(halted(service, "was rolled back", why, help));
                     }
                 }
@@ -163,13 +174,15 @@ impl StackManager {
     }
 
     /// Advice for a service that was rolled back. The name of a built image still stands for the build that has failed.
-    fn after_rollback(&self, name: &str, service: &str) -> String {
+    fn after_rollback(&self, name: &str, service: &str, is_from_files: bool) -> String {
         let stack = self.context.cache.desired(name);
         let is_built = stack
             .project
             .any_service(service)
             .is_some_and(|service| service.build.is_some());
-        let redeploy = if is_built && stack.origin.is_none() {
+        let redeploy = if !is_from_files {
+            "run the command again"
+        } else if is_built && stack.origin.is_none() {
             "run `wharfie up -d --build`"
         } else {
             self.context.how_to_redeploy(name)

@@ -163,6 +163,12 @@ impl Intent {
         matches!(self, Self::Up { options, .. } if options.is_scale)
     }
 
+    /// Whether the intent deploys compose files, and not a project that was made from the stored one.
+    #[must_use]
+    pub fn deploys_files(&self) -> bool {
+        matches!(self, Self::Up { options, .. } if options.derived.is_none() && !options.is_scale && !options.is_update)
+    }
+
     /// Completes an `up` from the stack as it is now. That of `scale` gets the stack's project, and any other the numbers that
     /// `scale` has set.
     ///

@@ -262,7 +262,8 @@ fn a_build_is_promoted_and_undone_without_a_failed_request() {
         h1.fails(1, "promote broken live")
             .says(["`before-rollout` has not succeeded"]);
         h2.fails(1, "-p live env set WORD=bad")
-            .says(["was rolled back"]);
+            .says(["was rolled back", "run the command again"])
+            .never_says("wharfie up");
         h1.ok("-p live env ls").never_says("bad");
         h1.ok(["undo", "live", "--to", &text(&rows[1]["id"])]);
         begin_request(h2, PAGE, "1-live").unwrap();

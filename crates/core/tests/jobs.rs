@@ -360,8 +360,9 @@ fn services_wait_for_the_late_mounts_of_the_host() {
     assert_eq!(local.here.keys().collect::<Vec<_>>(), ["other"]);
 }
 
-/// The conditions before and after the end of the job `web-before-rollout`, and after the whole release.
-fn unfinished_releases(file: &str) -> [Option<String>; 3] {
+/// The conditions before and after the end of the job `web-before-rollout`, and after the whole release. A node has a command for the
+/// stack `releasing`.
+fn unfinished_releases(file: &str, releasing: &str) -> [Option<String>; 3] {
     let mut project = project(file);
     jobs::before_rollout::expand(&mut project, &UpOptions::default()).unwrap();
     let up = |before: Option<&Stack>, services: &[&str]| {
@@ -380,27 +381,33 @@ fn unfinished_releases(file: &str) -> [Option<String>; 3] {
         scheduler: Scheduler::new(jobs::of(&step)),
         ..Cron::default()
     };
+    let reports = [std::sync::Arc::new(wharfie_core::model::report::Report {
+        releasing: [releasing.to_owned()].into(),
+        ..Default::default()
+    })];
     let text = |stack, cron: &Cron| {
-        jobs::before_rollout::unfinished(stack, &cron.ledgers, cron.now).map(|found| found.text)
+        jobs::before_rollout::unfinished(stack, &cron.ledgers, &reports, cron.now)
+            .map(|found| found.text)
     };
-    let during = text(&step, cron.at(0).at(5));
-    cron.end("s/web-before-rollout", Succeeded).at(6);
+    let during = text(&step, cron.at(0).at(5).at(6));
+    cron.end("s/web-before-rollout", Succeeded);
     let whole = up(Some(&step), &[]);
     [during, text(&step, &cron), text(&whole, &cron)]
 }
 
 #[test]
-fn a_release_that_ends_after_its_job_is_a_condition() {
-    let [during, after, whole] =
-        unfinished_releases("services: {web: {image: x, x-wharfie: {before-rollout: migrate}}}");
-    assert!(after.unwrap().contains("web was not rolled out"));
-    assert_eq!((during, whole), (None, None));
+fn a_release_without_its_command_is_a_condition() {
+    let file = "services: {web: {image: x, x-wharfie: {before-rollout: migrate}}}";
+    let [during, after, whole] = unfinished_releases(file, "other");
+    assert!(after.as_ref().unwrap().contains("web was not rolled out"));
+    assert_eq!((during, whole), (after, None));
+    assert_eq!(unfinished_releases(file, "s"), [None, None, None]);
 }
 
 #[test]
 fn a_job_of_the_file_is_no_release_whatever_its_name() {
     let file = "services: {web: {image: x}, web-before-rollout: {image: x, deploy: {mode: replicated-job}}}";
-    assert_eq!(unfinished_releases(file), [None, None, None]);
+    assert_eq!(unfinished_releases(file, "other"), [None, None, None]);
 }
 
 #[test]

@@ -139,6 +139,7 @@ impl JobManager {
 
     /// The problems of all jobs.
     pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let reports = Vec::from_iter(self.context.reports());
         let state = self.state();
         let jobs = state
             .stacks
@@ -148,8 +149,9 @@ impl JobManager {
             jobs::alarm::condition(job, Ledger::of(&state.ledgers, &job.key), now())
         });
         let stacks = state.stacks.values();
-        let of_releases = stacks
-            .filter_map(|of| jobs::before_rollout::unfinished(&of.stack, &state.ledgers, now()));
+        let of_releases = stacks.filter_map(|of| {
+            jobs::before_rollout::unfinished(&of.stack, &state.ledgers, &reports, now())
+        });
         of_jobs.chain(of_releases).collect()
     }
 

@@ -277,6 +277,7 @@ async fn observe_loop(
         new.devices = observer.lan.lan_devices();
         new.data = observer.data.borrow().values().cloned().collect();
         new.traffic = observer.traffic.borrow().clone();
+        new.releasing = observer.stacks.releasing();
         new.runs = observer.ended_runs.borrow().clone();
         new.troubles = troubled.map(|s| (s.name, s.troubles)).collect();
         // Events that arrived during the observation are newer.

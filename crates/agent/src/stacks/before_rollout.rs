@@ -1,5 +1,6 @@
 //! Runs the `before-rollout` jobs of an `up`. Each is brought up alone, with its dependencies, and has to succeed.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -20,7 +21,36 @@ use crate::kinds::LEDGER;
 /// Interval of the checks whether a run has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Tells all nodes, as long as it exists, that a command will go on after the jobs of a stack.
+pub(super) struct Releasing<'a> {
+    manager: &'a StackManager,
+    stack: &'a str,
+}
+
+impl<'a> Releasing<'a> {
+    fn new(manager: &'a StackManager, stack: &'a str) -> Self {
+        manager.releasing.lock().push(stack.to_owned());
+        manager.context.notify.report();
+        Self { manager, stack }
+    }
+}
+
+impl Drop for Releasing<'_> {
+    fn drop(&mut self) {
+        let mut stacks = self.manager.releasing.lock();
+        if let Some(index) = stacks.iter().position(|stack| stack == self.stack) {
+            stacks.swap_remove(index);
+        }
+        self.manager.context.notify.report();
+    }
+}
+
 impl StackManager {
+    /// The stacks with a [`Releasing`].
+    pub(crate) fn releasing(&self) -> BTreeSet<String> {
+        self.releasing.lock().iter().cloned().collect()
+    }
+
     /// The ledger of a job, as the store has it.
     pub(super) fn stored_ledger(&self, job: &str) -> Ledger {
         let ledger = LEDGER.get(&self.context.replica, job).ok().flatten();
@@ -28,35 +58,37 @@ impl StackManager {
     }
 
     /// Returns the request with the jobs in its project, once they have succeeded.
-    pub(super) async fn run_before_rollout(
-        self: &Arc<Self>,
-        name: &str,
+    pub(super) async fn run_before_rollout<'a>(
+        self: &'a Arc<Self>,
+        name: &'a str,
         mut request: Request,
         tell: &UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,
-    ) -> Result<Request, Vec<Fault>> {
+    ) -> Result<(Request, Option<Releasing<'a>>), Vec<Fault>> {
         let What::Intent(intent) = &mut request.what else {
-            return Ok(request);
+            return Ok((request, None));
         };
         let Intent::Up {
             project: definition,
             options,
         } = &mut **intent
         else {
-            return Ok(request);
+            return Ok((request, None));
         };
         if options.is_scale {
-            return Ok(request);
+            return Ok((request, None));
         }
         let mut project = Project::from(std::mem::take(&mut **definition));
         let services = before_rollout::expand(&mut project, options)
             .map_err(|refusal| vec![refusal.into()])?;
         **definition = Definition::from(&project);
         let options = options.clone();
-        if !services.is_empty() {
-            // No migration runs for a release that is then refused.
-            Box::pin(self.rehearse(name, request.clone(), tell, cancel.clone())).await?;
+        if services.is_empty() {
+            return Ok((request, None));
         }
+        let releasing = Releasing::new(self, name);
+        // No migration runs for a release that is then refused.
+        Box::pin(self.rehearse(name, request.clone(), tell, cancel.clone())).await?;
         for service in services {
             let job = before_rollout::job_name(&service);
             let first =
@@ -80,7 +112,7 @@ impl StackManager {
                 _ = cancel.wait_for(|c| *c) => return Err(Vec::new()),
             }
         }
-        Ok(request)
+        Ok((request, Some(releasing)))
     }
 
     async fn await_job(

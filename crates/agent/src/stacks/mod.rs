@@ -83,6 +83,8 @@ pub(crate) struct StackManager {
     workers: Mutex<BTreeMap<String, Arc<StackWorker>>>,
     /// Names of the stacks that wait for room on a node.
     waiting: Mutex<BTreeSet<String>>,
+    /// The stack of each command that is between its first `before-rollout` and its rollouts.
+    releasing: Mutex<Vec<String>>,
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::model::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
@@ -110,6 +112,7 @@ impl StackManager {
             secrets,
             workers: Mutex::default(),
             waiting: Mutex::default(),
+            releasing: Mutex::default(),
             crashes: Mutex::default(),
             logs_were_kept: tokio::sync::Notify::new(),
             data_guard: std::sync::OnceLock::new(),

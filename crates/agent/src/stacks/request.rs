@@ -221,7 +221,7 @@ impl StackManager {
             BTreeSet::new()
         };
         let done = async {
-            let request = self
+            let (request, _releasing) = self
                 .run_before_rollout(&name, request, &tell, cancel.clone())
                 .await?;
             self.carry_out_with_edits(&name, request, &tell, cancel.clone())

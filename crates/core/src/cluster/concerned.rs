@@ -76,6 +76,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
         disks: _,
         data: _,
         conditions: _,
+        releasing: _,
     } = new;
     let is_same_host = (level, cpus, memory, engine, os, arch)
         == (

@@ -1,5 +1,7 @@
 //! `x-wharfie.before-rollout`: a job that runs once for each revision of a service, before the service is updated.
 
+use std::sync::Arc;
+
 use serde::Deserialize;
 use serde_json::json;
 use wharfie_compose::model::{Condition, Hook, PreStart, Project, Service};
@@ -10,15 +12,14 @@ use crate::model::condition::{self, Code, Subject};
 use crate::model::names::JOB_SUFFIX;
 pub use crate::model::names::job_name;
 use crate::model::refusal::Refusal;
+use crate::model::report::Report;
 use crate::model::select::{dependents_first, selection};
 use crate::model::up_options::{Derived, UpOptions};
 use crate::model::{extension, services};
 use crate::stack::pre_start;
 use crate::stack::reconcile::meets_condition;
+use crate::stack::rollout::REPORT_GRACE_MS;
 use crate::{ClusterSnapshot, Health, Intent, Stack};
-
-/// Time in which a command goes on from its last job to its rollouts.
-const UNFINISHED_AFTER_MS: Millis = 15_000;
 
 /// The command that runs before a service is rolled out.
 #[must_use]
@@ -223,37 +224,46 @@ pub fn due_jobs(
         .collect()
 }
 
-/// The condition of a release whose command has ended between its jobs and its rollouts. `ledgers` are those of all jobs.
+/// The condition of a release whose command has ended between the start of its jobs and its rollouts. `ledgers` are those of all
+/// jobs, and `reports` those of the nodes that answer.
 #[must_use]
-pub fn unfinished(stack: &Stack, ledgers: &Ledgers, now: Millis) -> Option<condition::Condition> {
+pub fn unfinished(
+    stack: &Stack,
+    ledgers: &Ledgers,
+    reports: &[Arc<Report>],
+    now: Millis,
+) -> Option<condition::Condition> {
     let name = &stack.project.name;
     let mut services = Vec::new();
-    let mut ended = 0;
     for (job, version) in stack.job_versions.iter().filter(|(_, v)| v.is_ahead) {
         let run = Ledger::of(ledgers, &super::key(name, job)).latest_since(version.since)?;
-        let end = run
-            .outcome()
-            .filter(|end| end.state == RunState::Succeeded)?;
-        ended = ended.max(run.assigned? + end.duration_ms.unwrap_or(0));
+        let is_due = match run.outcome() {
+            // A failure has an alarm of its own.
+            Some(end) => end.state == RunState::Succeeded,
+            // The report that names the command may be on its way.
+            None => now - run.assigned? >= REPORT_GRACE_MS,
+        };
+        if !is_due {
+            return None;
+        }
         services.push(job.strip_suffix(JOB_SUFFIX)?);
     }
-    if services.is_empty() || now - ended < UNFINISHED_AFTER_MS {
+    if services.is_empty() || reports.iter().any(|report| report.releasing.contains(name)) {
         return None;
     }
     let text = format!(
-        "stack {name}: a release was interrupted: its `before-rollout` has run, but {} was not rolled out",
+        "stack {name}: a release was interrupted after the start of its `before-rollout`: {} was not rolled out",
         services.join(" and ")
     );
     let fix = format!(
         "repeat its command, such as `wharfie up -d`; the job does not run again. `wharfie -p {name} undo` gives the release up"
     );
-    let found = condition::Condition::new(
+    Some(condition::Condition::new(
         Subject::Stack(name.clone()),
         Code::ReleaseUnfinished,
         text,
         fix,
-    );
-    Some(found.since(ended))
+    ))
 }
 
 /// Keeps the revisions of the services that a request leaves out, although their secrets and configs change with it.

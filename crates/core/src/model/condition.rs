@@ -179,7 +179,7 @@ codes! {
     ServiceAway = "service-away", Warning, WhileTrue;
     /// A rollout has paused after a failure.
     RolloutPaused = "rollout-paused", Warning, WhileTrue;
-    /// A release has run its `before-rollout`, and was interrupted before its rollouts.
+    /// A release has started its `before-rollout`, and was interrupted before its rollouts.
     ReleaseUnfinished = "release-unfinished", Warning, WhileTrue;
     /// A rollout was rolled back after a failure.
     RolledBack = "rolled-back", Warning, UntilAcknowledged;

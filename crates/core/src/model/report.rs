@@ -156,6 +156,9 @@ pub struct Report {
     /// The requests at this node's proxy that judge rollouts, by `stack/service`.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub traffic: BTreeMap<String, TrafficReport>,
+    /// The stacks for which a command on this node waits for `before-rollout` jobs, and will go on after them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub releasing: BTreeSet<String>,
 }
 
 /// What a node has of a data set with standby copies.

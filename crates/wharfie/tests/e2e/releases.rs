@@ -440,4 +440,16 @@ fn a_renamed_service_serves_on_after_its_migration_has_failed() {
     h1.ok("undo");
     h1.ok("undo");
     wait_until(|| begin_request(h1, PAGE, "old"));
+
+    h1.write("compose.yaml", &migrated("old", "sleep 1000"));
+    let mut up = h1.start("up -d");
+    up.says("before-rollout running");
+    h1.run("status").never_says("was interrupted");
+    up.interrupt();
+    up.wait_for_exit();
+    wait_until(|| {
+        let status = h1.run("status");
+        ensure!(status.stdout.contains("old was not rolled out"), "{status}");
+        Ok(())
+    });
 }

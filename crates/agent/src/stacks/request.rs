@@ -232,6 +232,7 @@ impl StackManager {
                 let of = Followed {
                     since,
                     goals: &done.goals,
+                    release: done.stack.as_deref(),
                     is_from_files,
                 };
                 let rollouts = self.follow_rollouts(&name, of, &tell, &mut cancel);

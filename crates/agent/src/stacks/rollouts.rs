@@ -9,14 +9,16 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use wharfie_api::{Change, Fault, Message, Rollout, RolloutChange};
-use wharfie_core::StackController;
 use wharfie_core::cluster::presence::Partition;
 use wharfie_core::model::assignment::{Assignment, Assignments};
 use wharfie_core::stack::controller::RolloutWrite;
 use wharfie_core::stack::heal::Millis;
+use wharfie_core::stack::release;
 use wharfie_core::stack::rollout::{self, Phase};
 use wharfie_core::support::shell;
+use wharfie_core::{Stack, StackController};
 
 use super::StackManager;
 use super::history::ROLLBACK;
@@ -30,12 +32,17 @@ use crate::nodes::proxy::forward_request;
 /// Pause between progress messages of a rollout.
 const TELL: Duration = Duration::from_millis(100);
 
+/// How long a request waits after a rollback for the services that go back without a rollout.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// The request whose rollouts are followed.
 pub(super) struct Followed<'a> {
     /// When the first of them began, at the earliest.
     pub since: Millis,
     /// The revisions that it rolls out, by service.
     pub goals: &'a BTreeMap<String, String>,
+    /// The stack as it has left it.
+    pub release: Option<&'a Stack>,
     /// Whether it deploys compose files. Who sends any other request may have none.
     pub is_from_files: bool,
 }
@@ -90,6 +97,7 @@ impl StackManager {
         let Followed { since, goals, .. } = request;
         let mut told: BTreeMap<String, String> = BTreeMap::new();
         let mut unfinished: BTreeSet<String> = BTreeSet::new();
+        let mut return_deadline = None;
         loop {
             let entry = self.context.cache.stack(name);
             let assignments = entry.map(|e| e.assignments).unwrap_or_default();
@@ -97,6 +105,7 @@ impl StackManager {
                 a.rollout.as_ref().is_some_and(|r| r.began >= since)
             };
             let mut left = false;
+            let mut is_rolled_back = false;
             let mut faults = Vec::new();
             // A later change has removed these services, or the stack.
             let removed = unfinished.iter().filter(|s| !assignments.contains_key(*s));
@@ -149,10 +158,20 @@ impl StackManager {
                         faults.push(halted(service, "is paused", why, help));
                     }
                     Phase::RolledBack(why) => {
+                        is_rolled_back = true;
                         let help = self.after_rollback(name, service, request.is_from_files);
                         faults.push(halted(service, "was rolled back", why, help));
                     }
                 }
+            }
+            if !left
+                && is_rolled_back
+                && let Some(failed) = request.release
+            {
+                let late = release::still_going_back(&self.context.snapshot(), failed);
+                let deadline = *return_deadline.get_or_insert(Instant::now() + RETURN_TIMEOUT);
+                left = !late.is_empty() && Instant::now() < deadline;
+                faults.extend(late.iter().map(|service| not_back(name, service)));
             }
             if !left {
                 // Services that go back with one that has failed are no further failure.
@@ -256,6 +275,14 @@ fn replaced(stack: &str, service: &str) -> Fault {
     ))
     .help(format!("`wharfie history {stack}` lists both changes"))
     .into()
+}
+
+fn not_back(stack: &str, service: &str) -> Fault {
+    AgentError::failed(format!("{service} has not gone back yet"))
+        .help(format!(
+            "`wharfie -p {stack} ps -a` shows its containers, and `wharfie status` any obstacle"
+        ))
+        .into()
 }
 
 fn halted(service: &str, what: &str, why: &str, help: String) -> Fault {

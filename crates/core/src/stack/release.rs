@@ -5,16 +5,18 @@ use std::collections::BTreeSet;
 
 use wharfie_compose::model::{Project, Service};
 
+use crate::ClusterSnapshot;
+use crate::ingress::sleep;
 use crate::model::assignment::Assignments;
 use crate::model::deploy_defaults::has_rollout;
 use crate::model::deploy_defaults::update_config;
-use crate::model::desired::Stack;
+use crate::model::desired::{Stack, task};
 use crate::model::rollout_state::Phase;
 use crate::model::{pod, services, versions};
 use crate::stack::controller::RolloutWrite;
 use crate::stack::defaults::{is_written, keeps_data};
 use crate::stack::merge;
-use crate::stack::rollout::{REDEPLOYED, USER_REQUEST};
+use crate::stack::rollout::{ObservedTask, REDEPLOYED, USER_REQUEST};
 
 /// The stack without the releases that a write rolls back; `None` if they had no other part than the services that it restores.
 ///
@@ -62,6 +64,45 @@ pub fn take_back(
         }
     }
     (whole != *restored).then_some(whole)
+}
+
+/// The services that were taken back with the release `failed`, have no rollout for that, and whose containers have yet to follow.
+/// Nodes that do not answer are left out.
+#[must_use]
+pub fn still_going_back(snapshot: &ClusterSnapshot, failed: &Stack) -> Vec<String> {
+    let name = &failed.project.name;
+    let Some(entry) = snapshot.stored.stacks.get(name) else {
+        return Vec::new();
+    };
+    let stack = &*entry.stack;
+    let sleepers = sleep::sleepers(stack);
+    let is_late = |service: &&String| {
+        let goal = versions::revision(stack, service);
+        if goal == versions::revision(failed, service) || sleepers.contains_key(*service) {
+            return false;
+        }
+        let Some(goal) = goal else {
+            let nodes = snapshot.nodes.iter().filter(|node| node.has_engine());
+            let mut containers = nodes.flat_map(|node| node.containers(name));
+            return containers.any(|c| c.service == **service && !c.oneoff);
+        };
+        let owner = pod::owner(&stack.project, service);
+        let assignment = entry.assignments.get(owner);
+        let Some(assignment) =
+            assignment.filter(|a| a.rollout.as_ref().is_none_or(|r| r.is_over()))
+        else {
+            return false;
+        };
+        let is_back = |seen: &ObservedTask| {
+            seen.revision == goal && (seen.running || seen.exit_code.is_some())
+        };
+        let tasks = snapshot.observe_tasks(stack, service, &assignment.tasks);
+        tasks.iter().any(|(number, seen)| {
+            seen.reachable && !is_back(seen) && !stack.halted.contains(&task(service, *number))
+        })
+    };
+    let services = failed.active.union(&stack.active);
+    services.filter(is_late).cloned().collect()
 }
 
 /// Says for a plan which services a change rolls out.

@@ -170,17 +170,14 @@ fn replicas_take_turns_and_a_release_goes_back_as_a_whole() {
                 "the rollout of web was rolled back",
                 "db keeps the new version",
             ])
-            .never_says("superseded");
+            .never_says("superseded")
+            .never_says("has not gone back");
+        h1.sh("worker", "[ $VERSION = one ]");
+        h1.ok("ps -a").never_says("added");
     });
-    wait_for_version(h1, "worker", "one");
     h1.fails(1, "undo").says(["would take db back too"]);
     Session::of_root(h1).posts(h1, "undo", "stack=whole", "would take db back too");
     wait_for_version(h1, "db", "bad");
-    wait_until(|| {
-        let services = h1.ok("ps -a").stdout;
-        ensure!(!services.contains("added"), "{services}");
-        Ok(())
-    });
     h1.sh("web", "test -e /kept");
 }
 

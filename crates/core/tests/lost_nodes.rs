@@ -253,6 +253,26 @@ fn a_task_returns_to_its_healthy_container_unless_the_successor_is_ready() {
 }
 
 #[test]
+fn a_previous_container_serves_until_the_successor_is_ready() {
+    let (mut scenario, successor) = Scenario::after_a_move(json!({}));
+    scenario.run_first_task("c", Health::Unhealthy);
+    let containers = &mut scenario.reports.get_mut("c").unwrap().containers;
+    let failed = containers.iter().next().unwrap().clone();
+    let previous = ReportedContainer {
+        id: "old".to_owned(),
+        name: "shop-web-1-previous-old".to_owned(),
+        health: Health::Healthy,
+        ..failed.clone()
+    };
+    *containers = vec![failed, previous].into();
+    assert_eq!(scenario.place(60_000), successor);
+    assert!(scenario.runs_on("c", 60_000));
+    scenario.run_first_task(&successor, Health::Healthy);
+    assert_eq!(scenario.place(61_000), successor);
+    assert!(!scenario.runs_on("c", 61_000));
+}
+
+#[test]
 fn no_task_returns_on_an_outdated_report() {
     let (mut scenario, successor) = Scenario::after_a_move(json!({}));
     scenario.c = (Liveness::Suspect, SILENT + 5_000);

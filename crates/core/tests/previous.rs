@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::json;
 use wharfie_compose::model::UpdateConfig;
-use wharfie_core::Stack;
-use wharfie_core::stack::rollout::{ObservedTask, Phase, is_progress_elsewhere};
+use wharfie_core::stack::rollout::{ObservedTask, Phase, follow_moves, is_progress_elsewhere};
+use wharfie_core::{Stack, State};
 
 use crate::rollout_model::{SECOND, TestCluster, revision, seconds, stack};
 
@@ -30,16 +30,20 @@ fn updating(update: &UpdateConfig) -> TestCluster {
     cluster
 }
 
-/// Takes a step, and returns the updated tasks. Each task is a letter: `o` is old, `n` new, `p` new beside its previous container, and
-/// `x` has crashed beside that.
+/// Takes a step, and returns the updated tasks. Each task is a letter: `o` is old, `n` new, `p` new beside its previous container, `s`
+/// beside one that has stopped, `x` has crashed beside one that runs, and `-` has no container.
 fn step(cluster: &mut TestCluster, tasks: &str) -> Vec<u32> {
     let [old, new] = ["one", "two"].map(|image| revision(&routed(image, &UpdateConfig::default())));
     let task = |letter| ObservedTask {
         revision: if letter == 'o' { &old } else { &new }.clone(),
-        running: letter != 'x',
+        running: !matches!(letter, 'x' | '-'),
         exit_code: (letter == 'x').then_some(1),
         reachable: true,
-        has_previous: matches!(letter, 'p' | 'x'),
+        previous: match letter {
+            'p' | 'x' => Some(State::Running),
+            's' => Some(State::Exited),
+            _ => None,
+        },
         ..ObservedTask::default()
     };
     let seen: BTreeMap<u32, ObservedTask> = (1..).zip(tasks.chars().map(task)).collect();
@@ -61,6 +65,8 @@ fn the_next_task_follows_at_once_and_the_end_waits_for_all() {
     cluster.now += SECOND;
     step(&mut cluster, "npp");
     assert!(cluster.is_going() && cluster.rollout().keeps_previous.is_empty());
+    step(&mut cluster, "nns");
+    assert!(cluster.is_going(), "one is not removed yet");
     step(&mut cluster, "nnn");
     assert_eq!(cluster.rollout().phase, Phase::Completed);
 }
@@ -128,4 +134,45 @@ fn only_its_own_step_interrupts_a_node() {
         interrupted_by("poo", 5 * SECOND).is_empty(),
         "task 1 is released"
     );
+}
+
+/// Moves a task to another node, and returns the updated tasks.
+fn move_task(cluster: &mut TestCluster, number: u32) -> Vec<u32> {
+    let old = cluster.assignments.clone();
+    let assignment = cluster.assignments.get_mut("web").unwrap();
+    assignment.tasks.insert(number, "d".into());
+    follow_moves(&old, &mut cluster.assignments);
+    cluster.rollout().updated.iter().copied().collect()
+}
+
+#[test]
+fn a_task_that_moves_before_its_verdict_starts_with_the_old_version() {
+    let mut cluster = updating(&UpdateConfig::default());
+    assert_eq!(step(&mut cluster, "poo"), [1, 2]);
+    assert_eq!(move_task(&mut cluster, 1), [2]);
+    assert_eq!(step(&mut cluster, "-po"), [2]);
+    assert_eq!(step(&mut cluster, "opo"), [1, 2]);
+    assert_eq!(cluster.rollout().keeps_previous, [1, 2].into());
+
+    step(&mut cluster, "ppo");
+    cluster.now += 5 * SECOND;
+    step(&mut cluster, "ppp");
+    assert_eq!(move_task(&mut cluster, 2), [1, 2, 3], "it has passed");
+}
+
+#[test]
+fn an_old_version_that_does_not_start_holds_no_rollout_for_good() {
+    let mut cluster = updating(&UpdateConfig::default());
+    move_task(&mut cluster, 2);
+    assert_eq!(step(&mut cluster, "p-o"), [1]);
+    cluster.now += 120 * SECOND;
+    assert_eq!(step(&mut cluster, "n-o"), [1, 2]);
+}
+
+#[test]
+fn a_task_that_moves_during_a_rollback_does_not_start_the_failed_version() {
+    let mut cluster = updating(&UpdateConfig::default());
+    step(&mut cluster, "poo");
+    assert_eq!(step(&mut cluster, "xpo"), [3]);
+    assert_eq!(move_task(&mut cluster, 2), [2, 3]);
 }

@@ -112,6 +112,8 @@ fn decide(
     }
     match observe(former) {
         _ if is_data_left => Verdict::Return,
+        // The previous container serves in its place.
+        old if !old.serves() && old.has_previous() => Verdict::Wait,
         old if !old.serves() => Verdict::Release,
         old if versions::revision(stack, owner).as_ref() == Some(&old.revision) => Verdict::Return,
         _ => Verdict::Wait,

@@ -6,7 +6,7 @@ use crate::cluster::snapshot::{ClusterSnapshot, Placement, tasks};
 use crate::model::assignment::{self, Assignment, Assignments};
 use crate::model::desired::Stack;
 use crate::model::local_tasks::LocalTasks;
-use crate::stack::{schedule, volumes};
+use crate::stack::{rollout, schedule, volumes};
 
 impl ClusterSnapshot {
     /// The sorted names of the nodes that are down, and that no operator has confirmed to be.
@@ -61,6 +61,7 @@ impl ClusterSnapshot {
             },
         };
         displaced::update(self, stack, current, &mut placement.assignments);
+        rollout::follow_moves(current, &mut placement.assignments);
         volumes::anchor(self, stack, current, &mut placement.assignments);
         placement
     }

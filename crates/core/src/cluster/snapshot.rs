@@ -382,7 +382,7 @@ impl ClusterSnapshot {
         let nodes = self.nodes.iter().filter(|n| used.contains(&n.id));
         let nodes: BTreeMap<&NodeId, &NodeSnapshot> = nodes.map(|n| (&n.id, n)).collect();
         let mut containers = BTreeMap::new();
-        let mut with_previous = BTreeSet::new();
+        let mut previous = BTreeMap::new();
         let mut running: BTreeMap<_, usize> = BTreeMap::new();
         for (id, node) in &nodes {
             for c in node
@@ -390,7 +390,10 @@ impl ClusterSnapshot {
                 .filter(|c| c.service == service && !c.oneoff)
             {
                 if c.is_previous() {
-                    with_previous.extend(c.is_running().then_some((*id, c.number)));
+                    let state = previous.entry((*id, c.number)).or_insert(c.state);
+                    if c.state == State::Running {
+                        *state = c.state;
+                    }
                     continue;
                 }
                 // While a new container replaces the old one there are two.
@@ -412,7 +415,7 @@ impl ClusterSnapshot {
             let trouble = troubles.into_iter().flatten().find(|t| t.task == key);
             let mut seen = ObservedTask {
                 reachable: node.has_engine(),
-                has_previous: with_previous.contains(&(id, *number)),
+                previous: previous.get(&(id, *number)).copied(),
                 trouble: trouble.filter(|t| t.failed).map(|t| t.reason.clone()),
                 ..ObservedTask::default()
             };

@@ -67,7 +67,7 @@ pub fn is_same_placement(old: &Assignments, new: &Assignments) -> bool {
 }
 
 /// The tasks that are on another node in `new` than in `old`: service, number and that node.
-fn moves<'a>(
+pub(crate) fn moves<'a>(
     old: &'a Assignments,
     new: &'a Assignments,
 ) -> impl Iterator<Item = (&'a String, u32, &'a NodeId)> {

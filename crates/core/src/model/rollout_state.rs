@@ -32,6 +32,9 @@ pub struct Rollout {
     /// Tasks whose nodes keep the replaced container running, until the new one has passed `monitor`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub keeps_previous: BTreeSet<u32>,
+    /// Tasks that have moved to another node and start there at their old version, so that it can take over if the new one fails.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub moved: BTreeSet<u32>,
     /// Updated tasks that the rollout no longer waits for: their node was away for too long.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub skipped: BTreeSet<u32>,

@@ -177,6 +177,7 @@ impl World {
             updated: BTreeSet::new(),
             group: BTreeSet::new(),
             keeps_previous: Default::default(),
+            moved: BTreeSet::new(),
             skipped: BTreeSet::new(),
             failed: BTreeSet::new(),
             back: None,

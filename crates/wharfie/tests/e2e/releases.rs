@@ -235,6 +235,49 @@ fn checks_come_early_and_a_version_that_fails_later_returns_to_its_old_container
 }
 
 #[test]
+fn a_task_that_moves_before_its_verdict_has_its_old_version_to_return_to() {
+    let Some(cluster) = Cluster::new(2, "moved", &checked("one", "interval: 1h")) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h1.ok("up -d --wait");
+    let [lost, other] = if h1.names().is_empty() {
+        [h2, h1]
+    } else {
+        [h1, h2]
+    };
+    let monitor = "replicas: 1, update_config: {monitor: 1h}";
+    h1.write(
+        "compose.yaml",
+        &checked("crash", "interval: 1h").replace("replicas: 1", monitor),
+    );
+    let up = h1.start("up -d");
+    wait_until(|| begin_request(other, PAGE, "crash"));
+    up.interrupt();
+    up.wait_for_exit();
+
+    without_failed_requests(std::slice::from_ref(other), PAGE, || {
+        lost.kill_agent();
+        wait_until(|| {
+            let names = other.names();
+            ensure!(
+                names.iter().any(|name| name.contains("-previous-")),
+                "{names:?}"
+            );
+            ensure!(names.iter().any(|name| name == "moved-web-1"), "{names:?}");
+            Ok(())
+        });
+    });
+    docker(other, "exec -d moved-web-1 touch /go");
+    wait_until(|| {
+        let status = other.run("-p moved rollout status");
+        ensure!(status.stdout.contains("rolled back"), "{status}");
+        Ok(())
+    });
+    begin_request(other, PAGE, "one").unwrap();
+}
+
+#[test]
 fn a_rollout_ends_without_previous_containers() {
     let Some(cluster) = Cluster::standalone(1, "ahead", &checked("one", "interval: 1h")) else {
         return;

@@ -13,6 +13,7 @@
 //! the assignments are written first, then the stack.
 
 mod begin;
+mod moves;
 mod observe;
 mod policy;
 mod rollback;
@@ -24,6 +25,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use begin::begin;
 pub(crate) use begin::begin_unless_idle;
+pub use moves::follow_moves;
 pub use observe::{Memory, ObservedTask};
 pub use policy::DEFAULT_MONITOR_MS;
 pub(crate) use policy::REPORT_GRACE_MS;
@@ -79,6 +81,7 @@ impl Rollout {
             updated: BTreeSet::new(),
             group: BTreeSet::new(),
             keeps_previous: BTreeSet::new(),
+            moved: BTreeSet::new(),
             skipped: BTreeSet::new(),
             failed: BTreeSet::new(),
             phase: Phase::Updating,

@@ -7,7 +7,7 @@ use wharfie_time::Millis;
 use super::policy::{AWAY_TIMEOUT_MS, REPORT_GRACE_MS, UpdatePolicy};
 use crate::model::assignment::Assignment;
 use crate::model::deploy_defaults::{PORT_IS_CLOSED, PORT_TIMEOUT_MS};
-use crate::model::observed::Health;
+use crate::model::observed::{Health, State};
 use crate::model::rollout_state::Rollout;
 
 /// Observed state of one task on the node that it is assigned to.
@@ -30,8 +30,8 @@ pub struct ObservedTask {
     pub is_port_closed: bool,
     /// Whether it has data in an anonymous volume.
     pub has_written: bool,
-    /// Whether the container that it has replaced still runs.
-    pub has_previous: bool,
+    /// State of the container that it has replaced, until that is removed.
+    pub previous: Option<State>,
 }
 
 /// State of a task that has no container, on a node that answers.
@@ -44,7 +44,7 @@ pub(super) static NO_CONTAINER: ObservedTask = ObservedTask {
     reachable: true,
     is_port_closed: false,
     has_written: false,
-    has_previous: false,
+    previous: None,
 };
 
 impl ObservedTask {
@@ -76,6 +76,16 @@ impl ObservedTask {
     pub(crate) fn serves(&self) -> bool {
         let healthy = matches!(self.health, Health::None | Health::Healthy);
         self.reachable && self.running && healthy
+    }
+
+    /// Whether the container that it has replaced still runs, and so could take over.
+    pub(crate) fn has_previous(&self) -> bool {
+        self.previous == Some(State::Running)
+    }
+
+    /// Whether it neither serves nor has failed, at any revision.
+    fn is_starting(&self) -> bool {
+        !self.serves() && self.describe_fault(&self.revision).is_none()
     }
 
     /// Whether it runs at this revision and is healthy.
@@ -130,6 +140,8 @@ pub struct Memory {
     closed: BTreeMap<u32, Millis>,
     /// Since when the nodes of tasks are away.
     away: BTreeMap<u32, Millis>,
+    /// Since when tasks that have moved are starting at their old version.
+    arriving: BTreeMap<u32, Millis>,
     /// Errors that tasks had before their update.
     trouble: BTreeMap<u32, String>,
     /// Tasks that may still show a container of the target revision that an earlier rollout stops.
@@ -209,6 +221,7 @@ impl Memory {
         self.healthy.retain(|n, _| assigned(n));
         self.closed.retain(|n, _| assigned(n));
         self.away.retain(|n, _| assigned(n));
+        self.arriving.retain(|n, _| assigned(n));
         self.trouble.retain(|n, _| assigned(n));
         self.leftovers.retain(|n, _| assigned(n));
         for number in assignment.tasks.keys() {
@@ -222,6 +235,10 @@ impl Memory {
                 }
             };
             since(&mut self.away, !task.reachable);
+            since(
+                &mut self.arriving,
+                is_outdated && rollout.moved.contains(number) && task.is_starting(),
+            );
             since(
                 &mut self.closed,
                 !is_outdated && task.is_port_closed && task.revision == rollout.revision,
@@ -275,6 +292,13 @@ impl Memory {
     /// away.
     pub(super) fn away_deadline(&self, number: u32) -> Option<Millis> {
         self.away.get(&number).map(|since| since + AWAY_TIMEOUT_MS)
+    }
+
+    /// When the rollout stops waiting for the old version of a task that has moved; `None` if that is not starting.
+    pub(super) fn arrival_deadline(&self, number: u32) -> Option<Millis> {
+        self.arriving
+            .get(&number)
+            .map(|since| since + PORT_TIMEOUT_MS)
     }
 
     /// Since when an updated task runs and is healthy; `None` if it is not.

@@ -180,9 +180,22 @@ impl StepBuilder<'_> {
             ..
         } = &mut self.next;
         keeps_previous.retain(|number| !failed.contains(number));
-        if !waits {
+        if !self.awaits_moved() && !waits {
             self.update_next();
         }
+    }
+
+    /// Whether a task that has moved is still starting the container that its update would keep.
+    fn awaits_moved(&mut self) -> bool {
+        let deadline = |number: u32| {
+            let until = self.memory.arrival_deadline(number)?;
+            let waits = self.policy.keeps_previous && !self.is_stopped(number) && self.now < until;
+            waits.then_some((number, until))
+        };
+        let awaited = BTreeMap::from_iter(self.next.moved.iter().copied().filter_map(deadline));
+        self.wake_at(awaited.values().copied().min());
+        self.next.moved = awaited.into_keys().collect();
+        !self.next.moved.is_empty()
     }
 
     /// Why the requests speak against the new version, if they do.
@@ -225,7 +238,7 @@ impl StepBuilder<'_> {
                     if self.next.skipped.contains(&number) && !observed.reachable => {}
                 TaskProgress::Waits(until) => {
                     let is_covered = self.policy.goes_ahead
-                        && observed.has_previous
+                        && observed.has_previous()
                         && self.memory.healthy_since(number).is_some();
                     waits |= !is_covered;
                     self.wake_at(until);
@@ -338,7 +351,7 @@ impl StepBuilder<'_> {
         }
         // Tasks that are not healthy come first: updating them interrupts nothing.
         // Nor does the return to a container that still runs, so those go back together.
-        let returns = |n: &u32| self.next.back.is_some() && self.observed(*n).has_previous;
+        let returns = |n: &u32| self.next.back.is_some() && self.observed(*n).has_previous();
         here.sort_by_key(|n| (!returns(n), self.is_healthy_before_update(*n), *n));
         let returning = here.iter().copied().filter(returns).count();
         let mut count = self.policy.parallelism.max(returning);
@@ -373,13 +386,13 @@ impl StepBuilder<'_> {
         ));
     }
 
-    /// Whether some node still runs this many containers that the rollout has replaced: their successors are being monitored, or
+    /// Whether some node still has this many containers that the rollout has replaced: their successors are being monitored, or
     /// they are being removed.
     fn awaits_previous(&mut self, limit: usize) -> bool {
         let mut counts = BTreeMap::new();
         for (number, node) in &self.assignment.tasks {
             let task = self.observed(*number);
-            if task.reachable && task.has_previous && self.next.updated.contains(number) {
+            if task.reachable && task.previous.is_some() && self.next.updated.contains(number) {
                 *counts.entry(node).or_insert(0) += 1;
             }
         }

@@ -147,6 +147,7 @@ impl Table {
     /// Applies changes to the configuration. Returns the links that must start a handshake now: new
     /// ones whose peer has a keepalive interval and a known address.
     pub(crate) fn set(&mut self, set: &Set) -> Vec<Arc<Link>> {
+        let known: BTreeSet<u32> = self.links.keys().copied().collect();
         if let Some(port) = set.listen_port {
             self.port = port;
         }
@@ -162,18 +163,15 @@ impl Table {
                 self.remove(&key);
             }
         }
-        let known: BTreeSet<PublicKey> = self.peers.keys().copied().collect();
         for peer in &set.peers {
             self.set_peer(peer, set.replace_peers);
         }
-        let new = self
-            .peers
-            .iter()
-            .filter(|(key, _)| !known.contains(key) || new_key.is_some());
+        let links = self.peers.values().filter_map(|(_, link)| link.as_ref());
         let ready =
             |peer: &Peer| peer.keepalive.load(Ordering::Relaxed) > 0 && peer.endpoint().is_some();
-        new.filter(|(_, (peer, _))| ready(peer))
-            .filter_map(|(_, (_, link))| link.clone())
+        links
+            .filter(|link| !known.contains(&link.index) && ready(&link.peer))
+            .cloned()
             .collect()
     }
 
@@ -370,6 +368,27 @@ mod tests {
         assert!(allowed.of(&b).is_empty());
         allowed.clear(&a);
         assert_eq!(find(&allowed, "10.1.2.3"), None);
+    }
+
+    #[test]
+    fn a_peer_gets_a_handshake_when_its_keepalives_begin() {
+        let mut table = Table::new();
+        let (own, peer) = (PrivateKey::generate(), PrivateKey::generate().public());
+        let mut handshakes = |keepalive| {
+            let peer = PeerSet {
+                endpoint: "192.0.2.2:4790".parse().ok(),
+                keepalive,
+                ..PeerSet::new(peer)
+            };
+            table
+                .set(&Set {
+                    private_key: Some(own.clone()),
+                    peers: vec![peer],
+                    ..Set::default()
+                })
+                .len()
+        };
+        assert_eq!([None, Some(25), Some(25)].map(&mut handshakes), [0, 1, 0]);
     }
 
     #[test]

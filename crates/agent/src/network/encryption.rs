@@ -1,6 +1,6 @@
 //! Encrypts packets between nodes: manages this node's keys, and configures the kernel.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -292,6 +292,8 @@ pub(super) struct OverlayEncryption {
     applied: Option<net::Encryption>,
     /// The last plans, and earlier ones that still apply ([`remaining_plans`]).
     plans: PeerPlans,
+    /// The addresses whose tunnels need no keepalives.
+    idle: BTreeSet<IpAddr>,
     /// Whether the kernel is known to have no configuration, not even that of a previous agent.
     is_purged: bool,
 }
@@ -310,8 +312,14 @@ impl OverlayEncryption {
         is_used: impl Fn(&IpAddr) -> bool,
     ) {
         let is_member = |id: &NodeId| state.nodes().any(|n| n.id == id);
-        self.plans = remaining_plans(&self.plans, plans, is_member, is_used);
+        self.plans = remaining_plans(&self.plans, plans, is_member, &is_used);
         self.plans.extend(plans.clone());
+        let idle = plans.iter().filter(|(address, peer)| {
+            let is_far = **address == site::inner_address(&peer.node)
+                || state.sites.reach(&peer.node).is_far;
+            !encrypt::is_kept_alive(plans.len(), is_far, || is_used(address))
+        });
+        self.idle = idle.map(|(address, _)| *address).collect();
     }
 
     /// Applies the plans.
@@ -329,7 +337,10 @@ impl OverlayEncryption {
             _ if is_undecided => return self.purge(None),
             unneeded => return self.purge(unneeded),
         };
-        let desired = kernel_encryption(&self.plans, device);
+        let mut desired = kernel_encryption(&self.plans, device);
+        for peer in &mut desired.peers {
+            peer.is_kept_alive = !self.idle.contains(&peer.address);
+        }
         if self.applied.as_ref() == Some(&desired) && !repair {
             return Ok(());
         }

@@ -15,6 +15,8 @@ use crate::NodeId;
 const KEY_NOTICE_MS: i64 = 60_000;
 /// How long a node keeps its key after another one has switched, so that their handshake completes.
 const SWITCH_GAP_MS: i64 = 10_000;
+/// With up to this many peers, a node keeps all tunnels open. That costs little, and no first packet waits for a handshake.
+const MAX_PEERS_KEPT_ALIVE: usize = 15;
 
 /// The encryption that a node requires (`network-encrypt`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,6 +178,12 @@ pub fn rotation_step(
     (if left == 0 { turn } else { RotationStep::Stay }, left)
 }
 
+/// Whether the tunnel to one of `peers` nodes gets keepalives, and so a handshake every two minutes and at once after a change of keys.
+/// Otherwise its first packet opens it, which would fail through the NAT before a far node.
+pub fn is_kept_alive(peers: usize, is_far: bool, is_used: impl FnOnce() -> bool) -> bool {
+    peers <= MAX_PEERS_KEPT_ALIVE || is_far || is_used()
+}
+
 /// Postpones the switch to the next key while it would lose packets.
 ///
 /// After a switch, WireGuard holds back a node's packets until the other node has the new key and
@@ -244,6 +252,14 @@ mod tests {
             next: None,
             port: 4790,
         }
+    }
+
+    #[test]
+    fn only_unused_tunnels_within_a_site_of_a_large_cluster_rest() {
+        assert!(!is_kept_alive(16, false, || false));
+        assert!(is_kept_alive(15, false, || false));
+        assert!(is_kept_alive(16, true, || false));
+        assert!(is_kept_alive(16, false, || true));
     }
 
     #[test]

@@ -80,7 +80,7 @@ fn peer_difference(observed: Option<&PeerState>, hosts: &[&EncryptedPeer]) -> Op
     if !change.allowed.is_empty() || !observed.and_then(|peer| peer.endpoint).is_some_and(stays) {
         change.endpoint = Some(first.endpoint);
     }
-    if observed.is_none_or(|peer| peer.keepalive != KEEPALIVE_SECONDS) {
+    if first.is_kept_alive && observed.is_none_or(|peer| peer.keepalive != KEEPALIVE_SECONDS) {
         change.keepalive = Some(KEEPALIVE_SECONDS);
     }
     (change != PeerSet::new(first.key)).then_some(change)
@@ -188,6 +188,31 @@ mod tests {
             ..added(&peer(7, 3))
         };
         assert_eq!(change(&[peer(2, 2), peer(7, 3)]), only(vec![moved]));
+    }
+
+    #[test]
+    fn keepalives_begin_when_they_are_needed_and_stay() {
+        let busy = [peer(2, 2)];
+        let idle = [EncryptedPeer {
+            is_kept_alive: false,
+            ..peer(2, 2)
+        }];
+        let without = PeerSet {
+            keepalive: None,
+            ..added(&idle[0])
+        };
+        assert_eq!(
+            difference(&device(&[]), &desired(&idle)),
+            only(vec![without])
+        );
+        let mut observed = device(&busy);
+        assert_eq!(difference(&observed, &desired(&idle)), None);
+        observed.peers[0].keepalive = 0;
+        let begun = PeerSet {
+            keepalive: Some(KEEPALIVE_SECONDS),
+            ..PeerSet::new(busy[0].key)
+        };
+        assert_eq!(difference(&observed, &desired(&busy)), only(vec![begun]));
     }
 
     #[test]

@@ -67,6 +67,8 @@ pub struct EncryptedPeer {
     pub endpoint: SocketAddr,
     /// Whether that endpoint is known to work, and replaces one that the device has learned.
     pub is_verified: bool,
+    /// Whether it needs keepalives. A peer that has them keeps them until its key changes.
+    pub is_kept_alive: bool,
     /// Its public key.
     pub key: PublicKey,
     /// The source address of VXLAN packets to it, unless their device has one.
@@ -83,6 +85,7 @@ impl EncryptedPeer {
             address: endpoint.ip(),
             endpoint,
             is_verified: false,
+            is_kept_alive: true,
             key,
             source: None,
             mtu: None,

@@ -152,8 +152,7 @@ async fn status(
     Extension(caller): Extension<Caller>,
     Query(query): Query<CheckRoutes>,
 ) -> Json<Summary> {
-    let max_age = Duration::from_millis(query.max_age_ms.into());
-    let mut summary = agent.conditions.summary(&caller.principal, max_age).await;
+    let mut summary = agent.conditions.summary(&caller.principal, &query).await;
     if caller.principal.is_admin() {
         summary.notes.extend(agent_notes(&agent));
     }

@@ -50,6 +50,9 @@ pub struct CheckRoutes {
     /// A node whose tasks all accepted connections within this time need not try again.
     #[serde(default)]
     pub max_age_ms: u32,
+    /// Every node tries every route to tasks on other nodes. Without this, the nodes of a large cluster each try a sample.
+    #[serde(default)]
+    pub all: bool,
 }
 
 /// One item in the answer to `POST /v1/stacks/{name}/routes`: a label or variable that is not followed.

@@ -283,9 +283,10 @@ impl Client {
             .await)
     }
 
-    /// The state of the cluster, with a fresh check of its routes.
-    pub async fn summary(&self) -> Result<wharfie_api::conditions::Summary, Failure> {
-        self.call(routes::STATUS.query(&Default::default())).await
+    /// The state of the cluster, with a fresh check of its routes. With `all`, every node tries each of them.
+    pub async fn summary(&self, all: bool) -> Result<wharfie_api::conditions::Summary, Failure> {
+        let check = wharfie_api::ingress::CheckRoutes { max_age_ms: 0, all };
+        self.call(routes::STATUS.query(&check)).await
     }
 
     /// Asks what a request would do. None if no agent runs.

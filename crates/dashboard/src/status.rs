@@ -35,6 +35,7 @@ impl Status {
         // The check of routes takes seconds if a node fails meanwhile, so the objects are read afterwards.
         let query = CheckRoutes {
             max_age_ms: MAX_ROUTE_CHECK_AGE_MS,
+            all: false,
         };
         let summary = api.call(routes::STATUS.query(&query)).await?;
         let data_sets = routes::DATA_SET_LS.query(&WhichDataSets::default());

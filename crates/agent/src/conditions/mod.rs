@@ -41,7 +41,7 @@ const MAX_EXPLAINED_STACKS: usize = 10;
 const STARTUP: Duration = Duration::from_secs(3);
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Unless a user asks, nodes connect to the tasks behind working routes at most this often.
-const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+const ROUTE_CHECK_INTERVAL_MS: u32 = 60_000;
 /// Age at which the list for metrics is made again. In a large cluster it is a second for each node, since each list
 /// asks all of them.
 const MAX_AGE_FOR_METRICS: Duration = Duration::from_secs(10);
@@ -91,12 +91,11 @@ impl ConditionManager {
         })
     }
 
-    /// Routes that have worked within `max_age` are not checked again.
-    async fn assess(&self, max_age: Duration) -> Assessment {
+    async fn assess(&self, check: &CheckRoutes) -> Assessment {
         self.wait_until_started().await;
         let context = &self.context;
         // This takes seconds if a node fails meanwhile, so all else is read afterwards.
-        let (routes, route_notes) = self.check_routes(max_age).await;
+        let (routes, route_notes) = self.check_routes(check).await;
         let nodes = context.nodes.shared();
         let nodes = Vec::from_iter(nodes.iter().map(|node| self.node_facts(node)));
         let (stacks, health): (Vec<_>, Vec<_>) = self.stacks.describe_stacks().into_iter().unzip();
@@ -136,7 +135,7 @@ impl ConditionManager {
     }
 
     /// The problems of routes, and the findings that are none.
-    async fn check_routes(&self, max_age: Duration) -> (Vec<RouteProblem>, Vec<RouteFinding>) {
+    async fn check_routes(&self, check: &CheckRoutes) -> (Vec<RouteProblem>, Vec<RouteFinding>) {
         let status = self.ingress.status().await;
         let mut problems = Vec::new();
         let mut notes = Vec::new();
@@ -153,8 +152,7 @@ impl ConditionManager {
             }
         }
         if !status.routes.is_empty() {
-            let max_age_ms = u32::try_from(max_age.as_millis()).unwrap_or(u32::MAX);
-            problems.extend(self.ingress.check(&CheckRoutes { max_age_ms }).await);
+            problems.extend(self.ingress.check(check).await);
         }
         (problems, notes)
     }
@@ -183,9 +181,9 @@ impl ConditionManager {
         }
     }
 
-    /// The state of the cluster, as a user sees it. Routes that have worked within `max_age` are not checked again.
-    pub(crate) async fn summary(&self, who: &Principal, max_age: Duration) -> Summary {
-        let mut all = self.assess(max_age).await;
+    /// The state of the cluster, as a user sees it.
+    pub(crate) async fn summary(&self, who: &Principal, check: &CheckRoutes) -> Summary {
+        let mut all = self.assess(check).await;
         all.conditions.retain(|condition| self.sees(who, condition));
         let owners = self.context.access.owners();
         let sees = |stack: &str| {
@@ -214,7 +212,9 @@ impl ConditionManager {
 
     /// The conditions of the whole cluster.
     pub(crate) async fn whole(&self) -> Vec<Condition> {
-        self.assess(ROUTE_CHECK_INTERVAL).await.conditions
+        self.assess(&unless_checked_within(ROUTE_CHECK_INTERVAL_MS))
+            .await
+            .conditions
     }
 
     /// The conditions for metrics. If a new list takes longer than `patience`, this is the last one.
@@ -333,7 +333,10 @@ impl ConditionManager {
         };
         let stored = context.cache.objects.of(&CONDITION);
         let updates = context.cache.objects.of(&UPDATE);
-        let mut ended = self.assess(Duration::MAX).await.conditions;
+        let mut ended = self
+            .assess(&unless_checked_within(u32::MAX))
+            .await
+            .conditions;
         ended.retain(is_meant);
         let mut puts = Puts::new();
         puts.extend(
@@ -365,6 +368,13 @@ impl ConditionManager {
             context.nodes.replicate_to_all(records).await;
         }
         Ok(ended)
+    }
+}
+
+fn unless_checked_within(max_age_ms: u32) -> CheckRoutes {
+    CheckRoutes {
+        max_age_ms,
+        all: false,
     }
 }
 

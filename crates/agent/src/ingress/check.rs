@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use axum::extract::{Query, State};
 use futures_util::StreamExt;
+use rand::seq::{IndexedRandom, SliceRandom};
 use serde::{Deserialize, Serialize};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout};
@@ -33,6 +34,8 @@ const REPORT_DELAY: Duration = Duration::from_secs(1);
 const MAX_PARALLEL_TARGETS: usize = 128;
 /// Most tasks of one target that a node tries.
 const MAX_LOCAL_TASKS: usize = 4;
+/// Connections to tasks on other nodes that all nodes together make for one check, unless it asks for all.
+const REMOTE_TRIES: usize = 300;
 /// The Engine's resolver, which listens in every container.
 const ENGINE_RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
 
@@ -73,8 +76,9 @@ pub(super) struct Measurement {
 }
 
 impl IngressManager {
-    /// Connects to this node's tasks of each target, and to one task of another node.
-    async fn probe(&self, max_age: Duration) -> Vec<Probe> {
+    /// Connects to this node's tasks of each target, and for its share of the targets to one task of another node.
+    async fn probe(&self, query: &CheckRoutes) -> Vec<Probe> {
+        let max_age = Duration::from_millis(query.max_age_ms.into());
         let requested = Instant::now();
         let mut last = self.last_measurement.lock().await;
         let Some(settings) = self.context.ingress_settings() else {
@@ -108,7 +112,7 @@ impl IngressManager {
         // Callers that have waited for a measurement share the next one.
         let is_current = |m: &&Measurement| {
             let is_good = m.began.elapsed() < max_age && !m.probes.iter().any(Probe::has_failed);
-            m.tasks == services && (m.began > requested || is_good)
+            !query.all && m.tasks == services && (m.began > requested || is_good)
         };
         if let Some(measurement) = last.as_ref().filter(is_current) {
             return measurement.probes.clone();
@@ -119,10 +123,17 @@ impl IngressManager {
             addresses.map(|address| (address, c.id.as_str()))
         });
         let local: BTreeMap<IpAddr, &str> = local.collect();
-        let probes = targets
-            .into_iter()
-            .filter(|target| services.direct.contains_key(&target.key()));
-        let probes = probes.map(|target| self.probe_target(target, &services, &local));
+        let mut targets = Vec::from_iter(targets);
+        targets.retain(|target| services.direct.contains_key(&target.key()));
+        let count = if query.all {
+            targets.len()
+        } else {
+            let earlier = last.as_ref().map_or(&[][..], |m| &m.probes);
+            sample(&mut targets, earlier, self.context.nodes.count())
+        };
+        let probes = targets.into_iter().enumerate();
+        let probes =
+            probes.map(|(i, target)| self.probe_target(target, i < count, &services, &local));
         let probes = futures_util::stream::iter(Vec::from_iter(probes));
         let mut probes: Vec<Probe> = probes.buffered(MAX_PARALLEL_TARGETS).collect().await;
         let logins = BTreeSet::from_iter(logins.iter().map(|target| &target.service));
@@ -140,6 +151,7 @@ impl IngressManager {
     async fn probe_target(
         &self,
         target: &Target,
+        tries_remote: bool,
         all: &Tasks,
         local: &BTreeMap<IpAddr, &str>,
     ) -> Probe {
@@ -160,7 +172,7 @@ impl IngressManager {
             |task: &SocketAddr| task.ip().is_loopback() || local.contains_key(&task.ip());
         let (mut tried, remote): (Vec<_>, Vec<_>) = tasks.into_iter().partition(is_local);
         tried.truncate(MAX_LOCAL_TASKS);
-        tried.extend(remote.get(rand::random_range(0..remote.len().max(1))));
+        tried.extend(remote.choose(&mut rand::rng()).filter(|_| tries_remote));
         let connect = |task: &SocketAddr| timeout(CONNECT_TIMEOUT, TcpStream::connect(*task));
         let results = join_all(Vec::from_iter(tried.iter().map(connect))).await;
         for (task, result) in tried.into_iter().zip(results) {
@@ -179,7 +191,8 @@ impl IngressManager {
                 Err(_) => probe.error = Some(format!("{task} does not answer")),
             }
         }
-        if let Some(task) = relayed.get(rand::random_range(0..relayed.len().max(1))) {
+        let relayed = relayed.choose(&mut rand::rng());
+        if let Some(task) = relayed.filter(|_| tries_remote) {
             let relay = task.relay(&self.relay_socket(), task.address.port());
             if !matches!(timeout(CONNECT_TIMEOUT, relay.open()).await, Ok(Ok(_))) {
                 probe.failed_port = task.address.port();
@@ -207,7 +220,7 @@ impl IngressManager {
     async fn probes_of(&self, node: &Node, query: &CheckRoutes) -> Result<Vec<Probe>, String> {
         let ask = async {
             if node.me {
-                Ok(self.probe(max_age(query)).await)
+                Ok(self.probe(query).await)
             } else {
                 self.context
                     .nodes
@@ -323,8 +336,16 @@ failed_order: None,
     }
 }
 
-fn max_age(query: &CheckRoutes) -> Duration {
-    Duration::from_millis(query.max_age_ms.into())
+/// Moves the targets to the front that one of `nodes` nodes tries on other nodes, and returns their number: those that have failed
+/// in the `earlier` check, and its share of the others.
+fn sample(targets: &mut [&Target], earlier: &[Probe], nodes: usize) -> usize {
+    let failed = earlier.iter().filter(|probe| probe.has_failed());
+    let failed = BTreeSet::from_iter(failed.map(|probe| (&probe.service, probe.named_port)));
+    let has_worked = |target: &&Target| !failed.contains(&(&target.service, target.port));
+    targets.shuffle(&mut rand::rng());
+    targets.sort_by_key(has_worked);
+    let again = targets.partition_point(|target| !has_worked(target));
+    (again + REMOTE_TRIES.div_ceil(nodes.max(1))).min(targets.len())
 }
 
 /// The finding about one target, from the results of the nodes with these names.
@@ -423,12 +444,27 @@ pub(super) async fn probe(
     State(manager): State<Arc<IngressManager>>,
     Json(query): Json<CheckRoutes>,
 ) -> Json<Vec<Probe>> {
-    Json(manager.probe(max_age(&query)).await)
+    Json(manager.probe(&query).await)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_node_tries_its_share_of_the_routes_and_those_that_have_failed() {
+        let all = Vec::from_iter((0..100).map(|n| Target::new(&format!("s{n}/web"), None)));
+        let mut targets = Vec::from_iter(&all);
+        assert_eq!(sample(&mut targets, &[], 3), 100);
+        assert_eq!(sample(&mut targets, &[], 30), 10);
+        let failed = Probe {
+            service: "s42/web".to_owned(),
+            error: Some("it does not answer".to_owned()),
+            ..Probe::default()
+        };
+        assert_eq!(sample(&mut targets, &[failed], 30), 11);
+        assert_eq!(targets[0].service, "s42/web");
+    }
 
     #[test]
     fn a_route_is_judged_by_all_nodes() {

@@ -56,7 +56,7 @@ pub(super) async fn wait_until_started(
 }
 
 async fn observe(agent: &Client, names: &BTreeSet<&str>) -> Result<Startup, Failure> {
-    let mut conditions = agent.summary().await?.conditions.into_iter();
+    let mut conditions = agent.summary(false).await?.conditions.into_iter();
     let problem = conditions.find(|c| {
         matches!(
             c.code,

@@ -23,6 +23,10 @@ pub(crate) struct Status {
     /// Print only the first problem, with exit code 1; print nothing if there is none
     #[arg(short, long)]
     quiet: bool,
+
+    /// Try every route from every node, however large the cluster is
+    #[arg(long)]
+    all_routes: bool,
 }
 
 impl Status {
@@ -34,7 +38,7 @@ impl Status {
             running,
             conditions: problems,
             notes,
-        } = context.agent().summary().await?;
+        } = context.agent().summary(self.all_routes).await?;
         if self.quiet {
             return match problems.first() {
                 Some(first) => Err(Failure::failed(&first.text)),

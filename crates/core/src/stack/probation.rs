@@ -30,6 +30,12 @@ pub(crate) struct Evidence<'a> {
 }
 
 impl Evidence<'_> {
+    /// A task and its sidecars.
+    fn pod(&self, service: &str, number: u32) -> Vec<String> {
+        let sidecars = pod::sidecars(&self.stack.project, service).map(|(name, _)| name);
+        Vec::from_iter(sidecars.chain([service]).map(|name| task(name, number)))
+    }
+
     /// Whether a task has failed at the desired revision, in a way that its rollout counts.
     fn has_failed(&self, record: &Record, rollout: &Rollout) -> bool {
         // With `start-first`, the new container is gone again.
@@ -60,6 +66,12 @@ impl Evidence<'_> {
 
 fn rollout_of<'a>(assignments: &'a Assignments, service: &str) -> Option<&'a Rollout> {
     assignments.get(service)?.rollout.as_ref()
+}
+
+/// Whether a rollout goes on only once a task runs.
+fn is_awaited(rollout: &Rollout, number: u32) -> bool {
+    matches!(rollout.phase, Phase::Updating | Phase::RollingBack(_))
+        && rollout.group.contains(&number)
 }
 
 /// Whether a rollout has yet to judge an updated task, or to roll it back.
@@ -97,7 +109,8 @@ impl Probation {
         }
     }
 
-    /// The history for a repair, in which no attempt is due for the pods that wait for a verdict.
+    /// The history for a repair, in which no attempt is due for the pods that wait for a verdict, and those are marked that a
+    /// rollout waits for.
     pub(crate) fn delay_repairs<'h>(
         &mut self,
         history: &'h TaskHistory,
@@ -110,18 +123,14 @@ impl Probation {
             let Some(rollout) = &assignment.rollout else {
                 continue;
             };
-            for number in evidence
-                .local
-                .here(service)
-                .filter(|n| is_watched(rollout, *n))
-            {
-                let sidecars =
-                    pod::sidecars(&evidence.stack.project, service).map(|(name, _)| name);
-                let pod = Vec::from_iter(
-                    sidecars
-                        .chain([service.as_str()])
-                        .map(|name| task(name, number)),
-                );
+            let here = || evidence.local.here(service);
+            for number in here().filter(|n| is_awaited(rollout, *n)) {
+                for member in evidence.pod(service, number) {
+                    delayed.to_mut().tasks.entry(member).or_default().is_awaited = true;
+                }
+            }
+            for number in here().filter(|n| is_watched(rollout, *n)) {
+                let pod = evidence.pod(service, number);
                 let mut records = pod.iter().filter_map(|member| history.tasks.get(member));
                 let key = (service.clone(), number);
                 if rollout.back.is_some() {

@@ -278,6 +278,38 @@ fn a_task_that_moves_before_its_verdict_has_its_old_version_to_return_to() {
 }
 
 #[test]
+fn services_that_are_never_healed_are_updated_and_taken_back() {
+    let file = |version| {
+        shop(version, 2)
+            .replace("x-wharfie: {ingress", "x-wharfie: {heal: never, ingress")
+            .replace(
+                "worker: *app",
+                "worker: {<<: *app, x-wharfie: {heal: never}}",
+            )
+    };
+    let Some(cluster) = Cluster::standalone(1, "unhealed", &file("one")) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d --wait");
+    docker(h1, "rm -f unhealed-web-2");
+    h1.write("compose.yaml", &file("two"));
+    h1.ok("up -d");
+    h1.write("compose.yaml", &file("bad"));
+    h1.fails(1, "up -d")
+        .says(["the rollout of web was rolled back"])
+        .never_says("has not gone back");
+    for task in ["web-1", "web-2", "worker-1"] {
+        let container = format!("unhealed-{task}");
+        h1.program(
+            "docker",
+            ["exec", &container, "sh", "-c", "[ $VERSION = two ]"],
+        )
+        .has_code(0);
+    }
+}
+
+#[test]
 fn a_rollout_ends_without_previous_containers() {
     let Some(cluster) = Cluster::standalone(1, "ahead", &checked("one", "interval: 1h")) else {
         return;

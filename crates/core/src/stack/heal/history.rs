@@ -68,6 +68,9 @@ pub struct Record {
     /// A request wants the task to run again, but it has not been started yet.
     #[serde(default)]
     pub asked: bool,
+    /// A rollout waits for it, so a missing container is created whatever the policy says.
+    #[serde(skip)]
+    pub is_awaited: bool,
     /// It was stopped as requested. If a user starts it with `docker start` afterwards, it keeps running.
     #[serde(default)]
     pub halted: bool,

@@ -61,14 +61,13 @@ pub fn heal(
     restart_at_once(&mut whole, stack, &tasks, history);
     let mut healing = Healing::default();
     let mut made: BTreeSet<String> = BTreeSet::new();
-    let updates = whole
-        .steps
-        .iter()
-        .map(|s| &s.operation)
-        .filter(|o| is_update(o));
-    let updated: BTreeSet<&String> = updates
-        .filter_map(|o| tasks.get(o.container()?.1))
-        .collect();
+    let updated = whole.steps.iter().filter_map(|step| {
+        let key = tasks.get(step.operation.container()?.1)?;
+        let is_awaited = matches!(step.operation, Operation::CreateContainer { .. })
+            && history.tasks.get(key).is_some_and(|r| r.is_awaited);
+        (is_awaited || is_update(&step.operation)).then_some(key)
+    });
+    let updated = BTreeSet::from_iter(updated);
     // Reversed, so that the first of several containers with one name is kept.
     let by_name = seen.containers.iter().rev().map(|c| (c.name.as_str(), c));
     let by_name: BTreeMap<&str, &Container> = by_name.collect();
@@ -89,12 +88,7 @@ pub fn heal(
             return None;
         }
         // An updated container is started too, however the former one ended.
-        if stays(
-            stack,
-            history,
-            key,
-            is_update(operation) || updated.contains(key),
-        ) {
+        if stays(stack, history, key, updated.contains(key)) {
             return None;
         }
         let next = history.tasks.get(key).map_or(0, |r| r.next);
@@ -432,7 +426,7 @@ fn stays(stack: &Stack, history: &TaskHistory, key: &str, is_update: bool) -> bo
     };
     let policy = Policy::within(&stack.project, service);
     if policy == Policy::HandsOff {
-        return true;
+        return !is_update;
     }
     let record = history.tasks.get(key).filter(|r| !r.asked);
     let restarts = record.map_or(0, |r| r.restarts);

@@ -10,7 +10,7 @@ use crate::stack::needs::is_started_by_agent;
 /// `deploy.restart_policy`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
-    /// `x-wharfie.heal: never`: its containers are left alone.
+    /// `x-wharfie.heal: never`: its containers are updated, and otherwise left alone.
     HandsOff,
     /// `restart: "no"`, `condition: none`: it is never started again, however it ended.
     Never,

@@ -12,9 +12,11 @@ use wharfie_core::cluster::snapshot::{StackEntry, StoredState};
 use wharfie_core::model::assignment::{Assignment, Assignments};
 use wharfie_core::model::report::{AnonymousVolumes, Report, ReportedContainer};
 use wharfie_core::model::services;
+use wharfie_core::stack::controller::{Action, Event};
 use wharfie_core::stack::heal::Millis;
+use wharfie_core::stack::rollout;
 use wharfie_core::stack::volumes::TaskName;
-use wharfie_core::{ClusterSnapshot, Health, NodeId, NodeName, Stack, State};
+use wharfie_core::{ClusterSnapshot, Health, NodeId, NodeName, Stack, StackController, State};
 
 /// When node `c` falls silent.
 const SILENT: Millis = 1_000_000_000;
@@ -270,6 +272,36 @@ fn a_previous_container_serves_until_the_successor_is_ready() {
     scenario.run_first_task(&successor, Health::Healthy);
     assert_eq!(scenario.place(61_000), successor);
     assert!(!scenario.runs_on("c", 61_000));
+}
+
+#[test]
+fn the_last_node_takes_over_a_task_without_a_verdict_at_its_old_version() {
+    let mut scenario = Scenario::with_shared_volume(&["c"], true);
+    let old = scenario.stack.clone();
+    scenario.stack.project.services.get_mut("web").unwrap().user = "new".to_owned();
+    rollout::begin(
+        Some(&old),
+        &scenario.stack,
+        &mut scenario.assignments,
+        SILENT,
+    );
+    let web = scenario.assignments.get_mut("web").unwrap();
+    let going = web.rollout.as_mut().unwrap();
+    (going.updated, going.keeps_previous) = ([1].into(), [1].into());
+    scenario.reports.retain(|node, _| *node == "a");
+    let mut controller = StackController {
+        name: "shop".to_owned(),
+        stack: Some(Arc::new(scenario.stack.clone())),
+        assignments: Arc::new(scenario.assignments.clone()),
+        ..StackController::default()
+    };
+    let action = controller.step(Event::Changed, &scenario.snapshot(0), SILENT);
+    let Action::WritePlacement(placement) = action else {
+        panic!("{action:?}");
+    };
+    let web = &placement.assignments["web"];
+    assert_eq!(web.tasks[&1], "a");
+    assert!(web.rollout.as_ref().unwrap().updated.is_empty());
 }
 
 #[test]

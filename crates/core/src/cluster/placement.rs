@@ -23,8 +23,10 @@ impl ClusterSnapshot {
     #[must_use]
     pub fn place(&self, stack: &Stack, current: &Assignments) -> Placement {
         if self.is_alone() {
+            let mut assignments = self.all_here(stack, current);
+            rollout::follow_moves(current, &mut assignments);
             return Placement {
-                assignments: self.all_here(stack, current),
+                assignments,
                 ..Placement::default()
             };
         }

@@ -209,6 +209,12 @@ impl StackController {
                     return Action::WritePlacement(placement);
                 }
             }
+        } else if !matches!(event, Event::Placed) && self.assignments.values().any(is_going) {
+            // If the other nodes were removed during a rollout, it has to look for their tasks here.
+            let placement = snapshot.place(&stack, &self.assignments);
+            if assignment::has_moves(&self.assignments, &placement.assignments) {
+                return Action::WritePlacement(placement);
+            }
         }
         self.step_rollouts(&stack, snapshot, now)
     }

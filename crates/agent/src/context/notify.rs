@@ -340,6 +340,11 @@ impl BusyStacks {
         operations.map(|o| o.are_awaited = true).is_some()
     }
 
+    /// The stacks that are busy.
+    pub(crate) fn names(&self) -> BTreeSet<String> {
+        self.lock().keys().cloned().collect()
+    }
+
     /// Waits until a stack is no longer busy for which [`Self::contains`] was true.
     pub(crate) async fn released(&self) {
         self.0.released.notified().await;

@@ -15,6 +15,7 @@ use wharfie_core::model::desired::Definition;
 use super::StackManager;
 use super::history::BEFORE_ROLLOUT;
 use super::request::one;
+use crate::context::Busy;
 use crate::error::AgentError;
 use crate::kinds::LEDGER;
 
@@ -24,23 +25,20 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Tells all nodes, as long as it exists, that a command will go on after the jobs of a stack.
 pub(super) struct Releasing<'a> {
     manager: &'a StackManager,
-    stack: &'a str,
+    busy: Option<Busy>,
 }
 
 impl<'a> Releasing<'a> {
-    fn new(manager: &'a StackManager, stack: &'a str) -> Self {
-        manager.releasing.lock().push(stack.to_owned());
+    fn new(manager: &'a StackManager, stack: &str) -> Self {
+        let busy = Some(manager.releasing.enter(stack));
         manager.context.notify.report();
-        Self { manager, stack }
+        Self { manager, busy }
     }
 }
 
 impl Drop for Releasing<'_> {
     fn drop(&mut self) {
-        let mut stacks = self.manager.releasing.lock();
-        if let Some(index) = stacks.iter().position(|stack| stack == self.stack) {
-            stacks.swap_remove(index);
-        }
+        drop(self.busy.take());
         self.manager.context.notify.report();
     }
 }
@@ -48,7 +46,7 @@ impl Drop for Releasing<'_> {
 impl StackManager {
     /// The stacks with a [`Releasing`].
     pub(crate) fn releasing(&self) -> BTreeSet<String> {
-        self.releasing.lock().iter().cloned().collect()
+        self.releasing.names()
     }
 
     /// The ledger of a job, as the store has it.
@@ -60,7 +58,7 @@ impl StackManager {
     /// Returns the request with the jobs in its project, once they have succeeded.
     pub(super) async fn run_before_rollout<'a>(
         self: &'a Arc<Self>,
-        name: &'a str,
+        name: &str,
         mut request: Request,
         tell: &UnboundedSender<Message>,
         mut cancel: watch::Receiver<bool>,

@@ -52,8 +52,7 @@ use wharfie_api::routes;
 use wharfie_core::stack::heal::TaskHistory;
 use wharfie_core::{ClusterSnapshot, Intent, Stack, StackController};
 
-use crate::context::Context;
-use crate::context::cache::{self};
+use crate::context::{BusyStacks, Context, cache};
 use crate::error::AgentError;
 use crate::handler::Routes;
 use crate::images::ImageManager;
@@ -83,8 +82,8 @@ pub(crate) struct StackManager {
     workers: Mutex<BTreeMap<String, Arc<StackWorker>>>,
     /// Names of the stacks that wait for room on a node.
     waiting: Mutex<BTreeSet<String>>,
-    /// The stack of each command that is between its first `before-rollout` and its rollouts.
-    releasing: Mutex<Vec<String>>,
+    /// The stacks with a command that is between its first `before-rollout` and its rollouts.
+    releasing: BusyStacks,
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::model::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
@@ -112,7 +111,7 @@ impl StackManager {
             secrets,
             workers: Mutex::default(),
             waiting: Mutex::default(),
-            releasing: Mutex::default(),
+            releasing: BusyStacks::default(),
             crashes: Mutex::default(),
             logs_were_kept: tokio::sync::Notify::new(),
             data_guard: std::sync::OnceLock::new(),

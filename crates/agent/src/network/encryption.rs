@@ -337,10 +337,7 @@ impl OverlayEncryption {
             _ if is_undecided => return self.purge(None),
             unneeded => return self.purge(unneeded),
         };
-        let mut desired = kernel_encryption(&self.plans, device);
-        for peer in &mut desired.peers {
-            peer.is_kept_alive = !self.idle.contains(&peer.address);
-        }
+        let desired = kernel_encryption(&self.plans, &self.idle, device);
         if self.applied.as_ref() == Some(&desired) && !repair {
             return Ok(());
         }
@@ -398,7 +395,11 @@ pub(super) fn blocked_peers(plans: &PeerPlans, state: &NetworkState) -> Vec<Stri
 }
 
 /// Converts the plans into the configuration of the kernel. Peers with an invalid key are blocked.
-fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encryption {
+fn kernel_encryption(
+    plans: &PeerPlans,
+    idle: &BTreeSet<IpAddr>,
+    device: &DeviceSettings,
+) -> net::Encryption {
     let mut peers = Vec::new();
     let mut blocked = Vec::new();
     for (address, peer) in plans {
@@ -410,12 +411,10 @@ fn kernel_encryption(plans: &PeerPlans, device: &DeviceSettings) -> net::Encrypt
                     blocked.push(*address);
                     continue;
                 };
-                peers.push(encrypted_peer(
-                    &peer.node,
-                    SocketAddr::new(*address, *port),
-                    key,
-                    device,
-                ));
+                peers.push(EncryptedPeer {
+                    is_kept_alive: !idle.contains(address),
+                    ..encrypted_peer(&peer.node, SocketAddr::new(*address, *port), key, device)
+                });
             }
         }
     }
@@ -533,7 +532,7 @@ mod tests {
             peer(2, "b", encrypted(&key.to_string())),
             peer(3, "c", encrypted("not a key")),
         ]);
-        let desired = kernel_encryption(&plans, &device);
+        let desired = kernel_encryption(&plans, &BTreeSet::new(), &device);
         assert_eq!((desired.peers.len(), desired.peers[0].key), (1, key));
         assert_eq!(desired.blocked, [IpAddr::from([10, 0, 0, 3])]);
     }

@@ -18,6 +18,7 @@ use wharfie_host::{BoxedStream, Dialer, Engine, http1};
 
 use crate::failure::{Failure, Message as Words};
 use wharfie_api::bundles::BundleCheck;
+use wharfie_api::ingress::CheckRoutes;
 use wharfie_api::nodes::{ANSWERED_BY, ENGINE, Endpoint, PROTOCOL};
 use wharfie_api::routes::{self, Decoder, LINES_MEDIA_TYPE, Lines, Method, NoBody, Route, Upgrade};
 use wharfie_api::secrets::ProtectedProject;
@@ -283,10 +284,12 @@ impl Client {
             .await)
     }
 
-    /// The state of the cluster, with a fresh check of its routes. With `all`, every node tries each of them.
-    pub async fn summary(&self, all: bool) -> Result<wharfie_api::conditions::Summary, Failure> {
-        let check = wharfie_api::ingress::CheckRoutes { max_age_ms: 0, all };
-        self.call(routes::STATUS.query(&check)).await
+    /// The state of the cluster, with a check of its routes.
+    pub async fn summary(
+        &self,
+        check: &CheckRoutes,
+    ) -> Result<wharfie_api::conditions::Summary, Failure> {
+        self.call(routes::STATUS.query(check)).await
     }
 
     /// Asks what a request would do. None if no agent runs.

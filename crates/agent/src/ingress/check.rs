@@ -172,7 +172,9 @@ impl IngressManager {
             |task: &SocketAddr| task.ip().is_loopback() || local.contains_key(&task.ip());
         let (mut tried, remote): (Vec<_>, Vec<_>) = tasks.into_iter().partition(is_local);
         tried.truncate(MAX_LOCAL_TASKS);
-        tried.extend(remote.choose(&mut rand::rng()).filter(|_| tries_remote));
+        if tries_remote {
+            tried.extend(remote.choose(&mut rand::rng()));
+        }
         let connect = |task: &SocketAddr| timeout(CONNECT_TIMEOUT, TcpStream::connect(*task));
         let results = join_all(Vec::from_iter(tried.iter().map(connect))).await;
         for (task, result) in tried.into_iter().zip(results) {
@@ -192,7 +194,7 @@ impl IngressManager {
             }
         }
         let relayed = relayed.choose(&mut rand::rng());
-        if let Some(task) = relayed.filter(|_| tries_remote) {
+        if tries_remote && let Some(task) = relayed {
             let relay = task.relay(&self.relay_socket(), task.address.port());
             if !matches!(timeout(CONNECT_TIMEOUT, relay.open()).await, Ok(Ok(_))) {
                 probe.failed_port = task.address.port();

@@ -56,7 +56,11 @@ pub(super) async fn wait_until_started(
 }
 
 async fn observe(agent: &Client, names: &BTreeSet<&str>) -> Result<Startup, Failure> {
-    let mut conditions = agent.summary(false).await?.conditions.into_iter();
+    let mut conditions = agent
+        .summary(&Default::default())
+        .await?
+        .conditions
+        .into_iter();
     let problem = conditions.find(|c| {
         matches!(
             c.code,

@@ -5,6 +5,7 @@ use serde_json::json;
 use wharfie_api::conditions::Summary;
 use wharfie_api::conditions::verdict;
 use wharfie_api::counted;
+use wharfie_api::ingress::CheckRoutes;
 use wharfie_client::failure::Failure;
 
 use crate::context::Context;
@@ -31,6 +32,10 @@ pub(crate) struct Status {
 
 impl Status {
     pub(crate) async fn run(&self, context: &Context) -> Result<(), Failure> {
+        let check = CheckRoutes {
+            max_age_ms: 0,
+            all: self.all_routes,
+        };
         let Summary {
             nodes,
             nodes_up,
@@ -38,7 +43,7 @@ impl Status {
             running,
             conditions: problems,
             notes,
-        } = context.agent().summary(self.all_routes).await?;
+        } = context.agent().summary(&check).await?;
         if self.quiet {
             return match problems.first() {
                 Some(first) => Err(Failure::failed(&first.text)),

@@ -288,7 +288,11 @@ fn mistakes_in_a_deployment_are_named_with_a_fix_that_works() {
             for mistake in mistakes {
                 scope.spawn(move || {
                     mistake.make(h1);
-                    mistake.repair(h1, &mistake.wait_for_fix(h2));
+                    let fix = mistake.wait_for_fix(h2);
+                    if mistake.stack == "port" {
+                        h2.run("status --all-routes").says([mistake.cause[0]]);
+                    }
+                    mistake.repair(h1, &fix);
                 });
             }
         });

@@ -11,7 +11,9 @@ use std::sync::mpsc::channel;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use anyhow::ensure;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
+use wharfie_lab::eventually;
 use wharfie_tunnel::uapi::{PeerSet, Set};
 use wharfie_tunnel::{Client, PrivateKey, PublicKey, Settings, Tunnel};
 
@@ -102,7 +104,7 @@ impl Host {
         self.ip(&format!("addr add 10.92.0.{n}/24 dev wvx7"));
     }
 
-    /// Stops the tunnel.
+    /// Stops the tunnel, and waits for the end of its device, as an agent does.
     pub(crate) fn stop(&mut self) {
         let Some(thread) = self.thread.take() else {
             return;
@@ -110,6 +112,14 @@ impl Host {
         self.ip("link del wvx7");
         self.client().stop().unwrap();
         thread.join().unwrap();
+        // The device lasts as long as a copy of its file does. A program that another test starts holds copies
+        // of all files of this process until its `exec`.
+        eventually(Duration::from_secs(30), || {
+            let links = run(Command::new("ip").args(["-n", &self.name, "link"]));
+            ensure!(!links.contains("wwg0"), "the device is still there");
+            Ok(())
+        })
+        .unwrap();
     }
 
     pub(crate) fn client(&self) -> Client {
@@ -189,10 +199,11 @@ impl Drop for Host {
     }
 }
 
-fn run(command: &mut Command) {
+fn run(command: &mut Command) -> String {
     let output = command.output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{command:?}: {errors}");
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Returns a generator of pseudo-random bytes (Marsaglia's xorshift).

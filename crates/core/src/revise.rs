@@ -53,8 +53,7 @@ pub fn options(stack: &Stack, project: &Project, derived: Derived) -> UpOptions 
         |name: &str| (1..=stack.count(name).max(1)).all(|n| stack.halted.contains(&task(name, n)));
     let is_selected = |name: &&String| {
         let owner = pod::owner(project, name);
-        let sidecars = pod::sidecars(project, owner).map(|(name, _)| name);
-        sidecars.chain([owner]).any(differs) && !is_stopped(owner)
+        pod::members(project, owner).any(differs) && !is_stopped(owner)
     };
     let mut scale = stack.scale.clone();
     let in_file =

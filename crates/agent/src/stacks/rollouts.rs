@@ -296,7 +296,7 @@ fn chosen(assignments: &Assignments, change: &RolloutChange) -> Vec<String> {
         return change.services.clone();
     }
     let applies = |phase: &Phase| match change.change {
-        Change::Pause => matches!(phase, Phase::Updating | Phase::RollingBack(_)),
+        Change::Pause => phase.is_under_way(),
         Change::Resume => matches!(phase, Phase::Paused(_)),
         Change::Undo => matches!(phase, Phase::Updating | Phase::Paused(_)),
     };

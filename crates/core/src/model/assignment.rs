@@ -349,8 +349,7 @@ pub fn parts(stack: &Stack, assignments: &Assignments, whole: &LocalTasks) -> Ve
         }
         let former = rollout.before.iter().map(|v| &v.stack.project);
         let projects = former.chain([&stack.project]);
-        let sidecars = projects.flat_map(|p| pod::sidecars(p, service));
-        let of_pod: BTreeSet<&str> = sidecars.map(|(s, _)| s).chain([service.as_str()]).collect();
+        let of_pod = BTreeSet::from_iter(projects.flat_map(|p| pod::members(p, service)));
         for name in of_pod {
             if let Some(here) = new.share.here.get_mut(name) {
                 here.retain(|n| !held.contains(n));

@@ -33,3 +33,9 @@ pub fn sidecars<'a>(
     let own = all.filter(move |(_, service)| extension::pod(service) == Some(owner));
     own.map(|(name, service)| (name.as_str(), service))
 }
+
+/// The names of a pod's services: the sidecars, and then their owner.
+pub fn members<'a>(project: &'a Project, owner: &'a str) -> impl Iterator<Item = &'a str> {
+    let sidecars = sidecars(project, owner).map(|(name, _)| name);
+    sidecars.chain([owner])
+}

@@ -109,6 +109,14 @@ pub enum Phase {
     RolledBack(String),
 }
 
+impl Phase {
+    /// Whether tasks are being replaced, in either direction.
+    #[must_use]
+    pub fn is_under_way(&self) -> bool {
+        matches!(self, Self::Updating | Self::RollingBack(_))
+    }
+}
+
 impl Rollout {
     /// Whether this rollout took the place of an earlier one to `revision`. A rollback of the
     /// earlier one does not count.

@@ -24,7 +24,6 @@ use crate::model::observed::{Observed, State};
 use crate::model::plan::Plan;
 use crate::model::refusal::Refusal;
 use crate::model::repair::Healing;
-use crate::model::rollout_state;
 use crate::stack::heal::{self, EngineEvents, RepairTiming, TaskHistory};
 use crate::stack::intent::{Change, Intent};
 use crate::stack::probation::{Evidence, Probation};
@@ -383,12 +382,7 @@ impl StackController {
     #[must_use]
     pub fn is_rolling_out(&self) -> bool {
         let mut rollouts = self.assignments.values().flat_map(|a| &a.rollout);
-        rollouts.any(|r| {
-            matches!(
-                r.phase,
-                rollout_state::Phase::Updating | rollout_state::Phase::RollingBack(_)
-            )
-        })
+        rollouts.any(|r| r.phase.is_under_way())
     }
 
     /// Plans the repairs of the local tasks.

@@ -32,8 +32,7 @@ pub(crate) struct Evidence<'a> {
 impl Evidence<'_> {
     /// A task and its sidecars.
     fn pod(&self, service: &str, number: u32) -> Vec<String> {
-        let sidecars = pod::sidecars(&self.stack.project, service).map(|(name, _)| name);
-        Vec::from_iter(sidecars.chain([service]).map(|name| task(name, number)))
+        Vec::from_iter(pod::members(&self.stack.project, service).map(|name| task(name, number)))
     }
 
     /// Whether a task has failed at the desired revision, in a way that its rollout counts.
@@ -70,8 +69,7 @@ fn rollout_of<'a>(assignments: &'a Assignments, service: &str) -> Option<&'a Rol
 
 /// Whether a rollout goes on only once a task runs.
 fn is_awaited(rollout: &Rollout, number: u32) -> bool {
-    matches!(rollout.phase, Phase::Updating | Phase::RollingBack(_))
-        && rollout.group.contains(&number)
+    rollout.phase.is_under_way() && rollout.group.contains(&number)
 }
 
 /// Whether a rollout has yet to judge an updated task, or to roll it back.

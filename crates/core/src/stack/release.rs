@@ -184,8 +184,8 @@ fn undo(
             continue;
         }
         if old.is_none() {
-            let sidecars = pod::sidecars(&newer.project, name).map(|(name, _)| name.to_owned());
-            stack.drop_services(&Vec::from_iter(sidecars.chain([name.clone()])));
+            let members = pod::members(&newer.project, name).map(str::to_owned);
+            stack.drop_services(&Vec::from_iter(members));
             continue;
         }
         // A service that was renamed has its data under the new name, and two must not write to it.

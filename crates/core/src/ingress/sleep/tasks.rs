@@ -16,8 +16,7 @@ pub(crate) fn with_stopped_tasks<'a>(
 ) -> Cow<'a, Stack> {
     let mut changed = Cow::Borrowed(stack);
     for owner in asleep {
-        let sidecars = pod::sidecars(&stack.project, owner).map(|(name, _)| name);
-        for service in sidecars.chain([owner.as_str()]) {
+        for service in pod::members(&stack.project, owner) {
             let tasks = local.all(service).into_iter().map(|n| task(service, n));
             changed.to_mut().halted.extend(tasks);
         }

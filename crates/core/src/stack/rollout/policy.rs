@@ -61,8 +61,7 @@ pub(super) struct UpdatePolicy {
 
 /// Whether an automatic update has changed the image of a service, or of one of its sidecars, between two versions.
 fn is_automatic_update(before: &Stack, after: &Stack, service: &str) -> bool {
-    let sidecars = pod::sidecars(&after.project, service).map(|(name, _)| name);
-    sidecars.chain([service]).any(|name| {
+    pod::members(&after.project, service).any(|name| {
         let old = before.project.builds.get(name);
         let new = after.project.builds.get(name);
         new.is_some_and(|new| {

@@ -98,8 +98,7 @@ pub fn held_services(snapshot: &ClusterSnapshot, stack: &Stack) -> BTreeMap<Stri
         };
         let why = format!("waits for a node that is no longer a member, which has {what}");
         let owner = pod::owner(project, name);
-        let sidecars = pod::sidecars(project, owner).map(|(sidecar, _)| sidecar);
-        held.extend(sidecars.chain([owner]).map(|s| (s.to_owned(), why.clone())));
+        held.extend(pod::members(project, owner).map(|s| (s.to_owned(), why.clone())));
     }
     held
 }

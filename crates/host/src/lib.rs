@@ -108,7 +108,7 @@ pub use registry::{RegistryAccess, RegistryLogin, own_login};
 pub use remote::{Address, Tls, ssh_arguments};
 pub use sandbox::{Sandbox, SandboxedService};
 pub use session::{ExecOptions, ExecStart, OneOff, Resizer, Session};
-pub use stats::Usage;
+pub use stats::{SAMPLE_INTERVAL, Usage};
 pub use streams::{ContainerEvent, LogOptions, Output};
 pub use volume::LocalVolume;
 pub use watch::{Change, WatchEvent};

@@ -1,13 +1,20 @@
 //! Resource usage of containers: CPU, memory, network, disk, processes.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use bollard::models::{
     ContainerBlkioStats, ContainerCpuStats, ContainerMemoryStats, ContainerNetworkStats,
     ContainerStatsResponse,
 };
 use bollard::query_parameters::StatsOptionsBuilder;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, TryStreamExt};
 
-use crate::{Engine, Error};
+use crate::{Engine, Error, compiled_here};
+
+/// Time between two readings that give a rate at once. It spans three periods of a CPU limit, which
+/// the kernel enforces every 100 ms by default.
+pub const SAMPLE_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Resource usage of a container, in the figures that `docker stats` shows.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
@@ -43,27 +50,40 @@ impl Usage {
 }
 
 impl Engine {
-    /// Reads a container's resource usage (`GET /containers/{id}/stats`): about once a second if
-    /// `stream`, else once. The Engine compares two samples, so the first figure takes a second.
+    /// Follows a container's resource usage (`GET /containers/{id}/stats`), about once a second.
+    /// The Engine sends nothing until the container runs.
+    pub fn stats(&self, id: &str) -> impl Stream<Item = Result<Usage, Error>> + Send + use<> {
+        let samples = self.samples(id, StatsOptionsBuilder::default().stream(true));
+        samples.map_ok(|sample| usage(&sample))
+    }
+
+    /// Reads a container's resource usage once, over [`SAMPLE_INTERVAL`]. That of a stopped
+    /// container is zero. Without `one-shot`, the Engine would take its two samples a second apart.
     ///
-    /// The usage of a stopped container is zero. With `stream`, the Engine sends nothing until the
-    /// container runs.
-    pub fn stats(
+    /// # Errors
+    /// The Engine cannot be reached or has no such container.
+    #[compiled_here]
+    pub async fn current_usage(&self, id: &str) -> Result<Option<Usage>, Error> {
+        let sample = async || {
+            let options = StatsOptionsBuilder::default().stream(false).one_shot(true);
+            pin!(self.samples(id, options)).try_next().await
+        };
+        let before = sample().await?;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
+        Ok(before.zip(sample().await?).map(|(before, mut now)| {
+            now.precpu_stats = before.cpu_stats;
+            usage(&now)
+        }))
+    }
+
+    fn samples(
         &self,
         id: &str,
-        stream: bool,
-    ) -> impl Stream<Item = Result<Usage, Error>> + Send + use<> {
-        let id = id.to_owned();
-        let options = StatsOptionsBuilder::default().stream(stream).build();
-        self.docker
-            .stats(&id, Some(options))
-            .map(move |item| match item {
-                Ok(sample) => Ok(usage(&sample)),
-                Err(e) => Err(Error::from_engine(
-                    format!("cannot read the resource usage of {id}"),
-                    e,
-                )),
-            })
+        options: StatsOptionsBuilder,
+    ) -> impl Stream<Item = Result<ContainerStatsResponse, Error>> + Send + use<> {
+        let what = format!("cannot read the resource usage of {id}");
+        let samples = self.docker.stats(id, Some(options.build()));
+        samples.map_err(move |e| Error::from_engine(what.clone(), e))
     }
 }
 

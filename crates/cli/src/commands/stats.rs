@@ -75,13 +75,14 @@ impl Stats {
     async fn once(&self, control: &Control, selection: &Selection) -> Result<(), Failure> {
         let containers = self.containers(control, selection).await?;
         let samples = containers.iter().map(|c| async {
-            let mut stream = Box::pin(control.at(c).engine().stats(&c.id, false));
-            let figures = match tokio::time::timeout(FIRST_SAMPLE_TIMEOUT, stream.next()).await {
+            let there = control.at(c);
+            let mut usage = Box::pin(there.engine().current_usage(&c.id));
+            let figures = match tokio::time::timeout(FIRST_SAMPLE_TIMEOUT, &mut usage).await {
                 Ok(figures) => figures,
                 Err(_) if control.leave_out(&c.node, "it sends no statistics") => return Ok(None),
-                Err(_) => stream.next().await,
+                Err(_) => usage.await,
             };
-            match figures.transpose() {
+            match figures {
                 Ok(usage) => Ok(usage),
                 Err(e) if e.is_engine_lost() && control.leave_out(&c.node, &e.to_string()) => {
                     Ok(None)
@@ -333,7 +334,7 @@ impl<'a> Live<'a> {
     fn open_stream(&mut self, container: &Container) {
         let id = container.id.as_str();
         let (of, end) = (id.to_owned(), id.to_owned());
-        let samples = self.control.at(container).engine().stats(id, true);
+        let samples = self.control.at(container).engine().stats(id);
         let samples = samples.map(move |sample| (of.clone(), Some(sample)));
         let end = futures_util::stream::once(async move { (end, None) });
         self.samples.push(samples.chain(end).boxed());

@@ -11,6 +11,7 @@ use wharfie_api::routes;
 use wharfie_api::usage::{ContainerUsage, Counters, NodeUsage};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_host::SAMPLE_INTERVAL;
 
 use super::stats::draw_frame;
 use crate::context::Context;
@@ -19,8 +20,7 @@ use crate::output::{self, Listing};
 use crate::signals::Interrupts;
 use crate::terminal::{self, Resizes};
 
-/// Time between the first two readings, and between later ones.
-const FIRST_INTERVAL: Duration = Duration::from_millis(700);
+/// Time between readings after the first two.
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The order of the containers.
@@ -225,7 +225,7 @@ async fn show(agent: &Client, format: Listing, sort: Sort) -> Result<(), Failure
         agent.call(routes::USAGE).await
     };
     let mut old = read_after(Duration::ZERO).await?;
-    let mut new = read_after(FIRST_INTERVAL).await?;
+    let mut new = read_after(SAMPLE_INTERVAL).await?;
     if format == Listing::Json {
         output::json(&Frame::new(&old, &new, sort).json())?;
         return check_complete(&new);

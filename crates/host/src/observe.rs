@@ -25,6 +25,9 @@ use crate::{Engine, Error, podman};
 /// answers.
 pub(crate) const INSPECT_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);
 
+/// Most volumes that are looked for one by one. A list of all of a host's volumes finds more of them sooner.
+const MAX_INSPECTED_VOLUMES: usize = 8;
+
 /// What to observe.
 #[derive(Debug, Clone, Copy)]
 pub enum Scope<'a> {
@@ -247,32 +250,28 @@ impl Engine {
     }
 
     async fn volumes(&self, scope: Scope<'_>) -> Result<BTreeMap<String, Volume>, Error> {
-        let filters = filter("label", format!("{}={}", labels::PROJECT, scope.name()));
-        let options = ListVolumesOptionsBuilder::default()
-            .filters(&filters)
-            .build();
-        let list = self
-            .docker
-            .list_volumes(Some(options))
-            .await
-            .map_err(|e| Error::from_engine("cannot list volumes", e))?;
         let volume = |v: bollard::models::Volume| Volume {
             labels: v.labels.into_iter().collect(),
         };
-        let mut volumes: BTreeMap<String, Volume> = list
-            .volumes
-            .unwrap_or_default()
-            .into_iter()
-            .map(|v| (v.name.clone(), volume(v)))
-            .collect();
-        // Volumes with a name that the project uses, but without its label.
-        let others: Vec<&str> = scope
-            .project()
-            .into_iter()
-            .flat_map(|p| p.volumes.values())
-            .map(|v| v.name.as_str())
-            .filter(|n| !volumes.contains_key(*n))
-            .collect();
+        let list = |filters| async move {
+            let options = ListVolumesOptionsBuilder::default().filters(&filters);
+            let list = self.docker.list_volumes(Some(options.build())).await;
+            let list = list.map_err(|e| Error::from_engine("cannot list volumes", e))?;
+            let all = list.volumes.into_iter().flatten();
+            let by_name = BTreeMap::from_iter(all.map(|v| (v.name.clone(), volume(v))));
+            Ok::<_, Error>(by_name)
+        };
+        let of_project = filter("label", format!("{}={}", labels::PROJECT, scope.name()));
+        let mut volumes = list(of_project).await?;
+        // Volumes with a name that the project uses, but without its label. In a cluster, most are on other nodes.
+        let used = scope.project().into_iter().flat_map(|p| p.volumes.values());
+        let mut others = Vec::from_iter(used.filter(|v| !volumes.contains_key(&v.name)));
+        if others.len() > MAX_INSPECTED_VOLUMES {
+            let all = list(HashMap::new()).await?;
+            // The list leaves out the volumes of a plugin that does not answer.
+            others.retain(|v| v.external || !v.driver.is_empty() || all.contains_key(&v.name));
+        }
+        let others = Vec::from_iter(others.into_iter().map(|v| v.name.as_str()));
         let found = join_all(others.iter().map(|n| self.docker.inspect_volume(n))).await;
         for (name, result) in others.into_iter().zip(found) {
             match result.map_err(|e| Error::from_engine(format!("cannot inspect volume {name}"), e))

@@ -16,7 +16,7 @@ use wharfie_core::network::{
 use wharfie_hostnet::{ENCRYPTION_PORT, VXLAN_PORT};
 
 use super::host::reported_routes;
-use super::inspect::stacks_using;
+use super::inspect::users_by_network;
 use super::{AddressesByNetwork, active_networks};
 use crate::context::{NetworkObjects, Puts, now};
 use crate::error::AgentError;
@@ -219,13 +219,10 @@ impl NetworkManager {
         let objects = self.context.cache.networks();
         let mut puts = Puts::new();
         let entries = self.context.cache.stacks();
-        let others = || {
-            let others = entries.values().map(|e| &*e.stack);
-            others.filter(|s| s.project.name != stack)
-        };
-        let is_used = |name: &str| !stacks_using(others(), name).is_empty();
+        let others = entries.values().map(|e| &*e.stack);
+        let users = users_by_network(others.filter(|s| s.project.name != stack));
         let own = objects.networks.iter().filter(|(_, n)| n.stack == stack);
-        let unused = own.filter(|(name, _)| !is_used(name));
+        let unused = own.filter(|(name, _)| !users.contains_key(name.as_str()));
         let unused: BTreeSet<&String> = unused.map(|(name, _)| name).collect();
         for name in &unused {
             puts.push(NETWORK.delete(*name));

@@ -8,7 +8,7 @@ use wharfie_api::network::{Attached, NetworkInfo, NodePart};
 use wharfie_core::Stack;
 use wharfie_core::model::report::{Report, ReportedContainer};
 use wharfie_core::network::{
-    self, Claims, Layout, Network, bridge_name, conflicts, route_overlaps, slices_of,
+    self, Claims, Layout, Network, Networks, bridge_name, conflicts, route_overlaps, slices_of,
 };
 
 use super::host::reported_routes;
@@ -24,14 +24,17 @@ impl NetworkManager {
         let stacks = self.context.cache.stacks();
         let static_addresses = self.static_addresses();
         let bridges = host::bridges();
+        let mut users = users_by_network(stacks.values().map(|e| &*e.stack));
+        let mut faults = faults_by_network(&objects.networks, &nodes);
+        let by_node = Vec::from_iter(nodes.iter().map(|n| (n, containers_by_network(n))));
         let infos = objects.networks.iter().map(|(name, object)| {
             let none = Claims::new();
             let claims = objects.slices.get(name).unwrap_or(&none);
             let reserved = static_addresses.on(name);
             let mut parts = BTreeMap::new();
             let mut containers = Vec::new();
-            for node in &nodes {
-                let on_network = containers_on(node, name);
+            for (node, by_network) in &by_node {
+                let on_network = by_network.get(name.as_str()).map_or(&[][..], Vec::as_slice);
                 let slices = slices_of(claims, &node.id);
                 if on_network.is_empty() && slices.is_empty() {
                     continue;
@@ -51,48 +54,52 @@ impl NetworkManager {
                     away: (!node.me && !node.may_answer()).then(|| node.unreachable_reason()),
                 };
                 parts.insert(node.name.clone(), part);
-                containers.extend(on_network.into_iter().map(|c| attached(node, name, c)));
+                containers.extend(on_network.iter().map(|c| attached(node, name, c)));
             }
             containers.sort_by(|a, b| (&a.name, &a.node).cmp(&(&b.name, &b.node)));
             NetworkInfo {
                 name: name.clone(),
                 object: object.clone(),
                 encrypted: false,
-                stacks: stacks_using(stacks.values().map(|e| &*e.stack), name),
+                stacks: users.remove(name.as_str()).unwrap_or_default(),
                 nodes: parts,
                 services: service_addresses(&objects, name),
                 containers,
-                faults: self.all_faults(name, &objects, &nodes),
+                faults: Vec::from_iter(faults.remove(name).unwrap_or_default()),
             }
         });
         infos.collect()
     }
+}
 
-    /// Problems with a network on all nodes.
-    fn all_faults(&self, name: &str, objects: &NetworkObjects, nodes: &[Node]) -> Vec<String> {
-        let mut faults = BTreeSet::new();
-        for node in nodes.iter().filter(|n| n.me || n.may_answer()) {
-            let Some(report) = &node.report else { continue };
-            let reported = report.network_faults.iter();
-            let reported = reported.filter(|f| f.between || f.network == name);
-            faults.extend(reported.map(|f| format!("node {}: {}", node.name, f.what)));
-            // The node reports overlaps itself once they have lasted for a while.
-            if reports_fault(report, name) {
-                continue;
+/// Problems with each network on all nodes.
+fn faults_by_network(networks: &Networks, nodes: &[Node]) -> BTreeMap<String, BTreeSet<String>> {
+    let mut faults = BTreeMap::<String, BTreeSet<String>>::new();
+    let mut add = |name: &str, what| faults.entry(name.to_owned()).or_default().insert(what);
+    for node in nodes.iter().filter(|n| n.me || n.may_answer()) {
+        let Some(report) = &node.report else { continue };
+        for fault in &report.network_faults {
+            let concerns = |name: &&String| fault.between || fault.network == **name;
+            for name in networks.keys().filter(concerns) {
+                add(name, format!("node {}: {}", node.name, fault.what));
             }
-            let routes = reported_routes(&node.name, report);
-            let object = objects.networks.get_key_value(name);
-            let object = object.map(|(n, o)| (n.clone(), o.clone()));
-            let overlaps = route_overlaps(&object.into_iter().collect(), &routes).into_iter();
-            faults.extend(overlaps.map(|(_, subnet, route)| {
-                format!("its subnet {subnet} overlaps the route {route}")
-            }));
         }
-        let concerns = |c: &network::Conflict| c.stays == name || c.other == name;
-        let conflicts = conflicts(&objects.networks).into_iter().filter(concerns);
-        faults.extend(conflicts.map(|c| c.to_string()));
-        faults.into_iter().collect()
+        let routes = reported_routes(&node.name, report);
+        for (name, subnet, route) in route_overlaps(networks, &routes) {
+            // The node reports overlaps itself once they have lasted for a while.
+            if !reports_fault(report, &name) {
+                add(
+                    &name,
+                    format!("its subnet {subnet} overlaps the route {route}"),
+                );
+            }
+        }
     }
+    for conflict in conflicts(networks) {
+        add(&conflict.stays, conflict.to_string());
+        add(&conflict.other, conflict.to_string());
+    }
+    faults
 }
 
 /// Whether a node reports a problem with a network.
@@ -100,12 +107,15 @@ fn reports_fault(report: &Report, network: &str) -> bool {
     report.network_faults.iter().any(|f| f.network == network)
 }
 
-/// Containers of a node that are on a network.
-fn containers_on<'a>(node: &'a Node, network: &str) -> Vec<&'a ReportedContainer> {
-    let containers = node.report.iter().flat_map(|r| &r.containers);
-    containers
-        .filter(|c| c.attachments.contains_key(network))
-        .collect()
+/// The containers of a node on each network.
+fn containers_by_network(node: &Node) -> BTreeMap<&str, Vec<&ReportedContainer>> {
+    let mut all = BTreeMap::<&str, Vec<_>>::new();
+    for container in node.report.iter().flat_map(|r| &r.containers) {
+        for network in container.attachments.keys() {
+            all.entry(network).or_default().push(container);
+        }
+    }
+    all
 }
 
 fn attached(node: &Node, network: &str, c: &ReportedContainer) -> Attached {
@@ -135,18 +145,21 @@ fn slice_range(object: &Network, slice: u32) -> String {
     pairs.join(", ")
 }
 
-/// Names of the stacks with active services on a network.
-pub(super) fn stacks_using<'a>(
+/// Names of the stacks with active services on each network.
+pub(super) fn users_by_network<'a>(
     stacks: impl Iterator<Item = &'a Stack>,
-    network: &str,
-) -> Vec<String> {
-    let uses_network = |stack: &&Stack| {
-        let mut keys = active_networks(stack).into_iter();
-        let name = |key: &str| stack.project.networks.get(key).map(|n| n.name.as_str());
-        keys.any(|key| name(key) == Some(network))
-    };
-    let using = stacks.filter(uses_network);
-    using.map(|s| s.project.name.clone()).collect()
+) -> BTreeMap<&'a str, Vec<String>> {
+    let mut all = BTreeMap::<&str, Vec<String>>::new();
+    for stack in stacks {
+        let keys = active_networks(stack).into_iter();
+        let networks = keys.filter_map(|key| stack.project.networks.get(key));
+        for name in BTreeSet::from_iter(networks.map(|n| n.name.as_str())) {
+            all.entry(name)
+                .or_default()
+                .push(stack.project.name.clone());
+        }
+    }
+    all
 }
 
 /// Addresses of the services on a network, by `stack/service`.

@@ -5,7 +5,7 @@ use wharfie_core::network::{self, NetworkRequest, slice_name, vip_name};
 use wharfie_core::support::shell::quote;
 use wharfie_spawn::join_all;
 
-use super::inspect::stacks_using;
+use super::inspect::users_by_network;
 use crate::context::{Puts, now};
 use crate::error::AgentError;
 use crate::kinds::{NETWORK, SLICE, VIP};
@@ -59,7 +59,8 @@ impl NetworkManager {
     /// count.
     pub(super) fn check_network_unused(&self, name: &str) -> Result<(), AgentError> {
         let stacks = self.context.cache.stacks();
-        let stacks = stacks_using(stacks.values().map(|e| &*e.stack), name);
+        let mut users = users_by_network(stacks.values().map(|e| &*e.stack));
+        let stacks = users.remove(name).unwrap_or_default();
         if !stacks.is_empty() {
             let users = match stacks.as_slice() {
                 [one] => format!("stack {one}"),

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
+use ring::digest::{Context, SHA256};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
 
 /// A SHA-256 digest. It always consists of 64 lowercase hexadecimal digits, so it is safe as a file
 /// name.
@@ -66,9 +66,14 @@ impl From<Digest> for String {
     }
 }
 
-/// Computes a digest incrementally.
-#[derive(Default)]
-pub(super) struct Hasher(Sha256);
+/// Computes a digest incrementally. Unlike `sha2`, `ring` has fast code for processors without SHA instructions.
+pub(super) struct Hasher(Context);
+
+impl Default for Hasher {
+    fn default() -> Self {
+        Self(Context::new(&SHA256))
+    }
+}
 
 impl Hasher {
     pub(super) fn update(&mut self, bytes: &[u8]) {
@@ -76,17 +81,7 @@ impl Hasher {
     }
 
     pub(super) fn finish(self) -> Digest {
-        let digits = self
-            .0
-            .finalize()
-            .iter()
-            .fold(String::with_capacity(64), |mut text, byte| {
-                for digit in [byte >> 4, byte & 15] {
-                    text.push(char::from_digit(u32::from(digit), 16).unwrap_or('0'));
-                }
-                text
-            });
-        Digest(digits)
+        Digest(hex::encode(self.0.finish()))
     }
 }
 

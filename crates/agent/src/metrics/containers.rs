@@ -24,6 +24,8 @@ use crate::context::{Context, now};
 const MAX_INSPECTIONS: usize = 8;
 /// Time for all requests of one reading. The Engine does not answer for a container that hangs.
 const INSPECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// Time for which a container is left out after it was not visible twice. That is rarely over soon.
+const INVISIBLE_PAUSE: Duration = Duration::from_secs(60);
 /// Time without a reading after which the open files are closed.
 const RELEASE_AFTER: Duration = Duration::from_secs(5 * 60);
 /// The share of the process's limit of open files that readings may use is one in this many.
@@ -43,8 +45,9 @@ pub(super) struct ContainerReader {
 struct Cache {
     collector: Collector,
     used: Instant,
-    /// Number of the latest readings that have missed a container.
-    incomplete_readings: u32,
+    /// The running containers whose process or cgroup is not visible, by id. Each has the time of the next attempt.
+    invisible: BTreeMap<String, Instant>,
+    has_warned: bool,
 }
 
 /// A reading, and whether it has all running containers.
@@ -61,37 +64,54 @@ impl Cache {
         Self {
             collector: Collector::new("/".into(), max_open, now()),
             used: Instant::now(),
-            incomplete_readings: 0,
+            invisible: BTreeMap::new(),
+            has_warned: false,
         }
     }
 
-    /// Returns the ids of the running containers that the collector does not know.
+    /// Returns the ids of the running containers that the collector does not know, and should try now.
     fn follow(&mut self, report: &Report) -> Vec<String> {
         let containers = report.containers.iter();
         let running = containers.filter(|c| matches!(c.state, State::Running | State::Paused));
         let running = running.map(|c| (c.id.as_str(), c.name.as_str()));
-        self.collector.follow(&running.collect())
+        let running = BTreeMap::from_iter(running);
+        self.invisible
+            .retain(|id, _| running.contains_key(id.as_str()));
+        self.has_warned &= !self.invisible.is_empty();
+        let mut unknown = self.collector.follow(&running);
+        unknown.retain(|id| {
+            self.invisible
+                .get(id)
+                .is_none_or(|next| *next <= Instant::now())
+        });
+        unknown
     }
 
     fn read(&mut self, new: Vec<Inspected>, are_all: bool) -> NodeReading {
-        let added = new.into_iter().map(|one| self.collector.add(one));
-        let errors: Vec<_> = added.filter_map(Result::err).collect();
-        self.incomplete_readings = if errors.is_empty() {
-            0
-        } else {
-            self.incomplete_readings.saturating_add(1)
-        };
-        // A container that is just stopping is missing only once.
-        if let (Some(why), 2) = (errors.first(), self.incomplete_readings) {
-            warn!(
-                "containers are missing from the metrics: {why}; an agent in a container needs --pid host and \
-                 --cgroupns host"
-            );
+        for one in new {
+            let id = one.id.clone();
+            let is_repeated = self.invisible.remove(&id).is_some();
+            let Err(why) = self.collector.add(one) else {
+                continue;
+            };
+            // A container that is just stopping is missing only once.
+            let pause = if is_repeated {
+                INVISIBLE_PAUSE
+            } else {
+                Duration::ZERO
+            };
+            self.invisible.insert(id, Instant::now() + pause);
+            if is_repeated && !std::mem::replace(&mut self.has_warned, true) {
+                warn!(
+                    "containers are missing from the metrics: {why}; an agent in a container needs --pid host and \
+                     --cgroupns host"
+                );
+            }
         }
         self.used = Instant::now();
         NodeReading {
             reading: self.collector.read(now()),
-            is_complete: are_all && errors.is_empty(),
+            is_complete: are_all && self.invisible.is_empty(),
         }
     }
 }

@@ -64,6 +64,15 @@ impl Rates {
         })
     }
 
+    /// The kernel counts a host's processor time in ticks, so a short period can seem to hold more than it can.
+    fn at_most(self, cpus: u32) -> Self {
+        let all = u64::from(cpus.max(1)) * 1_000_000_000;
+        Self {
+            cpu_nanoseconds: self.cpu_nanoseconds.min(all),
+            ..self
+        }
+    }
+
     /// The share of some processors, in percent with one decimal.
     fn cpu_percent(&self, cpus: u32) -> f64 {
         let permille = self.cpu_nanoseconds / 1_000_000 / u64::from(cpus.max(1));
@@ -115,7 +124,7 @@ impl<'a> Frame<'a> {
                 .find(|n| n.name == node.name && n.error.is_none());
             let time = before.map_or(0, |before| node.time.saturating_sub(before.time));
             let rates = before.and_then(|before| Rates::between(&before.host, &node.host, time));
-            nodes.push((node, rates));
+            nodes.push((node, rates.map(|rates| rates.at_most(node.cpus))));
             let known = before.into_iter().flat_map(|before| &before.containers);
             let known: BTreeMap<&str, &Counters> = known.map(|c| (&*c.id, &c.usage)).collect();
             for container in &node.containers {
@@ -275,6 +284,15 @@ mod tests {
             containers: each.collect(),
             ..NodeUsage::default()
         }
+    }
+
+    #[test]
+    fn a_host_uses_at_most_all_its_processors() {
+        let mut new = node(1_300, &[]);
+        new.cpus = 2;
+        new.host.cpu_nanoseconds = 610_000_000;
+        let json = Frame::new(&[node(1_000, &[])], &[new], Sort::Cpu).json();
+        assert_eq!(json["Nodes"][0]["CPUPercent"], 100.0);
     }
 
     #[test]

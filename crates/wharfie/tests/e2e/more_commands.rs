@@ -49,6 +49,25 @@ fn stats_show_the_resources_of_containers() {
         .ok("stats --no-stream -a")
         .says(["using-job-1", "0B / 0B"]);
     stack.fails(2, "stats nope").says(["nope"]);
+    // The share of the processor is that of the moment.
+    let wait_for_db = |is_idle: bool| {
+        wait_until(|| {
+            let row = stack.ok("stats --no-stream --format json db").json();
+            ensure!((row["CPUPerc"] == "0.00%") == is_idle, "{row}");
+            Ok(())
+        });
+    };
+    stack.ok([
+        "exec",
+        "-d",
+        "db",
+        "sh",
+        "-c",
+        "until [ -e /rest ]; do :; done",
+    ]);
+    wait_for_db(false);
+    stack.sh("db", "touch /rest");
+    wait_for_db(true);
 
     // The live view adds new containers, drops removed ones, and ends with Ctrl-C.
     let mut live = stack.start("stats --format json");
@@ -57,6 +76,31 @@ fn stats_show_the_resources_of_containers() {
     live.says("using-web-3");
     live.interrupt();
     live.wait_for_exit().has_code(130);
+}
+
+#[test]
+fn a_volume_without_labels_is_found_among_many_absent_ones() {
+    let mounts = Vec::from_iter((0..12).map(|n| format!("'v{n}:/v{n}'"))).join(", ");
+    let volumes = Vec::from_iter((0..12).map(|n| format!("v{n}: {{}}"))).join(", ");
+    let compose = format!(
+        "services: {{db: {{image: busybox, volumes: [{mounts}]}}}}\nvolumes: {{{volumes}}}"
+    );
+    let Some(stack) = Stack::new("absent", &compose) else {
+        return;
+    };
+    let volume = serde_json::json!({"Name": "absent_v7"});
+    let engine = stack.host.engine();
+    engine
+        .api("POST", "/volumes/create", Some(&volume))
+        .unwrap();
+    stack
+        .ok("plan")
+        .says([
+            "volume absent_v7 exists, but was not created for this project",
+            "absent_v8",
+        ])
+        .never_says("create volume absent_v7");
+    engine.api("DELETE", "/volumes/absent_v7", None).unwrap();
 }
 
 #[test]

@@ -15,8 +15,9 @@ use tokio::time::{Instant, timeout};
 use wharfie_api::ingress::{CheckRoutes, RouteFinding};
 use wharfie_api::routes;
 use wharfie_api::{Node, NodeState};
+use wharfie_core::NodeId;
 use wharfie_core::health::RouteProblem;
-use wharfie_core::ingress::{Filter, Target, Transport};
+use wharfie_core::ingress::{Filter, Route, Table, Target, Transport};
 use wharfie_core::model::condition::Code;
 use wharfie_core::support::shell;
 use wharfie_spawn::{join_all, spawn_blocking};
@@ -36,6 +37,8 @@ const MAX_PARALLEL_TARGETS: usize = 128;
 const MAX_LOCAL_TASKS: usize = 4;
 /// Connections to tasks on other nodes that all nodes together make for one check, unless it asks for all.
 const REMOTE_TRIES: usize = 300;
+/// A cluster that is too large to try all of them relies on a check that has passed for this long, unless something has changed.
+const LARGE_CLUSTER_MAX_AGE_MS: u32 = 60_000;
 /// The Engine's resolver, which listens in every container.
 const ENGINE_RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
 
@@ -67,12 +70,34 @@ impl Probe {
     }
 }
 
+/// What a check is about. Its results say nothing once any of this has changed.
+struct Subject {
+    /// It is made anew after a change of any stack, such as of a firewall.
+    table: Arc<Table>,
+    tasks: Tasks,
+    /// The nodes that take part.
+    nodes: Vec<NodeId>,
+}
+
+impl PartialEq for Subject {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.table, &other.table)
+            && self.tasks == other.tasks
+            && self.nodes == other.nodes
+    }
+}
+
 /// The last results of this node.
 pub(super) struct Measurement {
     began: Instant,
-    /// The tasks behind each target at that time.
-    tasks: Tasks,
+    subject: Subject,
     probes: Vec<Probe>,
+}
+
+/// The last check from all nodes that this one has asked for, if it has found nothing.
+pub(super) struct Passed {
+    began: Instant,
+    subject: Subject,
 }
 
 impl IngressManager {
@@ -108,15 +133,16 @@ impl IngressManager {
             .chain(logins.iter().copied());
         let targets: BTreeSet<&Target> = targets.filter(|t| !may_sleep(t)).collect();
         let began = Instant::now();
-        let services = self.tasks(targets.iter().copied());
+        let subject = self.subject(&table, targets.iter().copied());
         // Callers that have waited for a measurement share the next one.
         let is_current = |m: &&Measurement| {
             let is_good = m.began.elapsed() < max_age && !m.probes.iter().any(Probe::has_failed);
-            !query.all && m.tasks == services && (m.began > requested || is_good)
+            !query.all && m.subject == subject && (m.began > requested || is_good)
         };
         if let Some(measurement) = last.as_ref().filter(is_current) {
             return measurement.probes.clone();
         }
+        let services = &subject.tasks;
         let report = Arc::clone(&self.context.nodes.report().borrow());
         let local = report.containers.iter().flat_map(|c| {
             let addresses = c.attachments.values().flat_map(|at| at.addresses());
@@ -133,7 +159,7 @@ impl IngressManager {
         };
         let probes = targets.into_iter().enumerate();
         let probes =
-            probes.map(|(i, target)| self.probe_target(target, i < count, &services, &local));
+            probes.map(|(i, target)| self.probe_target(target, i < count, services, &local));
         let probes = futures_util::stream::iter(Vec::from_iter(probes));
         let mut probes: Vec<Probe> = probes.buffered(MAX_PARALLEL_TARGETS).collect().await;
         let logins = BTreeSet::from_iter(logins.iter().map(|target| &target.service));
@@ -142,10 +168,24 @@ impl IngressManager {
         }
         *last = Some(Measurement {
             began,
-            tasks: services,
+            subject,
             probes: probes.clone(),
         });
         probes
+    }
+
+    fn subject<'t>(
+        &self,
+        table: &Arc<Table>,
+        targets: impl Iterator<Item = &'t Target>,
+    ) -> Subject {
+        let nodes = self.context.nodes.shared();
+        let answering = nodes.iter().filter(|node| node.me || node.may_answer());
+        Subject {
+            table: Arc::clone(table),
+            tasks: self.tasks(targets),
+            nodes: answering.map(|node| node.id.clone()).collect(),
+        }
     }
 
     async fn probe_target(
@@ -241,13 +281,37 @@ impl IngressManager {
         let Some(settings) = self.context.ingress_settings() else {
             return Vec::new();
         };
-        let (mut problems, nodes_disagree) = self.check_targets(query).await;
+        let table = self.table(&settings);
+        let mut problems = self.check_unless_passed(&table, query).await;
+        problems.extend(self.certificates.findings(&settings, &table.routes).await);
+        problems
+    }
+
+    /// Asks no node if a recent check has found nothing.
+    async fn check_unless_passed(
+        &self,
+        table: &Arc<Table>,
+        query: &CheckRoutes,
+    ) -> Vec<RouteProblem> {
+        let began = Instant::now();
+        let subject = self.subject(table, table.routes.iter().flat_map(Route::all_targets));
+        let tries = subject.nodes.len() * subject.tasks.direct.len();
+        // The results of a node may have the same age again when they arrive.
+        let query = CheckRoutes {
+            max_age_ms: max_age_ms(query, tries) / 2,
+            all: query.all,
+        };
+        let max_age = Duration::from_millis(query.max_age_ms.into());
+        let holds = |passed: &Passed| passed.began.elapsed() < max_age && passed.subject == subject;
+        if self.last_passed.lock().as_ref().is_some_and(holds) {
+            return Vec::new();
+        }
+        let (mut problems, nodes_disagree) = self.check_targets(&query).await;
         if nodes_disagree {
             tokio::time::sleep(REPORT_DELAY).await;
-            (problems, _) = self.check_targets(query).await;
+            (problems, _) = self.check_targets(&query).await;
         }
-        let table = self.table(&settings);
-        problems.extend(self.certificates.findings(&settings, &table.routes).await);
+        *self.last_passed.lock() = problems.is_empty().then_some(Passed { began, subject });
         problems
     }
 
@@ -335,6 +399,17 @@ failed_order: None,
                 self.context.how_to_redeploy(stack)
             ),
         })
+    }
+}
+
+/// How old the results of a check may be, if it takes this many connections to try every target from every node.
+fn max_age_ms(query: &CheckRoutes, tries: usize) -> u32 {
+    if query.all {
+        0
+    } else if tries > REMOTE_TRIES {
+        query.max_age_ms.max(LARGE_CLUSTER_MAX_AGE_MS)
+    } else {
+        query.max_age_ms
     }
 }
 
@@ -466,6 +541,16 @@ mod tests {
         };
         assert_eq!(sample(&mut targets, &[failed], 30), 11);
         assert_eq!(targets[0].service, "s42/web");
+    }
+
+    #[test]
+    fn only_a_large_cluster_relies_on_a_check_that_the_caller_finds_too_old() {
+        let age =
+            |max_age_ms, all, tries| super::max_age_ms(&CheckRoutes { max_age_ms, all }, tries);
+        assert_eq!(age(0, false, 300), 0);
+        assert_eq!(age(30_000, false, 300), 30_000);
+        assert_eq!(age(0, false, 301), 60_000);
+        assert_eq!(age(30_000, true, 301), 0);
     }
 
     #[test]

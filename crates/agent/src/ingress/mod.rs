@@ -78,6 +78,7 @@ pub(crate) struct IngressManager {
     /// The last routes, with what they were made from.
     table: Mutex<Option<(TableSources, Arc<Table>)>>,
     last_measurement: tokio::sync::Mutex<Option<check::Measurement>>,
+    last_passed: Mutex<Option<check::Passed>>,
 }
 
 /// The sources of the cluster's routes.
@@ -120,6 +121,7 @@ impl IngressManager {
             reached: Mutex::default(),
             table: Mutex::default(),
             last_measurement: tokio::sync::Mutex::default(),
+            last_passed: Mutex::default(),
         })
     }
 
@@ -243,7 +245,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
         manager.held.send_replace(Some(held));
         let rested = manager.context.rested_at(began);
         tokio::select! {
-            () = manager.context.notify.ingress.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
+            _ = manager.context.notify.ingress.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
             () = tokio::time::sleep(pause) => {}
         }
     }

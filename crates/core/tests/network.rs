@@ -2,6 +2,7 @@
 
 mod addresses;
 mod allocate;
+mod change;
 mod firewall;
 mod fixture;
 mod forwarding;

@@ -3,6 +3,7 @@
 use futures_util::FutureExt;
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use wharfie_core::network::interest::Urgency;
 
 /// Like [`Notify`], with a second kind of notification that lets the loop rest first.
 #[derive(Debug, Default)]
@@ -20,10 +21,10 @@ impl Wakeup {
         self.deferred.notify_one();
     }
 
-    /// Discards the notifications so far, since the pass that begins covers them.
-    pub(crate) fn clear(&self) {
-        self.urgent.notified().now_or_never();
+    /// Discards the notifications so far, since the pass that begins covers them. Returns whether one was urgent.
+    pub(crate) fn clear(&self) -> bool {
         self.deferred.notified().now_or_never();
+        self.urgent.notified().now_or_never().is_some()
     }
 
     pub(crate) async fn notified(&self) {
@@ -31,14 +32,15 @@ impl Wakeup {
     }
 
     /// Waits for a notification. A deferred one counts only from `rested` on.
-    pub(crate) async fn notified_after(&self, rested: Instant) {
+    pub(crate) async fn notified_after(&self, rested: Instant) -> Urgency {
         let deferred = async {
             tokio::time::sleep_until(rested).await;
             self.deferred.notified().await;
         };
         tokio::select! {
-            () = self.urgent.notified() => {}
-            () = deferred => {}
+            biased;
+            () = self.urgent.notified() => Urgency::Now,
+            () = deferred => Urgency::Later,
         }
     }
 }
@@ -55,9 +57,9 @@ mod tests {
         let rested = Instant::now() + Duration::from_secs(1);
         wakeup.notify_deferred();
         wakeup.notify_one();
-        wakeup.notified_after(rested).await;
+        assert_eq!(wakeup.notified_after(rested).await, Urgency::Now);
         assert!(Instant::now() < rested);
-        wakeup.notified_after(rested).await;
+        assert_eq!(wakeup.notified_after(rested).await, Urgency::Later);
         assert!(Instant::now() >= rested);
     }
 }

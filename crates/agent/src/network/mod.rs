@@ -4,6 +4,7 @@
 mod allocate;
 mod bridge_bypass;
 mod bridges;
+mod change;
 mod cleanup;
 mod container_dns;
 mod container_netns;
@@ -20,6 +21,7 @@ mod host;
 mod host_firewall;
 mod inspect;
 mod ipam;
+mod names;
 mod neighbours;
 mod one_host;
 mod overlays;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use tracing::debug;
-use wharfie_core::network::overlay::overlays;
+use wharfie_core::network::overlay::overlays_of;
 use wharfie_hostnet::{
     Endpoint, Error, Mac, Namespace, Overlay, Overlays, VXLAN_PORT, announce_remote_neighbours,
 };
@@ -44,8 +44,13 @@ impl NodeOverlays {
     }
 
     /// Connects the bridges of each network with those on other hosts. Departed endpoints stay in the kernel
-    /// until [`Self::remove_departed`].
-    pub(super) fn apply(&mut self, state: &NetworkState, repair: bool) -> Result<(), Error> {
+    /// until [`Self::remove_departed`]. With `only`, the other networks stay as they are.
+    pub(super) fn apply(
+        &mut self,
+        state: &NetworkState,
+        only: Option<&BTreeSet<String>>,
+        repair: bool,
+    ) -> Result<(), Error> {
         let Some(local) = state.this_node().and_then(|n| n.address) else {
             return Ok(());
         };
@@ -53,9 +58,11 @@ impl NodeOverlays {
         let local = state
             .inner_address()
             .map_or(local, |_| Ipv4Addr::UNSPECIFIED.into());
-        let remote = state.with_snapshot(overlays);
+        let is_meant = |name: &str| only.is_none_or(|only| only.contains(name));
+        let remote = state.with_snapshot(|snapshot| overlays_of(snapshot, is_meant));
         let inherited = self.inherited_endpoints(state)?;
-        let desired = bridged_networks(state).filter_map(|(name, object, bridge)| {
+        let meant = bridged_networks(state).filter(|(name, ..)| is_meant(name));
+        let desired = meant.filter_map(|(name, object, bridge)| {
             let kept = inherited.get(&object.vni).into_iter().flatten();
             let kept = kept.flat_map(|e| e.addresses.iter().map(|a| (*a, (e.mac, e.host))));
             let reported = remote.get(name).into_iter().flat_map(|o| &o.remote);
@@ -89,14 +96,31 @@ impl NodeOverlays {
             })
         });
         let desired: Vec<Overlay> = desired.collect();
-        let is_changed = desired != self.applied;
-        self.configure(desired, repair)?;
+        let was_known = !self.applied.is_empty();
+        // After a failure the list is empty, and the kernel's state is unknown.
+        let (old, mut all): (Vec<_>, Vec<_>) = std::mem::take(&mut self.applied)
+            .into_iter()
+            .partition(|overlay| is_meant(&overlay.network));
+        let is_changed = desired != old;
+        let is_done = !repair
+            && self.kernel.is_some()
+            && (!is_changed || was_known && self.change_endpoints(&old, &desired));
+        all.extend(desired);
+        all.sort_by(|a, b| a.network.cmp(&b.network));
+        if !is_done {
+            self.configure(&all)?;
+        }
+        self.applied = all;
         if !is_changed {
             return Ok(());
         }
         let vnis: BTreeSet<u32> = bridged_networks(state).map(|(_, n, _)| n.vni).collect();
         self.last_macs.0.retain(|vni, _| vnis.contains(vni));
-        for (bridge, neighbours) in self.last_macs.update(&self.applied) {
+        let meant = self
+            .applied
+            .iter()
+            .filter(|overlay| is_meant(&overlay.network));
+        for (bridge, neighbours) in self.last_macs.update(meant) {
             // If this fails, containers keep the old MAC address until their neighbour entries expire.
             if let Err(e) = announce_remote_neighbours(&Namespace::here()?, &bridge, &neighbours) {
                 debug!(bridge, "{e}");
@@ -123,35 +147,30 @@ impl NodeOverlays {
         Ok(self.inherited.insert(inherited))
     }
 
-    fn configure(&mut self, desired: Vec<Overlay>, repair: bool) -> Result<(), Error> {
-        if let (Some(kernel), false) = (&mut self.kernel, repair) {
-            if desired == self.applied {
-                return Ok(());
-            }
-            // After a failure the list is empty, and the kernel's state is unknown.
-            if !self.applied.is_empty()
-                && let Some(changes) = endpoint_changes(&self.applied, &desired)
-            {
-                let mut added = changes.added.into_iter();
-                let mut created = changes.created.into_iter();
-                if added.all(|(vni, e)| kernel.add(vni, e).is_ok())
-                    && created.all(|overlay| kernel.create(overlay).is_ok())
-                {
-                    let removed = changes.removed.into_iter();
-                    self.departed = removed.map(|(vni, e)| (vni, e.clone())).collect();
-                    self.applied = desired;
-                    return Ok(());
-                }
-            }
+    /// Applies the difference between two lists of overlays, without a look at the kernel. Returns whether that was possible.
+    fn change_endpoints(&mut self, old: &[Overlay], desired: &[Overlay]) -> bool {
+        let (Some(kernel), Some(changes)) = (&mut self.kernel, endpoint_changes(old, desired))
+        else {
+            return false;
+        };
+        let mut added = changes.added.into_iter();
+        let mut created = changes.created.into_iter();
+        let is_done = added.all(|(vni, e)| kernel.add(vni, e).is_ok())
+            && created.all(|overlay| kernel.create(overlay).is_ok());
+        if is_done {
+            let removed = changes.removed.into_iter();
+            self.departed = removed.map(|(vni, e)| (vni, e.clone())).collect();
         }
+        is_done
+    }
+
+    /// Compares all overlays with the kernel's.
+    fn configure(&mut self, all: &[Overlay]) -> Result<(), Error> {
         let kernel = match self.kernel.take() {
             Some(kernel) => kernel,
             None => Overlays::open(&Namespace::here()?)?,
         };
-        let kernel = self.kernel.insert(kernel);
-        self.applied.clear();
-        kernel.apply(&desired)?;
-        self.applied = desired;
+        self.kernel.insert(kernel).apply(all)?;
         Ok(())
     }
 
@@ -176,7 +195,10 @@ struct LastMacs(BTreeMap<u32, BTreeMap<IpAddr, Mac>>);
 impl LastMacs {
     /// Notes the endpoints of overlays, and returns the addresses whose MAC address changed, by bridge. A host has new
     /// MAC addresses after each boot, and Engine 28 chooses one for each container.
-    fn update(&mut self, overlays: &[Overlay]) -> BTreeMap<String, Vec<(IpAddr, Mac)>> {
+    fn update<'a>(
+        &mut self,
+        overlays: impl IntoIterator<Item = &'a Overlay>,
+    ) -> BTreeMap<String, Vec<(IpAddr, Mac)>> {
         let mut changed: BTreeMap<String, Vec<_>> = BTreeMap::new();
         for overlay in overlays {
             let last = self.0.entry(overlay.vni).or_default();

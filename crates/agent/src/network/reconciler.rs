@@ -6,15 +6,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 use wharfie_core::State;
 use wharfie_core::director::{self, Redirect};
 use wharfie_core::model::report::NetworkFault;
 use wharfie_core::network::balance::balance;
 use wharfie_core::network::encrypt::Plan;
-use wharfie_core::network::interest::{Interest, REPAIR_INTERVAL, repair_interval};
-use wharfie_core::network::{self, Catalog, bridge_name};
+use wharfie_core::network::interest::{Interest, REPAIR_INTERVAL, Urgency, repair_interval};
+use wharfie_core::network::{self, bridge_name};
 use wharfie_edge::dns;
 use wharfie_edge::forward::Forwards;
 use wharfie_host::RunningContainer;
@@ -34,6 +33,7 @@ use super::firewall_log::logged_containers;
 use super::firewalled_start::add_missing_firewalls;
 use super::hairpin::Hairpins;
 use super::holds::Holds;
+use super::names::Names;
 use super::overlays::NodeOverlays;
 use super::pid_lookup::PidLookup;
 use super::published_ports::{PortPublisher, PublishedPorts, lost_sites};
@@ -59,6 +59,8 @@ struct Desired {
     firewalls: Firewalls,
     peer_plans: PeerPlans,
     encryption_device: Option<DeviceSettings>,
+    /// The only networks that have changed since the last run, if this node has no container on them.
+    only: Option<BTreeSet<String>>,
 }
 
 /// Applies the desired state, and remembers what the kernel has.
@@ -87,7 +89,7 @@ struct Reconciler {
 
 /// Reconciles the networks of this node. Never returns.
 pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
-    let (catalog, catalogs) = watch::channel(Arc::new(Catalog::default()));
+    let (mut names, catalogs) = Names::new();
     let settings = dns::Settings {
         runtime: Some(manager.context.executors.dns.handle.clone()),
         // The DNS executor has one thread.
@@ -108,10 +110,13 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     // Whether the store says that the kernel may contain something of ours. `None` if this is not known yet.
     let mut recorded = None;
     let interest = &manager.context.notify.network_interest;
+    // What the last run has applied, if it met no fault and only additions have been announced since.
+    let mut settled: Option<Arc<Desired>> = None;
     loop {
         // A change during this run may concern networks that only this run finds.
         interest.send_replace(Interest::All);
-        manager.context.notify.networks.clear();
+        let is_urgent = manager.context.notify.networks.clear();
+        let last = settled.take();
         let began = Instant::now();
         let has_work = manager.has_networks()
             || !manager.ambassadors.all().is_empty()
@@ -168,15 +173,18 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         if firewalls.is_empty() && state.is_cluster_known(started.elapsed()) {
             interest.send_replace(manager.interest(&state));
         }
+        let new = reconciler.new_containers(&state, &firewalls);
+        let needs_all =
+            is_urgent || !firewalls.is_empty() || !new.is_empty() || Instant::now() >= next_repair;
+        let only = match last {
+            Some(last) if !needs_all => manager.changed_elsewhere(&last.state, &state),
+            _ => None,
+        };
         reconciler.timings.record("firewalls");
         // Until this node's containers are known, nothing answers DNS queries. Clients then try again,
         // whereas many give up when they hear that a name does not exist.
         if state.is_node_known(started.elapsed()) {
-            let names = state.with_snapshot(|snapshot| {
-                let bridged = bridged_networks(&state).map(|(name, ..)| name.as_str());
-                Catalog::of_node(snapshot, bridged)
-            });
-            catalog.send_replace(Arc::new(names));
+            names.update(&state, only.is_some());
             let errors = dns_server.listen(&listen_addresses).await.into_iter();
             let message = |(at, error)| format!("cannot answer DNS queries at {at}: {error}");
             failed.extend(errors.map(message));
@@ -204,9 +212,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         failed.extend(blocked);
         failed.extend(lost_sites(&state));
         failed.into_iter().for_each(|f| reconciler.add_fault(f));
-        let new = reconciler.new_containers(&state, &firewalls);
         reconciler.timings.record("plans");
-        let repair = Instant::now() >= next_repair;
+        let repair = only.is_none() && Instant::now() >= next_repair;
         if repair {
             next_repair = Instant::now() + interval;
             manager.delete_stale_slices(&state).await;
@@ -233,6 +240,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
             firewalls,
             peer_plans,
             encryption_device,
+            only,
         });
         // A restarted container has a new namespace.
         reconciler.containers.retain(|id, _| !new.contains(id));
@@ -245,6 +253,8 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         reconciler = returned;
         reconciler.timings.finish();
         let (lasting, has_others) = reconciler.faults.finish_run();
+        let is_settled =
+            is_complete && lasting.is_empty() && !has_others && desired.firewalls.is_empty();
         manager.set_network_faults(FAULT_SOURCE, lasting);
         if !is_complete || has_failed || has_others {
             pause = pause.min(RETRY_DELAY);
@@ -256,10 +266,12 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
         } else {
             began
         };
-        // The cache has to copy the objects for a change as long as this refers to them.
-        drop(desired);
         tokio::select! {
-            () = manager.context.notify.networks.notified_after(rested) => tokio::time::sleep(DEBOUNCE).await,
+            urgency = manager.context.notify.networks.notified_after(rested) => {
+                settled = (is_settled && urgency == Urgency::Later).then(|| Arc::clone(&desired));
+                tokio::time::sleep(DEBOUNCE).await;
+            }
+            () = names.catch_up(&desired.state) => {}
             () = pids.wait() => {}
             () = manager.context.busy.released() => {}
             // A firewall that is reloaded may flush our tables along with its own.
@@ -384,6 +396,7 @@ impl Reconciler {
                 repair
             }
         };
+        let only = if repair { None } else { desired.only.as_ref() };
         // Encryption comes before the overlays, so that no packet leaves in clear text that should be encrypted.
         let device = encryption_device.as_ref();
         let mut isolated = None;
@@ -413,7 +426,7 @@ impl Reconciler {
         self.timings.record("protection");
         let mut is_complete = true;
         // After an error above, packets could leave in clear text, so overlays get no new endpoints.
-        if is_protected && let Err(e) = self.overlays.apply(state, repair) {
+        if is_protected && let Err(e) = self.overlays.apply(state, only, repair) {
             let network = network_of_error(&state.objects.networks, &e);
             let what = e.to_string();
             self.faults.add(NetworkFault {
@@ -431,14 +444,19 @@ impl Reconciler {
         let redirects = state.with_snapshot(|snapshot| {
             director::bypass_redirects(snapshot, &state.director.addresses)
         });
-        let (errors, veth_pairs) =
-            self.configure_containers(desired, &redirects, running, quarantine, repair);
-        failed.extend(errors);
+        let veth_pairs = only.is_none().then(|| {
+            let (errors, veth_pairs) =
+                self.configure_containers(desired, &redirects, running, quarantine, repair);
+            failed.extend(errors);
+            veth_pairs
+        });
         self.timings.record("containers");
         self.overlays.remove_departed();
         self.timings.record("departed");
-        self.bypass
-            .apply(state, self.overlays.applied(), veth_pairs, repair);
+        if let Some(veth_pairs) = veth_pairs {
+            self.bypass
+                .apply(state, self.overlays.applied(), veth_pairs, repair);
+        }
         self.timings.record("bypass");
         // Published ports come after the containers, whose reply routes they need.
         if let Err(e) = self.ports.apply(ports, repair) {

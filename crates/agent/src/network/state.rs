@@ -97,6 +97,13 @@ impl NetworkState {
         self.is_node_known(uptime) && !self.nodes.iter().any(is_awaited)
     }
 
+    /// Whether packets to other nodes and from forwarded ports take the same ways in both states.
+    pub(super) fn has_same_paths(&self, other: &Self) -> bool {
+        (&self.encryption, self.link_mtu) == (&other.encryption, other.link_mtu)
+            && (&self.sites, &self.vantage) == (&other.sites, &other.vantage)
+            && self.forwarded == other.forwarded
+    }
+
     /// Calls a function with the snapshot.
     pub(crate) fn with_snapshot<T>(&self, f: impl FnOnce(&NetworkSnapshot) -> T) -> T {
         let stacks: Vec<&Stack> = self.stacks.iter().map(|s| &**s).collect();

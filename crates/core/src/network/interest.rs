@@ -66,7 +66,9 @@ pub fn is_new_elsewhere(
     before.is_none() && !after.is_some_and(|entry| is_assigned_to(entry, me))
 }
 
-fn is_assigned_to(entry: &StackEntry, me: &NodeId) -> bool {
+/// Whether a stack has a task on the node `me`.
+#[must_use]
+pub fn is_assigned_to(entry: &StackEntry, me: &NodeId) -> bool {
     let mut assigned = entry.assignments.values().flat_map(|a| a.tasks.values());
     assigned.any(|node| node == me)
 }

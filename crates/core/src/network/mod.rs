@@ -23,6 +23,7 @@ mod allocate;
 mod backend;
 pub use backend::{TaskIndex, TaskPath};
 pub mod balance;
+pub mod change;
 mod conflict;
 pub mod firewall;
 mod gateways;

@@ -74,6 +74,15 @@ pub fn networks_here<'a>(snapshot: &NetworkSnapshot<'a>) -> BTreeSet<&'a str> {
 /// meanwhile. Two nodes without containers on a network send each other nothing there, and get no entries for that.
 #[must_use]
 pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
+    overlays_of(snapshot, |_| true)
+}
+
+/// The same for some of the networks.
+#[must_use]
+pub fn overlays_of(
+    snapshot: &NetworkSnapshot,
+    is_wanted: impl Fn(&str) -> bool,
+) -> BTreeMap<String, Overlay> {
     let mut all: BTreeMap<String, Overlay> = BTreeMap::new();
     // If two endpoints have the same address, the later one wins. So live nodes and running
     // containers come last.
@@ -83,7 +92,9 @@ pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
         .filter(|n| n.id != snapshot.me)
         .collect();
     nodes.sort_by_key(|n| (n.live, &n.id));
-    let here = networks_here(snapshot).into_iter();
+    let here = networks_here(snapshot)
+        .into_iter()
+        .filter(|name| is_wanted(name));
     let mut endpoints: Map<&str, Vec<Endpoint>> = here.map(|name| (name, Vec::new())).collect();
     for (position, node) in nodes.iter().enumerate() {
         for container in &node.containers {

@@ -29,7 +29,7 @@ const GROUPS: [&str; 4] = ["cluster", "model", "stack", "support"];
 const NETWORK: &str = "
     reconciler usage holds routes ping
     container_netns firewall_log ipam probes trace underlay sites
-    allocate bridge_bypass bridges container_dns encryption faults firewalled_start overlays published_ports repair
+    allocate bridge_bypass bridges container_dns encryption faults firewalled_start change names overlays published_ports repair
     resolvers user_networks inspect state neighbours
     cleanup converted firewall flows hairpin host host_firewall one_host pid_lookup quarantine reached site_state timings";
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
 
 use tracing::debug;
-use wharfie_core::network::overlay::overlays_of;
+use wharfie_core::network::overlay::overlays;
 use wharfie_hostnet::{
     Endpoint, Error, Mac, Namespace, Overlay, Overlays, VXLAN_PORT, announce_remote_neighbours,
 };
@@ -59,7 +59,7 @@ impl NodeOverlays {
             .inner_address()
             .map_or(local, |_| Ipv4Addr::UNSPECIFIED.into());
         let is_meant = |name: &str| only.is_none_or(|only| only.contains(name));
-        let remote = state.with_snapshot(|snapshot| overlays_of(snapshot, is_meant));
+        let remote = state.with_snapshot(|snapshot| overlays(snapshot, is_meant));
         let inherited = self.inherited_endpoints(state)?;
         let meant = bridged_networks(state).filter(|(name, ..)| is_meant(name));
         let desired = meant.filter_map(|(name, object, bridge)| {

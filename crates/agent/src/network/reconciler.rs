@@ -110,7 +110,7 @@ pub(crate) async fn reconcile(manager: Arc<NetworkManager>) {
     // Whether the store says that the kernel may contain something of ours. `None` if this is not known yet.
     let mut recorded = None;
     let interest = &manager.context.notify.network_interest;
-    // What the last run has applied, if it met no fault and only additions have been announced since.
+    // The desired state of the last run. It is kept if that run met no fault, and only additions have been announced since.
     let mut settled: Option<Arc<Desired>> = None;
     loop {
         // A change during this run may concern networks that only this run finds.

@@ -8,6 +8,7 @@ use wharfie_compose::model::Project;
 use crate::cluster::snapshot::StackEntry;
 use crate::model::protection;
 use crate::model::report::{Report, ReportedContainer};
+use crate::support::diff::changed_items;
 
 /// How many stacks are checked without a cause in one interval, until [`MAX_IDLE_FACTOR`] is reached.
 const STACKS_PER_INTERVAL: usize = 10;
@@ -115,23 +116,7 @@ pub fn by_report<'a>(old: &'a Report, new: &'a Report, has_lan: bool) -> Concern
 /// The containers that are in only one of two reports, and both versions of those that differ.
 #[must_use]
 pub fn changed_containers<'a>(old: &'a Report, new: &'a Report) -> Vec<&'a ReportedContainer> {
-    // Both are sorted by id.
-    let mut before = old.containers.iter().peekable();
-    let mut changed = Vec::new();
-    for container in &new.containers {
-        if before.next_if(|c| std::ptr::eq(*c, container)).is_some() {
-            continue;
-        }
-        changed.extend(std::iter::from_fn(|| {
-            before.next_if(|c| c.id < container.id)
-        }));
-        let same_id = before.next_if(|c| c.id == container.id);
-        if same_id != Some(container) {
-            changed.extend(same_id.into_iter().chain([container]));
-        }
-    }
-    changed.extend(before);
-    changed
+    changed_items(old.containers.iter(), new.containers.iter(), |c| &c.id)
 }
 
 /// Whether a change of a secret or config may concern a project. Backups have their credentials in secrets.

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::overlay::{networks_here, used_by};
 use super::{NetworkSnapshot, Node, NodeContainer};
-use crate::model::desired::Stack;
+use crate::support::diff::changed_items;
 
 /// The keys whose values differ, or that only one of two maps has.
 pub fn changed_keys<'a, K: Ord, V: PartialEq>(
@@ -46,7 +46,8 @@ pub fn networks_changed_elsewhere<'a>(
             changed.extend(changed_keys(&before.own, &after.own).map(String::as_str));
         }
     }
-    for stack in changed_stacks(old.stacks, new.stacks) {
+    let [before, after] = [old, new].map(|snapshot| snapshot.stacks.iter().copied());
+    for stack in changed_items(before, after, |stack| &stack.project.name) {
         if me.containers.iter().any(|c| c.stack == stack.project.name) {
             return None;
         }
@@ -65,7 +66,7 @@ pub fn networks_changed_elsewhere<'a>(
     is_elsewhere.then(|| changed.into_iter().map(str::to_owned).collect())
 }
 
-/// What all networks depend on.
+/// The part of a node that all networks depend on.
 fn without_networks(node: &Node) -> Node {
     Node {
         own: Default::default(),
@@ -79,22 +80,5 @@ fn changed_containers<'a>(old: &'a Node, new: &'a Node) -> Vec<&'a NodeContainer
     if Arc::ptr_eq(&old.containers.0, &new.containers.0) {
         return Vec::new();
     }
-    let by_id = |node: &'a Node| BTreeMap::from_iter(node.containers.iter().map(|c| (&c.id, c)));
-    let (old, new) = (by_id(old), by_id(new));
-    let versions = changed_keys(&old, &new).flat_map(|id| [old.get(id), new.get(id)]);
-    versions.flatten().copied().collect()
-}
-
-/// The same for stacks. One that has not changed is usually the same object.
-fn changed_stacks<'a>(old: &[&'a Stack], new: &[&'a Stack]) -> Vec<&'a Stack> {
-    let mut old = BTreeMap::from_iter(old.iter().map(|stack| (&stack.project.name, *stack)));
-    let mut changed = Vec::new();
-    for &stack in new {
-        let before = old.remove(&stack.project.name);
-        if !before.is_some_and(|before| std::ptr::eq(before, stack) || before == stack) {
-            changed.extend(before.into_iter().chain([stack]));
-        }
-    }
-    changed.extend(old.into_values());
-    changed
+    changed_items(old.containers.iter(), new.containers.iter(), |c| &c.id)
 }

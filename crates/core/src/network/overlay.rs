@@ -69,17 +69,11 @@ pub fn networks_here<'a>(snapshot: &NetworkSnapshot<'a>) -> BTreeSet<&'a str> {
     used_here(snapshot).into_iter().chain(ingress).collect()
 }
 
-/// Returns the networks of this node that have endpoints on other nodes. Nodes that do not answer
+/// Returns the wanted networks of this node that have endpoints on other nodes. Nodes that do not answer
 /// are included: their containers may still be reachable, although DNS prefers other tasks
 /// meanwhile. Two nodes without containers on a network send each other nothing there, and get no entries for that.
 #[must_use]
-pub fn overlays(snapshot: &NetworkSnapshot) -> BTreeMap<String, Overlay> {
-    overlays_of(snapshot, |_| true)
-}
-
-/// The same for some of the networks.
-#[must_use]
-pub fn overlays_of(
+pub fn overlays(
     snapshot: &NetworkSnapshot,
     is_wanted: impl Fn(&str) -> bool,
 ) -> BTreeMap<String, Overlay> {

@@ -2,5 +2,6 @@
 
 pub mod copy_on_write;
 pub mod cow_list;
+pub mod diff;
 pub mod hash;
 pub mod shell;

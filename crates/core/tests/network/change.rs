@@ -7,7 +7,7 @@ use wharfie_compose::model::Port;
 use wharfie_core::State;
 use wharfie_core::network::balance::balance;
 use wharfie_core::network::change::networks_changed_elsewhere;
-use wharfie_core::network::overlay::{overlays, overlays_of};
+use wharfie_core::network::overlay::overlays;
 use wharfie_core::network::{Attachment, Kind, Mac};
 
 use super::fixture::{TestCluster, network, stack, v4};
@@ -129,10 +129,10 @@ proptest! {
         for end in 2..=changes.len() {
             let (old, new) = (cluster_after(&changes[..end - 2]), cluster_after(&changes[..end]));
             let Some(networks) = changed(&old, &new) else { continue };
-            let mut patched = old.with_snapshot(overlays);
+            let mut patched = old.with_snapshot(|s| overlays(s, |_| true));
             patched.retain(|name, _| !networks.contains(name));
-            patched.extend(new.with_snapshot(|s| overlays_of(s, |name| networks.contains(name))));
-            prop_assert_eq!(patched, new.with_snapshot(overlays));
+            patched.extend(new.with_snapshot(|s| overlays(s, |name| networks.contains(name))));
+            prop_assert_eq!(patched, new.with_snapshot(|s| overlays(s, |_| true)));
             prop_assert_eq!(old.with_snapshot(balance), new.with_snapshot(balance));
             let answer = |cluster: &TestCluster| cluster.ask("10.0.0.3", "web", Kind::A);
             prop_assert_eq!(answer(&old), answer(&new));

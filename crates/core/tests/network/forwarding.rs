@@ -1,14 +1,20 @@
 //! Forwarding entries, and the tasks behind service addresses and ingress ports.
 
+use std::collections::BTreeMap;
+
 use wharfie_compose::model::Port;
 use wharfie_core::model::extension::Affinity;
 use wharfie_core::network::balance::balance;
-use wharfie_core::network::overlay::overlays;
+use wharfie_core::network::overlay::{Overlay, overlays};
 use wharfie_core::network::publish::publish;
 use wharfie_core::network::{Attachment, Mac, Networks};
 use wharfie_core::{Health, State};
 
 use super::fixture::{TestCluster, ip, network, stack, v4};
+
+fn all_overlays(cluster: &TestCluster) -> BTreeMap<String, Overlay> {
+    cluster.with_snapshot(|snapshot| overlays(snapshot, |_| true))
+}
 
 fn two_tasks() -> TestCluster {
     let mut s = TestCluster::nodes(&["h1", "h2", "h3"]);
@@ -24,7 +30,7 @@ fn two_tasks() -> TestCluster {
 #[test]
 fn a_network_of_one_node_needs_no_vxlan() {
     let mut s = two_tasks();
-    let all = s.with_snapshot(overlays);
+    let all = all_overlays(&s);
     let overlay = &all["shop_net"];
     assert_eq!(overlay.vni, 42);
     assert_eq!(
@@ -39,8 +45,8 @@ fn a_network_of_one_node_needs_no_vxlan() {
         ..Attachment::default()
     };
     s.node("h3").own.insert("shop_net".to_owned(), own);
-    assert_eq!(s.with_snapshot(overlays)["shop_net"].remote.len(), 2);
-    assert_eq!(s.with_snapshot(overlays)["shop_net"].forwarding().len(), 2);
+    assert_eq!(all_overlays(&s)["shop_net"].remote.len(), 2);
+    assert_eq!(all_overlays(&s)["shop_net"].forwarding().len(), 2);
     // A gateway from the compose file exists on every node, so it is no remote endpoint.
     s.networks
         .get_mut("shop_net")
@@ -49,15 +55,15 @@ fn a_network_of_one_node_needs_no_vxlan() {
         .as_mut()
         .unwrap()
         .gateway = Some(ip("10.1.0.129"));
-    assert_eq!(s.with_snapshot(overlays)["shop_net"].remote.len(), 1);
+    assert_eq!(all_overlays(&s)["shop_net"].remote.len(), 1);
     // Endpoints on silent nodes stay. A network without remote endpoints needs no VXLAN.
     s.node("h2").live = false;
-    assert_eq!(s.with_snapshot(overlays)["shop_net"].remote.len(), 1);
+    assert_eq!(all_overlays(&s)["shop_net"].remote.len(), 1);
     s.node("h2").containers.clear();
-    assert!(s.with_snapshot(overlays).is_empty());
+    assert!(all_overlays(&s).is_empty());
     let mut s = two_tasks();
     s.node("h1").containers.clear();
-    assert!(s.with_snapshot(overlays).is_empty());
+    assert!(all_overlays(&s).is_empty());
 }
 
 #[test]
@@ -68,7 +74,7 @@ fn live_nodes_win_if_two_containers_have_the_same_address() {
         for node in &mut s.nodes {
             node.live = node.name != away;
         }
-        let all = s.with_snapshot(overlays);
+        let all = all_overlays(&s);
         assert_eq!(all["shop_net"].remote[&ip("10.1.0.66")].host, ip(there));
     }
 }
@@ -134,7 +140,7 @@ fn ingress_ports_lead_to_tasks_on_other_nodes() {
     assert_eq!(published.backends[0].v4, Some(v4("10.1.0.66")));
     // A node without containers of the service joins the network to reach them.
     s.node("h1").containers.clear();
-    assert_eq!(s.with_snapshot(overlays)["shop_net"].remote.len(), 1);
+    assert_eq!(all_overlays(&s)["shop_net"].remote.len(), 1);
     // It needs the bridges of the nodes with tasks, and no others.
     for (node, address) in [("h2", "10.1.0.65"), ("h3", "10.1.0.129")] {
         let own = Attachment {
@@ -145,7 +151,7 @@ fn ingress_ports_lead_to_tasks_on_other_nodes() {
         s.node(node).own.insert("shop_net".to_owned(), own);
     }
     assert_eq!(
-        Vec::from_iter(s.with_snapshot(overlays)["shop_net"].remote.keys()),
+        Vec::from_iter(all_overlays(&s)["shop_net"].remote.keys()),
         [&ip("10.1.0.65"), &ip("10.1.0.66")]
     );
     s.stacks.push(stack("blog", &[("web", &["=shop_net"])]));

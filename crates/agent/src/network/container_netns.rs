@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use wharfie_core::director::Redirect;
 use wharfie_core::model::extension::Affinity;
 use wharfie_core::network::balance::Balanced;
-use wharfie_core::network::{self, DefaultGateways, VipKey};
+use wharfie_core::network::{self, DefaultGateways, VipKey, on_network};
 use wharfie_edge::dns::Server;
 use wharfie_host::RunningContainer;
 use wharfie_hostnet::{
@@ -195,16 +195,8 @@ pub(super) fn service_vips(
     container: &network::NodeContainer,
 ) -> Vec<Vip> {
     let mut all = Vec::new();
-    let reachable = container.networks.keys().flat_map(|network| {
-        let first = VipKey {
-            network: network.clone(),
-            stack: String::new(),
-            service: String::new(),
-        };
-        balanced
-            .range(first..)
-            .take_while(move |(key, _)| key.network == *network)
-    });
+    let networks = container.networks.keys();
+    let reachable = networks.flat_map(|network| on_network(balanced, network));
     for (_, service) in reachable {
         let vip = |address: IpAddr, backends: Vec<IpAddr>| Vip {
             address,

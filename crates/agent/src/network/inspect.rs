@@ -8,7 +8,8 @@ use wharfie_api::network::{Attached, NetworkInfo, NodePart};
 use wharfie_core::Stack;
 use wharfie_core::model::report::{Report, ReportedContainer};
 use wharfie_core::network::{
-    self, Claims, Layout, Network, Networks, bridge_name, conflicts, route_overlaps, slices_of,
+    self, Claims, Layout, Network, Networks, bridge_name, conflicts, on_network, route_overlaps,
+    slices_of,
 };
 
 use super::host::reported_routes;
@@ -164,11 +165,7 @@ pub(super) fn users_by_network<'a>(
 
 /// Addresses of the services on a network, by `stack/service`.
 fn service_addresses(objects: &NetworkObjects, network: &str) -> BTreeMap<String, Vec<IpAddr>> {
-    let vips = objects
-        .vips
-        .iter()
-        .filter(|(key, _)| key.network == network);
-    let addresses = vips.map(|(key, vip)| {
+    let addresses = on_network(&objects.vips, network).map(|(key, vip)| {
         let name = format!("{}/{}", key.stack, key.service);
         (name, vip.addresses().collect())
     });

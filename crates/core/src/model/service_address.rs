@@ -41,3 +41,17 @@ pub struct VipKey {
     /// Service.
     pub service: String,
 }
+
+/// The entries of one network, in a map by service address.
+pub fn on_network<'a, V>(
+    all: &'a BTreeMap<VipKey, V>,
+    network: &'a str,
+) -> impl Iterator<Item = (&'a VipKey, &'a V)> {
+    let first = VipKey {
+        network: network.to_owned(),
+        stack: String::new(),
+        service: String::new(),
+    };
+    all.range(first..)
+        .take_while(move |(key, _)| key.network == network)
+}

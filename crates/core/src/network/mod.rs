@@ -74,4 +74,4 @@ pub use crate::model::attachment::{Attachment, Mac};
 pub use crate::model::cidr::{IpNetExt, parse_cidr};
 pub use crate::model::encrypt;
 pub use crate::model::published_port::spans_nodes;
-pub use crate::model::service_address::{Vip, VipKey, Vips};
+pub use crate::model::service_address::{Vip, VipKey, Vips, on_network};

@@ -37,8 +37,9 @@ const MAX_PARALLEL_TARGETS: usize = 128;
 const MAX_LOCAL_TASKS: usize = 4;
 /// Connections to tasks on other nodes that all nodes together make for one check, unless it asks for all.
 const REMOTE_TRIES: usize = 300;
-/// A cluster that is too large to try all of them relies on a check that has passed for this long, unless something has changed.
-const LARGE_CLUSTER_MAX_AGE_MS: u32 = 60_000;
+/// How long a cluster that is too large to try all of them relies on a result without failures, unless something has changed.
+/// That holds for each node and again for the one that asks, so a result can be twice as old.
+const LARGE_CLUSTER_MAX_AGE_MS: u32 = 30_000;
 /// The Engine's resolver, which listens in every container.
 const ENGINE_RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));
 
@@ -70,9 +71,9 @@ impl Probe {
     }
 }
 
-/// What a check is about. Its results say nothing once any of this has changed.
+/// The routes, tasks and nodes of a check. A change of any of them makes its results void.
 struct Subject {
-    /// It is made anew after a change of any stack, such as of a firewall.
+    /// Compared by identity: a change of any stack, such as of a firewall, gives a new table.
     table: Arc<Table>,
     tasks: Tasks,
     /// The nodes that take part.
@@ -287,7 +288,7 @@ impl IngressManager {
         problems
     }
 
-    /// Asks no node if a recent check has found nothing.
+    /// In a large cluster, asks no node if a recent check has found nothing.
     async fn check_unless_passed(
         &self,
         table: &Arc<Table>,
@@ -296,12 +297,12 @@ impl IngressManager {
         let began = Instant::now();
         let subject = self.subject(table, table.routes.iter().flat_map(Route::all_targets));
         let tries = subject.nodes.len() * subject.tasks.direct.len();
-        // The results of a node may have the same age again when they arrive.
+        let tolerated_ms = tolerated_age_ms(query, tries);
         let query = CheckRoutes {
-            max_age_ms: max_age_ms(query, tries) / 2,
+            max_age_ms: query.max_age_ms.max(tolerated_ms),
             all: query.all,
         };
-        let max_age = Duration::from_millis(query.max_age_ms.into());
+        let max_age = Duration::from_millis(tolerated_ms.into());
         let holds = |passed: &Passed| passed.began.elapsed() < max_age && passed.subject == subject;
         if self.last_passed.lock().as_ref().is_some_and(holds) {
             return Vec::new();
@@ -402,14 +403,12 @@ failed_order: None,
     }
 }
 
-/// How old the results of a check may be, if it takes this many connections to try every target from every node.
-fn max_age_ms(query: &CheckRoutes, tries: usize) -> u32 {
-    if query.all {
-        0
-    } else if tries > REMOTE_TRIES {
-        query.max_age_ms.max(LARGE_CLUSTER_MAX_AGE_MS)
+/// How old a result may be even for a caller who wants a new one, if it takes this many connections to try every target from every node.
+fn tolerated_age_ms(query: &CheckRoutes, tries: usize) -> u32 {
+    if !query.all && tries > REMOTE_TRIES {
+        LARGE_CLUSTER_MAX_AGE_MS
     } else {
-        query.max_age_ms
+        0
     }
 }
 
@@ -545,12 +544,10 @@ mod tests {
 
     #[test]
     fn only_a_large_cluster_relies_on_a_check_that_the_caller_finds_too_old() {
-        let age =
-            |max_age_ms, all, tries| super::max_age_ms(&CheckRoutes { max_age_ms, all }, tries);
-        assert_eq!(age(0, false, 300), 0);
-        assert_eq!(age(30_000, false, 300), 30_000);
-        assert_eq!(age(0, false, 301), 60_000);
-        assert_eq!(age(30_000, true, 301), 0);
+        let age = |all, tries| tolerated_age_ms(&CheckRoutes { max_age_ms: 0, all }, tries);
+        assert_eq!(age(false, 300), 0);
+        assert_eq!(age(false, 301), 30_000);
+        assert_eq!(age(true, 301), 0);
     }
 
     #[test]

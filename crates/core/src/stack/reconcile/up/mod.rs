@@ -403,7 +403,7 @@ impl<'a> Planner<'a> {
                         && existing.labels.get(labels::PROJECT) != Some(&self.project.name)
                     {
                         self.plan.notices.push(format!(
-                            "volume {} exists, but was not created for this project: declare it `external: true` to use it",
+                            "volume {} exists, but was not created for this project. It is used as it is; if that is intended, declare it `external: true`",
                             volume.name
                         ));
                     } else if !volume.external && hash.is_some_and(|h| *h != volume_hash(volume)) {

@@ -20,7 +20,7 @@ const CORE: &str = "
     published_port labels needs outcome rollout_state versions desired migration requirements up_options origin adoption pre_start services
     deploy_defaults protection traffic firewall identity shared_volume pod repair local_tasks unused_resources crashes extension job_task observed plan select
     attachment boot_report site encrypt cidr exit_code hash image_identity listing names reason refusal
-    service_address cow_list copy_on_write clock condition shell node";
+    service_address cow_list copy_on_write diff clock condition shell node";
 
 /// The folders of `core` that only group modules.
 const GROUPS: [&str; 4] = ["cluster", "model", "stack", "support"];

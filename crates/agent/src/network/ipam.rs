@@ -6,9 +6,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use wharfie_compose::model::Project;
-use wharfie_core::network::{self, Addresses, Claims, Slice, StaticAddresses, slice_name};
+use wharfie_core::network::{self, Addresses, Claims, NoSlice, Slice, StaticAddresses, slice_name};
 use wharfie_core::{LocalTasks, NodeId, NodeName, Stack};
 use wharfie_host::translate::NetworkAssignment;
 
@@ -20,7 +22,7 @@ use crate::error::AgentError;
 use crate::kinds::SLICE;
 use crate::network::NetworkManager;
 
-/// How long an assigned address is not assigned again, whether or not its container has appeared.
+/// How long an assigned address is kept for a container that has not appeared in the report.
 const REUSE_DELAY_MS: i64 = 60_000;
 
 /// How long a new container waits until the agent has listed the existing ones for the first time.
@@ -31,6 +33,8 @@ const FIRST_REPORT_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Addressing {
     /// By network.
     recent: Mutex<BTreeMap<String, RecentAddresses>>,
+    /// Held while a slice is claimed, so that containers which are created together claim only one.
+    claim_lock: tokio::sync::Mutex<()>,
     /// Held while bridges are created or removed.
     pub(super) bridge_lock: tokio::sync::Mutex<()>,
 }
@@ -42,9 +46,58 @@ struct RecentAddresses {
     last: Option<IpAddr>,
 }
 
+/// What decides on the addresses of a project's new containers.
+struct Assigner {
+    manager: Arc<NetworkManager>,
+    static_addresses: StaticAddresses,
+    firewalled: BTreeSet<String>,
+    /// The addresses in the file, by service and network.
+    configured: BTreeMap<(String, String), Vec<IpAddr>>,
+    /// Why services cannot have their static addresses.
+    faults: BTreeMap<String, String>,
+}
+
+impl Assigner {
+    async fn assign(&self, service: &str, name: &str) -> Result<Option<NetworkAssignment>, String> {
+        let manager = &self.manager;
+        // A service with a static address has only one task.
+        if let Some(why) = self.faults.get(service) {
+            return Err(why.clone());
+        }
+        let objects = manager.context.cache.networks();
+        let object = objects.networks.get(name);
+        let assigned = match object.filter(|_| !manager.context.is_alone()) {
+            None => None,
+            Some(_) if manager.context.nodes.report().borrow().engine.is_empty() => {
+                return Err(format!(
+                    "the agent has not listed this node's containers yet, so it knows no free address on {name}"
+                ));
+            }
+            Some(object) => {
+                if object.internal {
+                    let checked = manager.quarantine.block(&[], now());
+                    let feature = format!("is on the internal network {name}");
+                    checked.map_err(|e| manager.unsupported_here(service, &feature, &e))?;
+                }
+                let assigned = manager.assign_addresses(name, &self.static_addresses).await;
+                Some(assigned.map_err(|e| e.text().to_owned())?)
+            }
+        };
+        if self.firewalled.contains(service) {
+            let (v4, v6) = assigned.as_ref().map(|a| (a.v4, a.v6)).unwrap_or_default();
+            let own = self.configured.get(&(service.to_owned(), name.to_owned()));
+            let own = own.into_iter().flatten().copied();
+            let addresses = Vec::from_iter(Addresses { v4, v6 }.all().chain(own));
+            let blocked = manager.quarantine.block(&addresses, now());
+            blocked.map_err(|e| manager.unsupported_here(service, "has a firewall", &e))?;
+        }
+        Ok(assigned)
+    }
+}
+
 impl NetworkManager {
-    /// Adapts a project to this node, with the node's part of the networks of its local tasks. Claims slices
-    /// of these networks if the node has no free addresses.
+    /// Adapts a project to this node, with the node's part of the networks of its local tasks. Claims a slice
+    /// of each of these networks that has none of this node.
     ///
     /// # Errors
     /// All slices of a network are taken, or the claim cannot be written.
@@ -106,9 +159,14 @@ impl NetworkManager {
             if network::node_addresses(object, claims, node, &fixed.on(name)).is_some() {
                 continue;
             }
-            if let Ok(index) =
-                network::claim_slice(name, object, claims, node, &self.member_names())
-            {
+            if let Ok(index) = network::claim_slice(
+                name,
+                object,
+                claims,
+                &fixed.on(name),
+                node,
+                &self.member_names(),
+            ) {
                 let slice = Slice {
                     node: node.to_owned(),
                     since: now(),
@@ -129,36 +187,60 @@ impl NetworkManager {
         nodes.map(|node| (node.id, node.name)).collect()
     }
 
-    /// Claims a slice of a network if this node has no free address there.
+    /// Claims the first slice of a network for this node, unless it has one.
     pub(super) async fn ensure_slice(
         &self,
         name: &str,
         static_addresses: &StaticAddresses,
     ) -> Result<(), AgentError> {
-        let objects = self.context.cache.networks();
-        let Some(object) = objects.networks.get(name) else {
-            return Ok(());
+        let lacks_slice = || {
+            let objects = self.context.cache.networks();
+            let own = objects.own(name, &self.context.nodes.id(), static_addresses);
+            own.is_none() && objects.networks.contains_key(name)
         };
+        if !lacks_slice() {
+            return Ok(());
+        }
+        let _only = self.addressing.claim_lock.lock().await;
+        if lacks_slice() {
+            let refused = self.claim_slice(name, static_addresses).await?;
+            self.report_slice_fault(name, refused.as_ref());
+            if let Some(refused) = refused {
+                return Err(AgentError::failed(refused.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Claims another slice of a network. Returns the reason if there is none.
+    async fn claim_slice(
+        &self,
+        name: &str,
+        static_addresses: &StaticAddresses,
+    ) -> Result<Option<NoSlice>, AgentError> {
+        let objects = self.context.cache.networks();
+        let object = objects.networks.get(name);
+        let object =
+            object.ok_or_else(|| AgentError::failed(format!("network {name} was removed")))?;
         let none = Claims::new();
         let claims = objects.slices.get(name).unwrap_or(&none);
         let me = self.context.nodes.id();
-        let used = self.used_addresses(name);
-        let free =
-            network::choose_addresses(object, claims, &me, &static_addresses.on(name), &used, None);
-        if free.is_some() {
-            return Ok(());
-        }
-        let index = network::claim_slice(name, object, claims, &me, &self.member_names());
-        self.report_slice_fault(name, index.as_ref().err());
-        let index = index.map_err(|e| AgentError::failed(e.to_string()))?;
-        let slice = Slice {
-            node: me,
-            since: now(),
-        };
-        let put = SLICE.put(slice_name(name, index), &slice);
+        let fixed = static_addresses.on(name);
+        let index =
+            match network::claim_slice(name, object, claims, &fixed, &me, &self.member_names()) {
+                Ok(index) => index,
+                Err(refused) => return Ok(Some(refused)),
+            };
+        // The oldest slice has the node's own address, also if its clock was set back.
+        let latest = claims
+            .values()
+            .filter(|slice| slice.node == me)
+            .map(|slice| slice.since);
+        let since = latest.fold(now(), |since, other| since.max(other + 1));
+        let put = SLICE.put(slice_name(name, index), &Slice { node: me, since });
         let records = self.context.put_cached(vec![put], "claim").await?;
         self.context.nodes.send_records(records);
-        Ok(())
+        Ok(None)
     }
 
     /// Static addresses of the tasks of all stacks.
@@ -199,23 +281,28 @@ impl NetworkManager {
         }
     }
 
-    /// Addresses on a network that containers of this node have, or were recently assigned.
-    fn used_addresses(&self, name: &str) -> BTreeSet<IpAddr> {
-        let report = self.context.nodes.report();
-        let report = report.borrow();
-        let attachments = report.containers.iter();
-        let attachments = attachments.filter_map(|c| c.attachments.get(name));
-        let mut used: BTreeSet<IpAddr> = attachments
-            .flat_map(network::Attachment::addresses)
-            .collect();
-        let recent = &self.addressing.recent;
-        let mut recent = recent.lock();
-        if let Some(recent) = recent.get_mut(name) {
-            let at = now();
-            recent.times.retain(|_, time| at - *time < REUSE_DELAY_MS);
-            used.extend(recent.times.keys());
+    /// Leaves it to the report to keep the addresses that it has, so that they are free as soon as their containers are gone.
+    pub(super) fn forget_reported_addresses(&self) {
+        for (name, recent) in self.addressing.recent.lock().iter_mut() {
+            if !recent.times.is_empty() {
+                let (reported, at) = (self.reported_addresses(name), now());
+                recent.times.retain(|address, time| {
+                    !reported.contains(address) && at - *time < REUSE_DELAY_MS
+                });
+            }
         }
-        used
+    }
+
+    /// Addresses on a network that containers of this node have.
+    fn reported_addresses(&self, name: &str) -> BTreeSet<IpAddr> {
+        let report = Arc::clone(&self.context.nodes.report().borrow());
+        let attachments = report
+            .containers
+            .iter()
+            .filter_map(|c| c.attachments.get(name));
+        attachments
+            .flat_map(network::Attachment::addresses)
+            .collect()
     }
 
     /// Returns a function that assigns addresses to a new container, given the names of its service and
@@ -226,14 +313,11 @@ impl NetworkManager {
     pub(crate) fn address_assigner(
         self: &Arc<Self>,
         project: Option<&Project>,
-    ) -> impl Fn(&str, &str) -> Result<Option<NetworkAssignment>, String> + Send + Sync + use<>
-    {
-        let manager = Arc::clone(self);
-        let objects = self.context.cache.networks();
+    ) -> impl Fn(&str, &str) -> BoxFuture<'static, Result<Option<NetworkAssignment>, String>>
+    + Send
+    + Sync
+    + use<> {
         let static_addresses = self.static_addresses();
-        let alone = self.context.is_alone();
-        let knows_used = !self.context.nodes.report().borrow().engine.is_empty();
-        let firewalled = project.map(firewalled_services).unwrap_or_default();
         let mut configured = BTreeMap::<_, Vec<IpAddr>>::new();
         for (service, network, address) in project.into_iter().flat_map(network::stated_addresses) {
             let key = (service.to_owned(), network.to_owned());
@@ -242,75 +326,75 @@ impl NetworkManager {
         let stack = project.map_or("", |p| &p.name);
         let faults = static_addresses.faults.iter();
         let faults = faults.filter(|f| f.holder().stack == stack);
-        let faults: BTreeMap<String, String> = faults
-            .map(|f| (f.holder().service.clone(), f.to_string()))
-            .collect();
+        let faults = faults.map(|f| (f.holder().service.clone(), f.to_string()));
+        let assigner = Arc::new(Assigner {
+            manager: Arc::clone(self),
+            firewalled: project.map(firewalled_services).unwrap_or_default(),
+            configured,
+            faults: faults.collect(),
+            static_addresses,
+        });
         move |service, name| {
-            // A service with a static address has only one task.
-            if let Some(why) = faults.get(service) {
-                return Err(why.clone());
-            }
-            let object = if alone {
-                None
-            } else {
-                objects.networks.get(name)
-            };
-            if object.is_some() && !knows_used {
-                return Err(format!(
-                    "the agent has not listed this node's containers yet, so it knows no free address on {name}"
-                ));
-            }
-            if object.is_some_and(|n| n.internal) {
-                let checked = manager.quarantine.block(&[], now());
-                let feature = format!("is on the internal network {name}");
-                checked.map_err(|e| manager.unsupported_here(service, &feature, &e))?;
-            }
-            let assigned = if alone {
-                None
-            } else {
-                manager.assign_addresses(name, &objects, &static_addresses)
-            };
-            if firewalled.contains(service) {
-                let (v4, v6) = assigned.as_ref().map(|a| (a.v4, a.v6)).unwrap_or_default();
-                let own = configured.get(&(service.to_owned(), name.to_owned()));
-                let addresses = Addresses { v4, v6 };
-                let addresses: Vec<IpAddr> = addresses
-                    .all()
-                    .chain(own.into_iter().flatten().copied())
-                    .collect();
-                let blocked = manager.quarantine.block(&addresses, now());
-                blocked.map_err(|e| manager.unsupported_here(service, "has a firewall", &e))?;
-            }
-            Ok(assigned)
+            let (assigner, service, name) =
+                (Arc::clone(&assigner), service.to_owned(), name.to_owned());
+            async move { assigner.assign(&service, &name).await }.boxed()
         }
     }
 
-    /// Assigns addresses on a network to a container. Returns `None` if it is not a cluster network, or if
-    /// this node has no free address there.
-    pub(super) fn assign_addresses(
+    /// Assigns addresses on a cluster network to a container, and claims another slice if this node's are full.
+    pub(super) async fn assign_addresses(
         &self,
         name: &str,
-        objects: &NetworkObjects,
         static_addresses: &StaticAddresses,
+    ) -> Result<NetworkAssignment, AgentError> {
+        let _only = self.addressing.claim_lock.lock().await;
+        let take = |spares_engine| self.take_addresses(name, static_addresses, spares_engine);
+        let objects = self.context.cache.networks();
+        let claimed = objects.networks.get(name).zip(objects.slices.get(name));
+        let is_scarce = claimed.is_some_and(|(object, claims)| {
+            !network::has_spare_slice(object, claims, self.context.nodes.count())
+        });
+        if let Some(assigned) = take(true).or_else(|| is_scarce.then(|| take(false)).flatten()) {
+            return Ok(assigned);
+        }
+        let refused = self.claim_slice(name, static_addresses).await;
+        take(true)
+            .or_else(|| take(false))
+            .ok_or_else(|| match refused {
+                Err(unwritten) => unwritten,
+                Ok(Some(refused)) => AgentError::failed(refused.to_string()),
+                Ok(None) => AgentError::failed(format!(
+                    "network {name}: this node has no free address; give it a larger subnet"
+                )),
+            })
+    }
+
+    /// Takes free addresses from the slices that this node has. `spares_engine` leaves those that the Engine gives away first.
+    fn take_addresses(
+        &self,
+        name: &str,
+        static_addresses: &StaticAddresses,
+        spares_engine: bool,
     ) -> Option<NetworkAssignment> {
+        let objects = self.context.cache.networks();
         let object = objects.networks.get(name)?;
         let claims = objects.slices.get(name)?;
         let me = self.context.nodes.id();
         let own = objects.own(name, &me, static_addresses)?;
-        let reserved = static_addresses.on(name);
-        let used = self.used_addresses(name);
-        let recent = &self.addressing.recent;
-        let mut recent = recent.lock();
+        // An address leaves the recent ones only after the report has it, so the report is read second.
+        let mut recent = self.addressing.recent.lock();
         let recent = recent.entry(name.to_owned()).or_default();
-        // Another container may have got an address since the lock was released.
-        let used = used.into_iter().chain(recent.times.keys().copied());
-        let used: BTreeSet<IpAddr> = used.collect();
-        let avoided = &used | &network::left_to_engine(object, claims, &me);
-        let choose =
-            |used| network::choose_addresses(object, claims, &me, &reserved, used, recent.last);
-        let chosen = choose(&avoided).or_else(|| choose(&used))?;
-        let at = now();
-        recent.times.extend(chosen.all().map(|a| (a, at)));
+        recent
+            .times
+            .retain(|_, time| now() - *time < REUSE_DELAY_MS);
+        let mut used = self.reported_addresses(name);
+        used.extend(recent.times.keys());
+        if spares_engine {
+            used.extend(network::left_to_engine(object, claims, &me));
+        }
+        let fixed = static_addresses.on(name);
+        let chosen = network::choose_addresses(object, claims, &me, &fixed, &used, recent.last)?;
+        recent.times.extend(chosen.all().map(|a| (a, now())));
         recent.last = chosen.all().next();
         Some(NetworkAssignment {
             v4: chosen.v4,

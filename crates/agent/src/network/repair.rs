@@ -29,6 +29,7 @@ impl NetworkManager {
         let Some(this_node) = state.this_node() else {
             return failed;
         };
+        self.forget_reported_addresses();
         let none = Claims::new();
         let static_addresses = state.static_addresses();
         let mut by_network: BTreeMap<&String, Vec<_>> = BTreeMap::new();
@@ -98,12 +99,8 @@ impl NetworkManager {
             )
         };
         let static_addresses = self.static_addresses();
-        let claimed = self.ensure_slice(name, &static_addresses).await;
-        claimed.map_err(|f| describe(f.text().to_owned()))?;
-        let objects = self.context.cache.networks();
-        let assigned = self.assign_addresses(name, &objects, &static_addresses);
-        let assigned =
-            assigned.ok_or_else(|| describe(format!("no address of network {name} is free")))?;
+        let assigned = self.assign_addresses(name, &static_addresses).await;
+        let assigned = assigned.map_err(|f| describe(f.text().to_owned()))?;
         let engine = self.context.engine().map_err(|f| describe(f.what))?;
         let addresses = (assigned.v4, assigned.v6);
         let moved = engine.readdress(name, &container.id, addresses).await;

@@ -63,8 +63,8 @@ pub use object::{
 };
 pub use service_ports::{ServicePort, service_ports};
 pub use slice::{
-    NoSlice, NodeAddresses, Repairs, choose_addresses, claim_slice, find_repairs, left_to_engine,
-    node_addresses, slices_of, stale_slices,
+    NoSlice, NodeAddresses, Repairs, choose_addresses, claim_slice, find_repairs, has_spare_slice,
+    left_to_engine, node_addresses, slices_of, stale_slices,
 };
 pub use snapshot::{Local, NetworkSnapshot, Node, NodeContainer, assigned_nodes, mark_superseded};
 pub use static_addresses::{Fault, Holder, StaticAddresses, stated_addresses, static_addresses};

@@ -29,7 +29,7 @@ pub struct NoSlice {
 }
 
 /// Returns the index of a slice that a node can claim. All nodes claim one of a routed network at the same time, so their
-/// searches start at even distances. `members` has their names by id.
+/// searches start at even distances. `fixed` are the static addresses of tasks. `members` has the nodes' names by id.
 ///
 /// # Errors
 /// All slices are taken.
@@ -37,6 +37,7 @@ pub fn claim_slice(
     name: &str,
     network: &Network,
     claims: &Claims,
+    fixed: &BTreeSet<IpAddr>,
     me: &NodeId,
     members: &BTreeMap<NodeId, NodeName>,
 ) -> Result<u32, NoSlice> {
@@ -46,9 +47,8 @@ pub fn claim_slice(
     let position = members.keys().take_while(|id| *id < me).count() as u64;
     let start = (hash::text(name) % count + position * count / members.len().max(1) as u64) % count;
     let start = u32::try_from(start).unwrap_or(0);
-    // A slice is useless if all its addresses are reserved.
-    let none = BTreeSet::new();
-    let useful = |index: u32| layout.own_number(index, &none).is_some();
+    // A slice is useless if all its addresses are reserved or fixed.
+    let useful = |index: u32| layout.own_number(index, fixed).is_some();
     let free = |index: &u32| !claims.contains_key(index) && useful(*index);
     let found = (start..slices).chain(0..start).find(free);
     found.ok_or_else(|| {
@@ -72,6 +72,13 @@ pub fn claim_slice(
             users: users.join(", "),
         }
     })
+}
+
+/// Whether another slice can be claimed, and one would still be left for each of the `members` that has none.
+#[must_use]
+pub fn has_spare_slice(network: &Network, claims: &Claims, members: usize) -> bool {
+    let holders = BTreeSet::from_iter(claims.values().map(|slice| &slice.node));
+    claims.len() + members.saturating_sub(holders.len()) < Layout::of(network).slices() as usize
 }
 
 /// Returns the slices of a node, oldest first.

@@ -8,8 +8,8 @@ use proptest::prelude::*;
 use wharfie_compose::model::{IpamPool, ServiceNetwork};
 use wharfie_core::network::{
     Claims, Fault, Holder, Layout, Network, NetworkRequest, Networks, Slice, Vips,
-    allocate_network, choose_addresses, claim_slice, find_repairs, node_addresses, stale_slices,
-    static_addresses, vip,
+    allocate_network, choose_addresses, claim_slice, find_repairs, has_spare_slice, node_addresses,
+    stale_slices, static_addresses, vip,
 };
 use wharfie_core::{NodeId, NodeName, Stack};
 
@@ -43,7 +43,7 @@ fn nodes_that_claim_at_once_get_different_slices() {
             let mut own = Claims::new();
             for _ in 0..slices_each {
                 own.insert(
-                    claim_slice("net", &n, &own, me, &members).unwrap(),
+                    claim_slice("net", &n, &own, &BTreeSet::new(), me, &members).unwrap(),
                     slice(me, 1),
                 );
             }
@@ -113,6 +113,14 @@ fn released_addresses_are_not_reused_at_once() {
 }
 
 #[test]
+fn a_slice_is_spare_only_if_every_node_can_still_get_one() {
+    let n = network("10.128.0.0/28", 1);
+    let claims = Claims::from([(0, slice("a", 1))]);
+    assert!(has_spare_slice(&n, &claims, 2));
+    assert!(!has_spare_slice(&n, &claims, 3));
+}
+
+#[test]
 fn the_error_lists_the_nodes_if_no_slice_is_free() {
     let n = network("10.128.0.0/28", 1);
     let claims = Claims::from([(0, slice("a", 1)), (1, slice("a", 2)), (2, slice("b", 3))]);
@@ -120,6 +128,7 @@ fn the_error_lists_the_nodes_if_no_slice_is_free() {
         "shop_default",
         &n,
         &claims,
+        &BTreeSet::new(),
         &"c".into(),
         &members(&["a", "b", "c"]),
     )
@@ -171,7 +180,7 @@ proptest! {
             if let Some(got) = choose_addresses(&n, claims, me, &none(), own, None) {
                 return got.v4.map(IpAddr::V4);
             }
-            let index = claim_slice("net", &n, claims, me, &members(&ids)).ok()?;
+            let index = claim_slice("net", &n, claims, &BTreeSet::new(), me, &members(&ids)).ok()?;
             claims.insert(index, slice(me, *clock));
             choose_addresses(&n, claims, me, &none(), own, None).and_then(|a| a.v4).map(IpAddr::V4)
         };
@@ -206,7 +215,7 @@ proptest! {
                 match give(&mut merged, me, own, &mut clock) {
                     Some(address) => { own.insert(address); }
                     // The network is full, so the container waits.
-                    None => prop_assert!(claim_slice("net", &n, &merged, me, &members(&ids)).is_err()),
+                    None => prop_assert!(claim_slice("net", &n, &merged, &BTreeSet::new(), me, &members(&ids)).is_err()),
                 }
             }
             let gateway = node_addresses(&n, &merged, me, &none());

@@ -258,7 +258,7 @@ impl Executor<'_> {
         };
         let build = project.builds.get(&service.name).filter(|b| image.is(b));
         let spec = ContainerSpec {
-            given: self.network_assignments(project, service)?,
+            given: self.network_assignments(project, service).await?,
             project,
             service,
             number,
@@ -331,7 +331,7 @@ impl Executor<'_> {
     }
 
     /// Addresses and resolvers that a container of a service gets on networks that span nodes.
-    fn network_assignments(
+    async fn network_assignments(
         &self,
         project: &Project,
         service: &Service,
@@ -339,12 +339,18 @@ impl Executor<'_> {
         let Some(addresses) = self.context.addresses else {
             return Ok(BTreeMap::new());
         };
-        let networks = service.networks.keys();
-        let names = networks.filter_map(|key| project.networks.get(key));
-        let given = names.map(|n| Ok((n.name.clone(), addresses(&service.name, &n.name)?)));
-        let given: Result<Vec<_>, String> = given.collect();
-        let given = given.map_err(Error::Local)?.into_iter();
-        Ok(given.filter_map(|(name, of)| Some((name, of?))).collect())
+        let mut given = BTreeMap::new();
+        for key in service.networks.keys() {
+            if let Some(network) = project.networks.get(key) {
+                let assigned = addresses(&service.name, &network.name).await;
+                given.extend(
+                    assigned
+                        .map_err(Error::Local)?
+                        .map(|a| (network.name.clone(), a)),
+                );
+            }
+        }
+        Ok(given)
     }
 
     /// Creates a container from a complete request.

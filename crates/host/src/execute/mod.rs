@@ -100,8 +100,9 @@ pub type ContainerStarter =
 /// The addresses of a service's new container on a network, if the network spans nodes. The
 /// arguments are the names of the service and the network. The error says why the container cannot
 /// be created.
-pub type NetworkAssigner =
-    dyn Fn(&str, &str) -> Result<Option<NetworkAssignment>, String> + Send + Sync;
+pub type NetworkAssigner = dyn Fn(&str, &str) -> BoxFuture<'static, Result<Option<NetworkAssignment>, String>>
+    + Send
+    + Sync;
 
 /// Finds a container of another node by its name.
 pub type RemoteContainerLookup = dyn Fn(&str) -> Option<Container> + Send + Sync;

@@ -59,13 +59,16 @@ impl Executor<'_> {
         }
         let containers = self.context.seen.containers.iter();
         let services: BTreeMap<&str, &str> = containers.map(|c| (&*c.id, &*c.service)).collect();
+        let mut assigned = BTreeMap::new();
+        for id in carried {
+            if let Some((assign, service)) = self.context.addresses.zip(services.get(&**id)) {
+                let addresses = assign(service, name).await.map_err(Error::Local)?;
+                assigned.extend(addresses.map(|addresses| (&**id, addresses)));
+            }
+        }
         let endpoint = |id: &str, _: Option<&EndpointSettings>| {
-            let assigned = match self.context.addresses.zip(services.get(id)) {
-                Some((assign, service)) => assign(service, name).map_err(Error::Local)?,
-                None => None,
-            };
             Ok(EndpointSettings {
-                ipam_config: assigned.map(|assigned| EndpointIpamConfig {
+                ipam_config: assigned.get(id).map(|assigned| EndpointIpamConfig {
                     ipv4_address: assigned.v4.map(|a| a.to_string()),
                     ipv6_address: assigned.v6.map(|a| a.to_string()),
                     ..EndpointIpamConfig::default()

@@ -324,3 +324,31 @@ fn long_a_first_host_that_is_drained_without_an_up_keeps_serving() {
         wait_for_move(h1, h2);
     });
 }
+
+#[test]
+fn one_node_can_use_the_whole_subnet() {
+    // A block of this subnet has four addresses.
+    let compose = "
+x-base: &base {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s}
+x-here: &here {constraints: [node.hostname == h1]}
+networks: {default: {enable_ipv6: true, ipam: {config: [{subnet: 172.29.8.0/26}, {subnet: 'fd00:29:8::/64'}]}}}
+services:
+  many: {<<: *base, deploy: {replicas: 9, placement: *here}}
+  fixed: {<<: *base, deploy: {placement: *here}, networks: {default: {ipv4_address: 172.29.8.61}}}
+  other: {<<: *base, deploy: {placement: {constraints: [node.hostname == h2]}}}
+";
+    let Some(cluster) = Cluster::new(2, "full", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    assert_eq!(h1.names().len(), 10, "{:?}", h1.names());
+    let ping = "for n in $(seq 9); do ping -c 1 -W 1 $n.many >/dev/null || exit; done; ping -c 1 -W 1 172.29.8.61";
+    wait_until(|| {
+        let output = h1.run(["exec", "-T", "other", "sh", "-c", ping]);
+        ensure!(output.stdout.contains("1 packets received"), "{output}");
+        Ok(())
+    });
+    // The Engine still has an address of its own to give.
+    h1.ok("run --rm -T many true");
+}

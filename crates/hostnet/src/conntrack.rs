@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use nix::ifaddrs::getifaddrs;
 use rustix::io::Errno;
 
 use super::netlink::attributes::{Attributes, attribute};
@@ -74,6 +75,25 @@ pub fn forget_stranded(
     forget_matching(namespace, |entry| {
         leads_to(entry, udp, Protocol::Udp)
             || (is_unanswered(entry) && leads_to(entry, tcp, Protocol::Tcp))
+    })
+}
+
+/// Forgets the UDP flows to these ports that end at the host itself. The kernel translates only the first packet of a flow, so a
+/// client that began to send before its port was published would never meet the rules.
+///
+/// # Errors
+/// The kernel refuses to list addresses, or to list or to delete connections.
+pub fn forget_untranslated(host: &Namespace, ports: &BTreeSet<u16>) -> Result<usize, Error> {
+    let devices = host.enter("list the addresses of the host", || {
+        let addresses = getifaddrs()?.filter_map(|device| device.address);
+        Ok(Vec::from_iter(addresses))
+    })?;
+    let own = BTreeSet::from_iter(devices.iter().filter_map(|address| {
+        let v4 = address.as_sockaddr_in().map(|at| IpAddr::from(at.ip()));
+        v4.or_else(|| address.as_sockaddr_in6().map(|at| at.ip().into()))
+    }));
+    forget_matching(host, |entry| {
+        ports.iter().any(|port| is_to_port(entry, *port)) && leads_to(entry, &own, Protocol::Udp)
     })
 }
 

@@ -38,7 +38,7 @@ mod slots;
 mod sockets;
 mod vip;
 
-pub use conntrack::{forget, forget_port, forget_stranded};
+pub use conntrack::{forget, forget_port, forget_stranded, forget_untranslated};
 pub use default_route::replace_default_gateway;
 pub use dns_redirect::{DnsRedirect, DnsSockets};
 pub use docker_user::DockerUserRule;

@@ -14,7 +14,7 @@ use wharfie_core::network::{NodeContainer, TaskIndex, bridge_name, scope};
 use wharfie_edge::forward::{Port, Targets};
 use wharfie_hostnet::{
     self as net, DockerUserRule, Error, Gateway, Mac, Namespace, Published, Publisher, Publishing,
-    forget_port,
+    forget_port, forget_untranslated,
 };
 
 use super::flows::Flows;
@@ -262,6 +262,13 @@ impl PublishedPorts {
     }
 }
 
+/// The UDP ports that lead to tasks.
+fn udp_ports(publishing: &Publishing) -> BTreeSet<u16> {
+    let ports = publishing.ports.iter();
+    let served = ports.filter(|p| p.protocol == net::Protocol::Udp && !p.tasks.is_empty());
+    served.map(|p| p.port).collect()
+}
+
 /// Publishes ports in the kernel.
 #[derive(Default)]
 pub(super) struct PortPublisher {
@@ -337,7 +344,14 @@ impl PortPublisher {
             }
         };
         if docker_rule.set_enabled(true)? {
-            publisher.apply(desired)?;
+            let is_repaired = publisher.apply(desired)? && repair;
+            let mut opened = udp_ports(desired);
+            if !is_repaired {
+                opened = &opened - &udp_ports(&self.applied);
+            }
+            if !opened.is_empty() {
+                forget_untranslated(&Namespace::here()?, &opened)?;
+            }
         } else {
             // Docker's filter may drop redirected packets. Without our rules, the agent itself forwards the
             // connections.

@@ -80,7 +80,20 @@ pub(crate) fn in_container_network<T: Send + 'static>(
     container: &str,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    let namespace = network_namespace(node, container)?;
+    in_network(network_namespace(node, container)?, work)
+}
+
+/// A UDP socket in the network namespace of a node's host.
+pub(crate) fn udp_socket_on(node: &Node) -> Result<UdpSocket> {
+    in_network(File::open(node.host.machine().namespace_file())?, || {
+        bind_udp(0)
+    })?
+}
+
+fn in_network<T: Send + 'static>(
+    namespace: File,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T> {
     let done = std::thread::spawn(move || {
         move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network))?;
         Ok(work())

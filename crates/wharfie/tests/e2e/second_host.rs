@@ -7,6 +7,7 @@ use anyhow::ensure;
 
 use crate::boot_files::wait_for_status;
 use crate::cluster::{Cluster, Node};
+use crate::echo::{UDP_PORT, UdpEcho, udp_socket_on};
 use crate::stack::{agent_env, wait_until};
 
 const NAMES: &str = "
@@ -351,4 +352,35 @@ services:
     });
     // The Engine still has an address of its own to give.
     h1.ok("run --rm -T many true");
+}
+
+#[test]
+fn a_udp_client_that_sends_before_its_server_starts_keeps_its_address() {
+    let compose = "
+x-base: &base {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s}
+x-here: &here {placement: {constraints: [node.hostname == h1]}}
+services:
+  other: {<<: *base, deploy: *here}
+  server: {<<: *base, deploy: *here, ports: ['5514:9000/udp']}
+";
+    let Some(cluster) = Cluster::new(2, "early", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    // From now on the host tracks connections.
+    h1.ok("up -d other");
+    let client = udp_socket_on(h2).unwrap();
+    let server = (h1.host.address(), 5514);
+    client.send_to(b"early", server).unwrap();
+
+    h1.ok("up -d");
+    let _echo = UdpEcho::start(h1, "early-server-1", UDP_PORT).unwrap();
+    wait_until(|| {
+        client.send_to(b"late", server)?;
+        let mut answer = [0; 200];
+        let length = client.recv(&mut answer)?;
+        let answer = String::from_utf8_lossy(&answer[..length]);
+        ensure!(answer.contains(&h2.host.address().to_string()), "{answer}");
+        Ok(())
+    });
 }

@@ -6,6 +6,7 @@ use wharfie_compose::model::{MountKind, Project, Service};
 
 use super::Readiness;
 use super::local_data::is_own;
+use super::loopback::server_on_host;
 use super::pinned::RequiredNode;
 use super::placer::{NO_NODE, Placer, REMOVED_NODE};
 use super::wait::{Wait, WaitCause};
@@ -70,6 +71,9 @@ pub(super) fn host_need(stack: &Stack, service: &Service) -> Option<String> {
     let mut devices = service.devices.iter().map(|device| &device.source);
     if let Some(device) = devices.find(|path| path.starts_with('/') && !is_same_everywhere(path)) {
         return Some(device.clone());
+    }
+    if let Some(server) = server_on_host(project, service) {
+        return Some(server);
     }
     let shared = [
         (service.network_mode == "host", "its network"),

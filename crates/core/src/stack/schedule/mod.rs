@@ -25,6 +25,7 @@ mod constraint;
 mod holders;
 mod host_needs;
 mod local_data;
+mod loopback;
 mod needs;
 mod node;
 mod pinned;

@@ -144,6 +144,12 @@ impl Traefik {
                 ),
             ))
         });
+        // In a cluster, the agents publish the ports of a stack instead of the Engine.
+        let of_cluster = text(&config["Labels"][wharfie_core::model::labels::PORTS]);
+        let of_cluster = wharfie_core::network::publish::PublishedPort::mappings(&of_cluster).map(
+            |(outer, inner, protocol)| (format!("{inner}/{protocol}"), (String::new(), outer)),
+        );
+        let published = published.chain(of_cluster);
         let variables = texts(&config["Env"]);
         let variables = variables.iter().filter_map(|line| line.split_once('='));
         let mounts = described["Mounts"].as_array().into_iter().flatten();

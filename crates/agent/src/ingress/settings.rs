@@ -1,6 +1,7 @@
 //! Checks and stores the settings of the proxy.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use wharfie_api::ingress::{OldProxyChoice, SetIngress};
 use wharfie_core::Stack;
@@ -12,6 +13,10 @@ use wharfie_edge::forward::Port;
 use super::IngressManager;
 use super::certificates::{CertificateManager, Wanted};
 use crate::error::AgentError;
+
+/// Time in which all nodes close the ports that the old proxy has given up.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
+const RELEASE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 impl IngressManager {
     /// Checks and stores new settings.
@@ -153,12 +158,26 @@ impl IngressManager {
             .iter()
             .filter(|port| present.as_ref().is_none_or(|all| !all.contains(port)));
         ports.extend(added.map(|&(number, udp)| Port { udp, number }));
-        let released = if request.dry_run {
-            &request.released_ports[..]
-        } else {
-            &[]
-        };
-        self.context.check_ports_but(ports, released).await
+        let released = &request.released_ports;
+        if request.dry_run {
+            // Every agent has the ports of a stack, and gives them up with it.
+            let is_of_stack = |port: &Port| {
+                stacks
+                    .iter()
+                    .any(|s| publisher(s, port.number, port.udp).is_some())
+            };
+            ports.retain(|port| !(released.contains(&port.number) && is_of_stack(port)));
+            return self.context.check_ports_but(ports, released).await;
+        }
+        // The agents close them a moment after the stack has changed.
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        loop {
+            let checked = self.context.check_ports(ports.clone()).await;
+            if checked.is_ok() || released.is_empty() || Instant::now() >= deadline {
+                return checked;
+            }
+            tokio::time::sleep(RELEASE_POLL_INTERVAL).await;
+        }
     }
 
     pub(super) async fn release(&self) -> Result<(), AgentError> {

@@ -384,3 +384,34 @@ services:
         Ok(())
     });
 }
+
+#[test]
+fn a_traefik_that_runs_as_a_stack_is_taken_over() {
+    // The name of the service makes it a Traefik, and the shell ignores its flags.
+    let compose = "
+x-base: &base {image: busybox, init: true, stop_grace_period: 0s, deploy: {placement: {constraints: [node.hostname == h1]}}}
+services:
+  traefik:
+    <<: *base
+    entrypoint: [sh, -c, exec sleep 1000, traefik]
+    command: [--providers.docker=true, --providers.docker.exposedbydefault=false, '--entrypoints.web.address=:80']
+    ports: ['80:80']
+  web:
+    <<: *base
+    command: [sh, -c, 'echo page >/index.html; exec httpd -f -h /']
+    labels: [traefik.enable=true, 'traefik.http.routers.web.rule=Host(`web.test`)', traefik.http.services.web.loadbalancer.server.port=80]
+";
+    let Some(cluster) = Cluster::new(2, "edge", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h1.ok("up -d");
+    h1.ok("ingress import")
+        .says(["every node answers at port 80"]);
+    wait_for_output(
+        h2,
+        "curl -sS --noproxy '*' -H 'Host: web.test' http://127.0.0.1/",
+        "page",
+    );
+    assert_eq!(h1.names(), ["edge-web-1"]);
+}

@@ -124,6 +124,10 @@ pub struct Directories<'a> {
     pub committed: &'a dyn Fn(&Path) -> Committed,
 }
 
+fn is_placeholder(file: &Path) -> bool {
+    PLACEHOLDERS.iter().any(|name| file.ends_with(name))
+}
+
 /// The key of the volume for a directory. Different directories get different keys.
 fn volume_key(relative: &Path) -> String {
     let text = relative.display().to_string();
@@ -142,10 +146,25 @@ impl Directories<'_> {
             Committed::File => None,
             Committed::Nothing => Some(Vec::new()),
             Committed::Directory(mut files) => {
-                files.retain(|file| !PLACEHOLDERS.iter().any(|name| file.ends_with(name)));
+                files.retain(|file| !is_placeholder(file));
                 Some(files)
             }
         }
+    }
+
+    /// The directories that placeholders keep below a directory, with their parents, relative to it.
+    fn kept_in(&self, path: &Path) -> BTreeSet<PathBuf> {
+        let Committed::Directory(files) = (self.committed)(path) else {
+            return BTreeSet::new();
+        };
+        let placeholders = files.iter().filter(|file| is_placeholder(file));
+        let parents = placeholders.flat_map(|file| file.ancestors().skip(1));
+        let named = parents.filter(|parent| {
+            parent
+                .to_str()
+                .is_some_and(|text| !text.is_empty() && !text.contains('\n'))
+        });
+        named.map(Path::to_owned).collect()
     }
 
     /// Previews get no access to a host.
@@ -179,6 +198,7 @@ impl Directories<'_> {
             .chain(&mut project.disabled_services)
         {
             let mut on_top = Vec::new();
+            let mut kept = BTreeSet::new();
             let targets: BTreeSet<PathBuf> = service
                 .volumes
                 .iter()
@@ -223,24 +243,38 @@ impl Directories<'_> {
                         continue;
                     }
                 };
-                for file in files {
-                    let target = Path::new(&mount.target).join(&file);
-                    // Another mount of the service hides it.
+                let unless_hidden = |relative: &Path| {
+                    let target = Path::new(&mount.target).join(relative);
                     let mut above = target
                         .ancestors()
                         .take_while(|path| *path != Path::new(&mount.target));
-                    if !above.any(|path| targets.contains(path)) {
-                        on_top.push(Mount {
-                            source: source.join(&file).display().to_string(),
-                            target: target.display().to_string(),
-                            read_only: true,
-                            ..mount.clone()
-                        });
-                    }
+                    (!above.any(|path| targets.contains(path)))
+                        .then(|| target.display().to_string())
+                };
+                on_top.extend(files.iter().filter_map(|file| {
+                    Some(Mount {
+                        source: source.join(file).display().to_string(),
+                        target: unless_hidden(file)?,
+                        read_only: true,
+                        ..mount.clone()
+                    })
+                }));
+                if !mount.read_only {
+                    kept.extend(
+                        self.kept_in(&source)
+                            .iter()
+                            .filter_map(|path| unless_hidden(path)),
+                    );
                 }
                 *mount = lasting;
             }
             service.volumes.extend(on_top);
+            if !kept.is_empty() {
+                let lines = Vec::from_iter(kept).join("\n");
+                service
+                    .labels
+                    .insert(labels::SUBDIRECTORIES.to_owned(), lines);
+            }
         }
         objections
     }

@@ -47,6 +47,9 @@ pub const REVISION: &str = "io.wharfie.revision";
 pub const FINGERPRINT: &str = "io.wharfie.image";
 /// On a volume: the directory of a followed repository that it stands for, such as `./data`.
 pub const DIRECTORY: &str = "io.wharfie.directory";
+/// On a service from a followed repository: the directories that the commit has below its writable mounts, as paths in the
+/// container, one on each line and parents first. They are created if they are missing.
+pub const SUBDIRECTORIES: &str = "io.wharfie.subdirectories";
 /// On containers of tasks: the name of the image. The Engine lists an id instead, once that name means another build.
 pub const IMAGE_NAME: &str = "io.wharfie.image-name";
 /// On containers: the ports that every node publishes for the service, as `8080:80/tcp`, separated

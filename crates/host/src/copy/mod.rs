@@ -2,6 +2,7 @@
 
 mod pack;
 mod remove;
+mod subdirectories;
 mod target;
 mod unpack;
 
@@ -16,6 +17,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
+pub(crate) use subdirectories::subdirectories;
 pub use target::{CopyTarget, Destination, resolve_target};
 
 use crate::archive::ChannelReader;

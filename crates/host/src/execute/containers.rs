@@ -627,7 +627,7 @@ impl Engine {
                     Error::from_engine(format!("cannot copy secrets and configs into {name}"), e)
                 })?;
             }
-            Ok(())
+            self.create_subdirectories(&id, name, &request.body).await
         };
         if let Err(error) = finish.await {
             let _ = self.remove(&id, true, true).await;

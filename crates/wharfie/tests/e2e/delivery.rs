@@ -635,3 +635,39 @@ volumes: {{data: }}"
     h1.fails(1, "git sync site")
         .says(["third has failed", "late", "code 7"]);
 }
+
+#[test]
+fn the_empty_directories_of_a_commit_exist() {
+    let Some(cluster) = Cluster::standalone(1, "unused", "") else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    let repository = Repository::serve(h1);
+    let compose = "
+services:
+  web: {image: busybox, init: true, command: sleep 1000, network_mode: none, user: '1000', read_only: true, volumes: [./storage:/storage]}";
+    repository.commit(
+        "first",
+        &[
+            ("compose.yaml", compose),
+            ("storage/logs/.gitkeep", ""),
+            ("storage/app/cache/.gitignore", "*\n!.gitignore\n"),
+        ],
+    );
+    h1.ok(["git", "add", "site", Repository::URL, "--every", "1h"]);
+    h1.ok("-p site exec -T web touch /storage/logs/a /storage/app/cache/a");
+    h1.ok("-p site exec -T web chmod 700 /storage/logs");
+
+    let as_root = compose.replace("user: '1000', ", "");
+    repository.commit(
+        "second",
+        &[("compose.yaml", &as_root), ("storage/app/new/.keep", "")],
+    );
+    h1.ok("git sync site");
+    h1.ok("-p site exec -T web stat -c %n:%a:%u /storage/logs /storage/logs/a /storage/app/new")
+        .says([
+            "/storage/logs:700",
+            "/storage/logs/a:",
+            "/storage/app/new:755:1000",
+        ]);
+}

@@ -350,8 +350,8 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<En
         stacks::follow(Arc::clone(&cluster), events, followed),
     );
     loops.spawn(
-        "confirmations that this node is down",
-        stacks::withdraw_confirmations(Arc::clone(&cluster), Arc::clone(&context)),
+        "the absences of this node",
+        stacks::end_absences(Arc::clone(&cluster), Arc::clone(&context)),
     );
     let required = Arc::clone(&context);
     streams.attach(&context.nodes, move || required.requirement());
@@ -415,6 +415,7 @@ async fn run_until_stopped(start: Start, executors: Arc<Executors>) -> Result<En
     let drained = async {
         context.close();
         tokio::join!(lan::extend_for_shutdown(&agent.lan), agent.data.hold_all());
+        stacks::announce_absence(&cluster, &context).await;
         tokio::join!(observe::leave(&context), metrics::flush_traces(&context));
         let served = async {
             if !served.is_finished() {

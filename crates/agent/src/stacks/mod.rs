@@ -3,11 +3,11 @@
 //! [`StackManager::act`] serves a request. [`reconcile`] repairs what differs from the desired state. Both change
 //! containers only through [`apply`]. [`wharfie_core::StackController`] makes the decisions.
 
+mod absence;
 mod added;
 mod apply;
 mod before_rollout;
 mod carry_out;
-mod confirmed_down;
 mod data_guard;
 mod decide;
 mod fan_out;
@@ -61,8 +61,8 @@ use crate::lan::LanManager;
 use crate::network::NetworkManager;
 use crate::secrets::SecretManager;
 
+pub(crate) use absence::{announce_absence, end_absences};
 pub(crate) use apply::{Execution, Silent};
-pub(crate) use confirmed_down::withdraw_confirmations;
 pub(crate) use data_guard::{DataGuard, Start};
 pub(crate) use remote::follow;
 pub(crate) use runs::RunSite;

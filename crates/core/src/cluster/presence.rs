@@ -36,6 +36,10 @@ pub const TIE_BREAKER: &str = "wharfie.tie-breaker";
 /// running, and it does not count for the majority. The node removes the label when it is back.
 pub const CONFIRMED_DOWN: &str = "wharfie.confirmed-down";
 
+/// Label that a drained node gives itself when its agent stops. It has no vote then, in its own eyes either, so nodes that come
+/// back together cannot form a second majority. It removes the label once it is in touch with the majority of the others.
+pub const LEFT: &str = "wharfie.left";
+
 /// Whether a node with these labels that does not answer is [confirmed to be down](CONFIRMED_DOWN).
 #[must_use]
 pub fn has_confirmation(labels: &BTreeMap<String, String>) -> bool {
@@ -136,12 +140,15 @@ pub enum Partition {
 }
 
 /// The partition that the reachable nodes form. With exactly half of all nodes the tie-breaker decides, if there
-/// is one. Each node is given by its id, its labels, and whether it is reachable.
+/// is one. Nodes that have [left](LEFT) do not count, unless all have. Each node is given by its id, its labels, and whether it is reachable.
 #[must_use]
 pub fn partition<'a>(
     nodes: impl IntoIterator<Item = (&'a NodeId, &'a BTreeMap<String, String>, bool)>,
 ) -> Partition {
-    let nodes: Vec<_> = nodes.into_iter().collect();
+    let (left, staying): (Vec<_>, Vec<_>) = nodes
+        .into_iter()
+        .partition(|(_, labels, _)| labels.contains_key(LEFT));
+    let nodes = if staying.is_empty() { left } else { staying };
     let live = nodes.iter().filter(|(.., live)| *live).count();
     let breaks = |(_, labels, _): &&(&NodeId, &BTreeMap<String, String>, bool)| {
         labels.get(TIE_BREAKER).is_some_and(|v| v != "false")
@@ -158,6 +165,20 @@ pub fn partition<'a>(
     }
 }
 
+/// Whether a node that has [left](LEFT) may vote again, without making a second majority. The arguments are those of [`partition`].
+/// Half of the voters suffice if no other node could join the other half.
+#[must_use]
+pub fn may_vote_again(nodes: &[(&NodeId, &BTreeMap<String, String>, bool)]) -> bool {
+    let left = nodes
+        .iter()
+        .filter(|(_, labels, _)| labels.contains_key(LEFT));
+    match partition(nodes.iter().copied()) {
+        Partition::Majority => true,
+        Partition::Half => left.count() == 1,
+        Partition::Minority => false,
+    }
+}
+
 fn partition_of(members: &[Member<'_>], is_live: impl Fn(&Member<'_>) -> bool) -> Partition {
     let counted = members.iter().filter(|m| !m.is_confirmed_down());
     partition(counted.map(|m| (m.id, m.labels, is_live(m))))
@@ -167,6 +188,7 @@ fn partition_of(members: &[Member<'_>], is_live: impl Fn(&Member<'_>) -> bool) -
 fn is_strict_minority(members: &[Member<'_>]) -> bool {
     let reachable = members.iter().filter(|m| m.may_answer()).count();
     2 * reachable < members.iter().filter(|m| !m.is_confirmed_down()).count()
+        && partition_of(members, |m| m.may_answer()) != Partition::Majority
 }
 
 /// Ids of the reachable nodes that can coordinate: they can write, their Engines answer, and their clocks are right. The
@@ -464,6 +486,31 @@ mod tests {
         assert_eq!(of(&[Suspect, Down]), Partition::Majority);
         assert_eq!(of(&[Down, Down]), Partition::Minority);
         assert_eq!(of(&[Up, Down, Down]), Partition::Half);
+    }
+
+    #[test]
+    fn a_node_that_has_left_counts_on_neither_side() {
+        let left = BTreeMap::from([(LEFT.to_owned(), "true".to_owned())]);
+        let mut staying = with(&[Down, Down]);
+        (staying[1].labels, staying[2].labels) = (&left, &left);
+        assert_eq!(partition(&staying), Partition::Majority);
+        assert!(!is_strict_minority(&staying));
+        let mut returning = with(&[Up, Down]);
+        (returning[0].labels, returning[1].labels) = (&left, &left);
+        assert_eq!(partition(&returning), Partition::Minority);
+        returning[2].labels = &left;
+        assert_eq!(partition(&returning), Partition::Majority);
+    }
+
+    #[test]
+    fn a_node_votes_again_where_that_makes_no_second_majority() {
+        let left = BTreeMap::from([(LEFT.to_owned(), "true".to_owned())]);
+        let id = NodeId::leak("any");
+        let (me, near, far) = ((id, &left, true), (id, &NONE, true), (id, &NONE, false));
+        assert!(may_vote_again(&[me, near]));
+        assert!(may_vote_again(&[me, near, far]));
+        assert!(!may_vote_again(&[me, far]));
+        assert!(!may_vote_again(&[me, near, far, (id, &left, false)]));
     }
 
     #[test]

@@ -187,3 +187,34 @@ fn a_global_run_and_ls_show_that_a_node_is_down() {
     h1.fails(1, "job run all").says(["h1 |", "h2 |", note]);
     wait_for_output(h2, "job history each/all", note);
 }
+
+#[test]
+fn a_drained_node_has_no_vote_while_it_is_stopped() {
+    let compose = "
+x-base: &base {image: busybox, init: true, stop_grace_period: 0s, network_mode: none}
+services:
+  single: {<<: *base, command: sleep 1000, x-wharfie: {singleton: true}}
+  task: {<<: *base, command: echo done, x-wharfie: {schedule: '@every 3s'}}
+";
+    let Some(cluster) = Cluster::new(2, "left", compose) else {
+        return;
+    };
+    let [h1, h2] = [1, 2].map(|n| cluster.node(n));
+    h2.ok("node drain h2");
+    h2.stop_agent();
+    h1.wait_to_see(h2, "down");
+    // The label outlasts the memory of the agent.
+    h1.stop_agent();
+    h1.start_agent();
+    h1.wait_to_see(h2, "down");
+    h1.ok("up -d");
+    wait_for_run(h1, "task", "succeeded");
+    h1.ok("exec -T single true");
+
+    h2.start_agent();
+    wait_until(|| {
+        let nodes = h1.agent_get("/v1/nodes")?.to_string();
+        ensure!(!nodes.contains("wharfie.left"), "{nodes}");
+        Ok(())
+    });
+}

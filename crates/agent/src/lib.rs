@@ -229,6 +229,10 @@ impl Agent {
             "the underlay",
             network::track_underlay(Arc::clone(&networks)),
         );
+        loops.spawn(
+            "the Engine's packet rules",
+            network::watch_engine_rules(Arc::clone(&networks)),
+        );
         loops.spawn("sites", network::track_sites(Arc::clone(&networks)));
         loops.spawn("the DNS zone", zone::reconcile(Arc::clone(&zone)));
         loops.spawn("LAN addresses", lan::reconcile(Arc::clone(&lan)));

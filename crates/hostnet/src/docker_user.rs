@@ -15,7 +15,7 @@ use wharfie_core::network::BRIDGE_PREFIX;
 
 use super::host_firewall::has_legacy_filter;
 use super::lan::{MARK, MARK_MASK};
-use super::nft::{Expr, Family, ForeignRule, Rule, TableId, Verdict};
+use super::nft::{Expr, Family, ForeignRule, Rule, TableId, Verdict, count_foreign_rules};
 use super::{Error, Namespace};
 
 const CHAIN: &str = "DOCKER-USER";
@@ -96,6 +96,27 @@ impl DockerUserRule {
         }
         Ok(has_chain || !has_legacy_filter(&self.namespace))
     }
+}
+
+/// Whether the kernel has the rules with which Docker translates the addresses of containers. Those of the legacy iptables
+/// are not seen.
+///
+/// # Errors
+/// The kernel refuses to list rules.
+pub fn has_docker_rules(host: &Namespace) -> Result<bool, Error> {
+    let count = |name, chain| {
+        count_foreign_rules(
+            host,
+            TableId {
+                family: Family::Ip,
+                name,
+            },
+            chain,
+        )
+    };
+    // A rule in `PREROUTING` jumps to Docker's own chain, which may be empty.
+    let has_iptables = count("nat", "DOCKER")?.is_some() && count("nat", "PREROUTING")? > Some(0);
+    Ok(has_iptables || count(NFTABLES_TABLE, NFTABLES_CHAIN)? > Some(0))
 }
 
 /// `-o wbr+ -m conntrack --ctstate DNAT -j ACCEPT`

@@ -41,7 +41,7 @@ mod vip;
 pub use conntrack::{forget, forget_port, forget_stranded, forget_untranslated};
 pub use default_route::replace_default_gateway;
 pub use dns_redirect::{DnsRedirect, DnsSockets};
-pub use docker_user::DockerUserRule;
+pub use docker_user::{DockerUserRule, has_docker_rules};
 pub use encryption::{
     ENCRYPTION_DEVICE, ENCRYPTION_PORT, EncryptedPeer, Encrypter, Encryption, SharedPort,
 };

@@ -27,7 +27,7 @@ const GROUPS: [&str; 4] = ["cluster", "model", "stack", "support"];
 
 /// The modules of the agent's `network`, from the top to the bottom.
 const NETWORK: &str = "
-    reconciler usage holds routes ping
+    reconciler usage holds routes ping engine_rules
     container_netns firewall_log ipam probes trace underlay sites
     allocate bridge_bypass bridges container_dns encryption faults firewalled_start change names overlays published_ports repair
     resolvers user_networks inspect state neighbours

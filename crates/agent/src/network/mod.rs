@@ -10,6 +10,7 @@ mod container_dns;
 mod container_netns;
 mod converted;
 mod encryption;
+mod engine_rules;
 mod faults;
 mod firewall;
 mod firewall_log;
@@ -59,6 +60,7 @@ use crate::sleep::Sleepers;
 
 use converted::ConvertedContainers;
 use encryption::Keys;
+pub(crate) use engine_rules::watch_engine_rules;
 use faults::Faults;
 use firewall_log::FirewallLog;
 pub(crate) use holds::HeldServices;

@@ -96,6 +96,16 @@ impl ForeignRule {
     }
 }
 
+/// Counts the rules of other programs in a chain. `None` if there is no such chain.
+pub(crate) fn count_foreign_rules(
+    namespace: &Namespace,
+    table: TableId<'_>,
+    chain: &str,
+) -> Result<Option<usize>, Error> {
+    let rules = list_rules(&mut connect(namespace)?, table, chain)?;
+    Ok(rules.map(|rules| rules.iter().filter(|rule| !is_ours(rule)).count()))
+}
+
 impl ListedTable {
     /// Counts our rules with a note in a chain.
     pub(crate) fn count_ours(&self, chain: &str, note: &str) -> usize {

@@ -19,7 +19,7 @@ pub(crate) use dump::RuleCounter;
 pub(crate) use expr::{Direction, Expr, Reject, Verdict};
 pub use fence::{Fence, Timer};
 pub(crate) use field::{Field, Type, concat};
-pub(crate) use foreign::{ForeignRule, prepend_rules};
+pub(crate) use foreign::{ForeignRule, count_foreign_rules, prepend_rules};
 pub(crate) use listing::{ListedTable, list_filter_tables};
 pub(crate) use live::{Edit, LiveTable, connect, list_ours, remove_ours};
 pub(crate) use monitor::Monitor;

@@ -324,3 +324,30 @@ fn network_works_without_nftables_where_it_is_safe() {
         Ok(())
     });
 }
+
+#[test]
+fn the_loss_of_the_engines_rules_is_reported_until_it_restarts() {
+    let compose = "services: {web: {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, restart: always}}";
+    let Some(cluster) = Cluster::standalone(1, "flushed", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    h1.stop_agent();
+    h1.host.machine().run("nft", ["flush", "ruleset"]).unwrap();
+    h1.start_agent();
+    crate::boot_files::wait_for_status(
+        h1,
+        &[
+            "Docker's packet rules were removed",
+            "systemctl restart docker",
+        ],
+    );
+
+    h1.host.engine().restart().unwrap();
+    wait_until(|| {
+        let output = h1.run("status");
+        ensure!(output.stdout.contains("All is well"), "{output}");
+        Ok(())
+    });
+}

@@ -368,6 +368,30 @@ pub struct DrainedTask {
     pub has_anonymous_data: bool,
 }
 
+/// `GET /v1/nodes/{node}/loss`: what happens if a node is lost now.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct Loss {
+    /// The services that have tasks there.
+    pub services: Vec<AffectedService>,
+    /// Whether the remaining nodes are a majority.
+    pub leaves_majority: bool,
+}
+
+/// A service with tasks on a node that is lost.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[cfg_attr(test, derive(schemars::JsonSchema))]
+pub struct AffectedService {
+    /// The stack.
+    pub stack: String,
+    /// The service.
+    pub service: String,
+    /// Number of its tasks on all nodes.
+    pub replicas: usize,
+    /// The placement of the node's tasks afterwards.
+    pub tasks: Vec<Explained>,
+}
+
 impl DrainedTask {
     /// Its name with that of its stack, as in `shop/db/1`.
     #[must_use]

@@ -7,11 +7,12 @@ use std::time::{Duration, Instant};
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use wharfie_api::{Drain, DrainedTask, Explained, Moved, Rebalance};
+use wharfie_api::{AffectedService, Drain, DrainedTask, Explained, Loss, Moved, Rebalance};
+use wharfie_core::cluster::drain::{self, Absence};
 use wharfie_core::cluster::presence::Partition;
 use wharfie_core::cluster::snapshot::{Placement, tasks};
 use wharfie_core::data::{DataSet, drain_target};
-use wharfie_core::model::assignment::Assignments;
+use wharfie_core::model::assignment::{Assignments, runs_isolated};
 use wharfie_core::model::protection::tie_name;
 use wharfie_core::stack::schedule::{self, Decision, Move, Verdict};
 use wharfie_core::{ClusterSnapshot, NodeId, NodeName, Stack};
@@ -167,11 +168,12 @@ impl StackManager {
             && self.networks.allocate_networks(stack).is_ok()
     }
 
-    /// The decisions about a drained node's tasks, by stack, after some data sets have left it.
-    fn decide_drain(
+    /// The decisions about an absent node's tasks, by stack, after some data sets have left it.
+    fn decide_without(
         &self,
         mut snapshot: ClusterSnapshot,
         id: &NodeId,
+        absence: Absence,
         switchovers: &[(DataSet, NodeId)],
     ) -> BTreeMap<String, Vec<Decision>> {
         for (set, to) in switchovers {
@@ -181,7 +183,7 @@ impl StackManager {
                 .volumes
                 .extend(ties.map(|tie| (tie, to.clone())));
         }
-        wharfie_core::cluster::drain::plan(snapshot, id, |snapshot, stack| {
+        drain::plan(snapshot, id, absence, |snapshot, stack| {
             if self.networks.is_of_one_host(stack) && !self.is_spread_by_drain(stack, id) {
                 self.networks.close_other_hosts(snapshot, stack);
             }
@@ -195,7 +197,7 @@ impl StackManager {
         let mut switchovers = self.switchovers(&snapshot, id);
         if !switchovers.is_empty() {
             // A move is refused unless all tasks of its set can follow.
-            let tried = self.decide_drain(snapshot.clone(), id, &switchovers);
+            let tried = self.decide_without(snapshot.clone(), id, Absence::Drained, &switchovers);
             switchovers.retain(|(set, _)| {
                 let mut decisions = tried.get(&set.stack).into_iter().flatten();
                 decisions.all(|d| {
@@ -204,7 +206,8 @@ impl StackManager {
             });
         }
         let mut all = Vec::new();
-        for (stack, decisions) in self.decide_drain(snapshot, id, &switchovers) {
+        for (stack, decisions) in self.decide_without(snapshot, id, Absence::Drained, &switchovers)
+        {
             let entry = self.context.cache.stack(&stack).unwrap_or_default();
             let desired = &entry.stack;
             let spreads = self.is_spread_by_drain(desired, id);
@@ -228,6 +231,56 @@ impl StackManager {
             }
         }
         all
+    }
+
+    /// What the loss of a node would do to the services.
+    fn plan_loss(&self, id: &NodeId) -> Loss {
+        let names = self.node_names();
+        let snapshot = Arc::unwrap_or_clone(self.context.snapshot());
+        let leaves_majority = drain::leaves_majority(&snapshot, id);
+        let remaining = snapshot.nodes.iter().filter(|n| n.reachable && n.id != id);
+        let counted = snapshot
+            .places
+            .iter()
+            .filter(|place| place.visibility != schedule::Visibility::Stopped);
+        let is_minority = 2 * remaining.count() < counted.count();
+        let mut services = Vec::new();
+        for (stack, decisions) in self.decide_without(snapshot, id, Absence::Lost, &[]) {
+            let entry = self.context.cache.stack(&stack).unwrap_or_default();
+            let mut by_service = BTreeMap::<String, Vec<Explained>>::new();
+            for decision in decisions {
+                let tasks = by_service.entry(decision.service.clone()).or_default();
+                let service = entry.stack.project.any_service(&decision.service);
+                // It has no task to make up for.
+                if service.is_some_and(|service| service.is_global()) {
+                    continue;
+                }
+                let is_only_task = entry.stack.count(&decision.service) == 1;
+                let stops = !leaves_majority
+                    && (is_minority && is_only_task
+                        || !runs_isolated(&entry.stack, &decision.service));
+                let mut task = describe_decision(decision, &names);
+                if stops && task.moves {
+                    (task.moves, task.waits, task.node) = (false, true, None);
+                    "waits for a majority".clone_into(&mut task.why);
+                }
+                tasks.push(task);
+            }
+            services.extend(
+                by_service
+                    .into_iter()
+                    .map(|(service, tasks)| AffectedService {
+                        stack: stack.clone(),
+                        replicas: entry.assignments.get(&service).map_or(0, |a| a.tasks.len()),
+                        service,
+                        tasks,
+                    }),
+            );
+        }
+        Loss {
+            services,
+            leaves_majority,
+        }
     }
 }
 
@@ -277,6 +330,17 @@ pub(super) async fn plan_drain(
 ) -> Response {
     match manager.context.nodes.find(&wanted) {
         Ok(node) => Json(manager.plan_drain(&node.id)).into_response(),
+        Err(failure) => error_response(StatusCode::NOT_FOUND, failure),
+    }
+}
+
+/// `GET /v1/nodes/{node}/loss`.
+pub(super) async fn plan_loss(
+    State(manager): State<Arc<StackManager>>,
+    Path(wanted): Path<String>,
+) -> Response {
+    match manager.context.nodes.find(&wanted) {
+        Ok(node) => Json(manager.plan_loss(&node.id)).into_response(),
         Err(failure) => error_response(StatusCode::NOT_FOUND, failure),
     }
 }

@@ -289,6 +289,7 @@ pub(crate) fn routes(manager: &Arc<StackManager>) -> Router {
         .serve(routes::ROLLOUT_STATUS, rollouts::status)
         .serve(routes::ROLLOUT_CHANGE, rollouts::change)
         .serve(routes::NODE_DRAIN_PLAN, maintenance::plan_drain)
+        .serve(routes::NODE_LOSS, maintenance::plan_loss)
         .serve(routes::NODE_DRAIN, maintenance::drain)
         .serve(routes::REBALANCE, maintenance::rebalance)
         .into_router()

@@ -191,6 +191,8 @@ routes! {
         NODE_PING: Get "/v1/nodes/{node}/ping" -> json(crate::nodes::Ping) = "node ping";
         /// Where the tasks of a node would run after a drain
         NODE_DRAIN_PLAN: Get "/v1/nodes/{node}/drain" -> list(DrainedTask) = "node drain plan";
+        /// Which services would move, and which would wait, if a node were lost
+        NODE_LOSS: Get "/v1/nodes/{node}/loss" -> json(crate::Loss) = "node what-if";
         /// Moves all tasks off a node, or allows tasks again
         NODE_DRAIN: Post "/v1/nodes/{node}/drain" (Drain) -> json(()) = "node drain";
         /// A stream to the `engine` or `agent` of a node

@@ -1,8 +1,9 @@
-//! Where the tasks of a node would go if it were drained, and when they have left it.
+//! Where the tasks of a node would go if it were drained or lost, and when they have left it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::NodeId;
+use crate::cluster::presence::{self, Partition};
 use crate::cluster::snapshot::{ClusterSnapshot, StackEntry, tasks};
 use crate::model::desired::{Stack, task};
 use crate::model::observed::TaskName;
@@ -16,19 +17,50 @@ struct Group {
     stacks: Vec<(String, StackEntry)>,
 }
 
-/// The decisions about the tasks of a node if it were drained, by stack. `confine` closes the nodes of a snapshot that a
+/// How a node goes away.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Absence {
+    /// It hands its tasks over.
+    Drained,
+    /// It falls silent for good.
+    Lost,
+}
+
+/// Whether the other nodes that answer would be a majority without this one.
+#[must_use]
+pub fn leaves_majority(snapshot: &ClusterSnapshot, node: &NodeId) -> bool {
+    let all = snapshot.nodes.iter().zip(&snapshot.places);
+    let counted = all.filter(|(_, place)| place.visibility != Visibility::Stopped);
+    let each = counted.map(|(n, place)| (&n.id, &place.labels, n.reachable && n.id != node));
+    presence::partition(each) == Partition::Majority
+}
+
+/// The decisions about the tasks of a node if it went away, by stack. `confine` closes the nodes of a snapshot that a
 /// stack cannot use.
 pub fn plan(
     mut snapshot: ClusterSnapshot,
     node: &NodeId,
+    absence: Absence,
     confine: impl Fn(&mut ClusterSnapshot, &Stack),
 ) -> BTreeMap<String, Vec<Decision>> {
+    if absence == Absence::Lost {
+        for lost in snapshot.nodes.iter_mut().filter(|n| n.id == node) {
+            lost.reachable = false;
+        }
+    }
     let mut running = snapshot.running_by_stack(|_| true);
     let mut planned = BTreeMap::new();
     for group in group_stacks(&mut snapshot, node, confine) {
         set_readiness(&mut snapshot, &group.readiness);
-        let drained = snapshot.places.iter_mut().filter(|place| place.id == node);
-        drained.for_each(|place| place.readiness = Readiness::Drained);
+        for place in snapshot.places.iter_mut().filter(|place| place.id == node) {
+            if absence == Absence::Lost {
+                place.readiness = Readiness::Gone("is lost".to_owned());
+                place.visibility = Visibility::Unknown;
+                place.silence = None;
+            } else {
+                place.readiness = Readiness::Drained;
+            }
+        }
         let mut cluster = snapshot.cluster();
         if snapshot
             .nodes
@@ -321,7 +353,7 @@ mod tests {
 
     #[test]
     fn tasks_move_unless_their_stack_is_confined() {
-        let planned = plan(snapshot(12), &"h2".into(), confine);
+        let planned = plan(snapshot(12), &"h2".into(), Absence::Drained, confine);
         let moves = planned.iter().map(|(name, decisions)| {
             let is_moved = matches!(decisions[0].verdict, Verdict::Moved { .. });
             (name.as_str(), is_moved)

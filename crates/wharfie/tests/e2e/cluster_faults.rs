@@ -382,3 +382,40 @@ fn up_succeeds_if_a_node_was_only_slow_at_its_start() {
     up.wait_for_exit().has_code(0);
     assert_eq!(running_tasks(&cluster, "slow").len(), 3);
 }
+
+#[test]
+fn the_cost_of_a_loss_is_known_beforehand() {
+    let compose = "
+x-base: &base {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, network_mode: none}
+services:
+  web: {<<: *base, deploy: {replicas: 2}}
+  app: {<<: *base, deploy: {replicas: 3}, volumes: [uploads:/uploads]}
+  db: {<<: *base, volumes: [uploads:/uploads, data:/data]}
+volumes: {uploads: {}, data: {}}
+";
+    let Some(cluster) = Cluster::new(2, "cost", compose) else {
+        return;
+    };
+    let h1 = cluster.node(1);
+    h1.ok("up -d");
+    let mut nodes = [1, 2].map(|n| cluster.node(n));
+    nodes.sort_by_key(|node| node.names().len());
+    let [other, holder] = nodes;
+    let before = nodes.map(|node| node.names());
+
+    let moves = |node: &Node| format!("1 of 2        moves to {}", node.name());
+    h1.ok(["node", "what-if", holder.name()]).says([
+        moves(other).as_str(),
+        "3 of 3",
+        "all 3 replicas of cost/app are tied to",
+        "cost_data and cost_uploads   nothing",
+        "data would be lost",
+        "no majority",
+    ]);
+    h1.ok(["node", "what-if", other.name()])
+        .says([moves(holder).as_str()])
+        .never_says("cost/db")
+        .never_says("data would be lost");
+    assert_eq!(nodes.map(|node| node.names()), before);
+    h1.fails(2, "node what-if h9").says(["h9"]);
+}

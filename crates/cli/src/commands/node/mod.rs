@@ -7,6 +7,7 @@ mod firewall;
 mod ping;
 mod remove;
 mod upgrade;
+mod what_if;
 
 use std::collections::BTreeMap;
 
@@ -42,6 +43,7 @@ enum What {
     Label(Label),
     Drain(Drain),
     Undrain(Undrain),
+    WhatIf(what_if::WhatIf),
     ConfirmDown(confirm_down::ConfirmDown),
     Rm(remove::Rm),
     Upgrade(upgrade::Upgrade),
@@ -130,6 +132,7 @@ impl Node {
             What::Label(label) => label.run(&agent).await,
             What::Drain(drain) => drain.run(context).await,
             What::Undrain(undrain) => set_drained(&agent, &undrain.nodes, false).await.map(drop),
+            What::WhatIf(what_if) => what_if.run(context).await,
             What::ConfirmDown(confirm) => confirm.run(context).await,
             What::Rm(rm) => rm.run(context).await,
         }

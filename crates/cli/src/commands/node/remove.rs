@@ -72,7 +72,10 @@ pub(super) fn warn_of_staying_tasks(node: &Node, plan: &[DrainedTask], leaving: 
 }
 
 /// The tasks of a node that have anonymous volumes, by their full names. The plan knows those of a node whose report is lost.
-fn anonymous_volumes(node: &Node, plan: &[DrainedTask]) -> BTreeMap<String, AnonymousVolumes> {
+pub(super) fn anonymous_volumes(
+    node: &Node,
+    plan: &[DrainedTask],
+) -> BTreeMap<String, AnonymousVolumes> {
     let containers = node.report.iter().flat_map(|report| &report.containers);
     let reported = containers.filter(|c| c.is_task()).filter_map(|c| {
         let name = TaskName::new(&c.project, &c.service, c.number);
@@ -85,7 +88,7 @@ fn anonymous_volumes(node: &Node, plan: &[DrainedTask]) -> BTreeMap<String, Anon
 
 /// The volumes that a node has and none of the `remaining` ones, or that stacks use there. Those of the `leaving` data sets
 /// do not count.
-fn only_copies(
+pub(super) fn only_copies(
     node: &Node,
     remaining: &[&Node],
     tied: &[TiedVolume],

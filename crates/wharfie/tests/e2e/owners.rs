@@ -54,7 +54,7 @@ const RULES: [(Rule, &str); 5] = [
          dns-export dns-import dns-ls dns-rm firewall-counters firewall-follow firewall-start image-prune image-rm ingress-add
          ingress-allow ingress-certificates ingress-explain ingress-import ingress-init ingress-release ingress-renew ingress-rm
          ingress-traefik join join-token network-create network-prune network-rm network-rm-local network-trace node-drain
-         node-drain-plan node-label node-ping node-request node-rm rebalance restore restore-list restore-repository
+         node-drain-plan node-label node-ping node-request node-rm node-what-if rebalance restore restore-list restore-repository
          secret-only-on secret-recover secret-recovery-key secret-rotate-all secret-rotate-keys socket-create socket-ls socket-rm template-put template-rm
          template-show token-create user-add user-inspect user-ls user-password user-rm user-set volume-backup-take-over
          volume-forget volume-move volume-move-plan volume-restore-backup volume-restore-part volume-rm volume-setup-backups",

@@ -249,12 +249,12 @@ impl StackManager {
             let entry = self.context.cache.stack(&stack).unwrap_or_default();
             let mut by_service = BTreeMap::<String, Vec<Explained>>::new();
             for decision in decisions {
-                let tasks = by_service.entry(decision.service.clone()).or_default();
                 let service = entry.stack.project.any_service(&decision.service);
-                // It has no task to make up for.
+                // No other node takes over the task of a global service.
                 if service.is_some_and(|service| service.is_global()) {
                     continue;
                 }
+                let tasks = by_service.entry(decision.service.clone()).or_default();
                 let is_only_task = entry.stack.count(&decision.service) == 1;
                 let stops = !leaves_majority
                     && (is_minority && is_only_task

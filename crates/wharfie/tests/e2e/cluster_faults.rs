@@ -389,6 +389,7 @@ fn the_cost_of_a_loss_is_known_beforehand() {
 x-base: &base {image: busybox, init: true, command: sleep 1000, stop_grace_period: 0s, network_mode: none}
 services:
   web: {<<: *base, deploy: {replicas: 2}}
+  each: {<<: *base, deploy: {mode: global}}
   app: {<<: *base, deploy: {replicas: 3}, volumes: [uploads:/uploads]}
   db: {<<: *base, volumes: [uploads:/uploads, data:/data]}
 volumes: {uploads: {}, data: {}}
@@ -415,6 +416,7 @@ volumes: {uploads: {}, data: {}}
     h1.ok(["node", "what-if", other.name()])
         .says([moves(holder).as_str()])
         .never_says("cost/db")
+        .never_says("cost/each")
         .never_says("data would be lost");
     assert_eq!(nodes.map(|node| node.names()), before);
     h1.fails(2, "node what-if h9").says(["h9"]);

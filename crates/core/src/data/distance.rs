@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::{DataSet, Problem};
+use crate::model::cidr;
 use crate::model::condition::Code;
 use crate::model::protection::Backup;
 
@@ -72,11 +73,8 @@ impl Distance {
         let address = split.map_or("", |(_, address)| address);
         let authority = address.split('/').next().unwrap_or_default();
         let host = authority.rsplit('@').next().unwrap_or_default();
-        let name = host.split(':').next().unwrap_or_default();
-        let is_loopback = name
-            .parse()
-            .is_ok_and(|ip: std::net::Ipv4Addr| ip.is_loopback());
-        if is_loopback || name == "localhost" || host.starts_with("[::1]") {
+        let end = if host.starts_with('[') { ']' } else { ':' };
+        if cidr::is_loopback(host.split(end).next().unwrap_or_default()) {
             Self::SameHost
         } else {
             Self::Remote

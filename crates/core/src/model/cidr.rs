@@ -9,6 +9,14 @@ use ipnet::IpNet;
 use serde::{Deserialize, Deserializer};
 use wharfie_compose::Invalid;
 
+/// Whether the host of a URL or of `host:port` means the machine that connects to it. Linux takes an unspecified address for that too.
+#[must_use]
+pub(crate) fn is_loopback(host: &str) -> bool {
+    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    host.eq_ignore_ascii_case("localhost")
+        || address.is_ok_and(|a| a.to_canonical().is_loopback() || a.is_unspecified())
+}
+
 /// Operations on address ranges that `ipnet` lacks.
 pub trait IpNetExt: Sized {
     /// Number of bits after the prefix.

@@ -1,13 +1,13 @@
 //! The clients that an ambassador accepts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
 use super::{Ambassador, read_remote, read_target};
 use crate::NodeId;
 use crate::cluster::site::Vantage;
+use crate::model::cidr;
 
 /// The clients of an ambassador. Programs on the nodes, and ambassadors with a target `NAME@node`, always reach it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -57,13 +57,12 @@ impl Ambassador {
     pub fn place_at(&mut self, node: &NodeId) {
         node.clone_into(&mut self.site);
         let mut targets = self.to.iter().filter_map(|to| read_target(to).ok());
-        let is_loopback = |server: &str| {
-            server.starts_with("localhost:")
-                || server
-                    .parse()
-                    .is_ok_and(|at: SocketAddr| at.ip().to_canonical().is_loopback())
+        let is_local = |server: &str| {
+            server
+                .rsplit_once(':')
+                .is_some_and(|(host, _)| cidr::is_loopback(host))
         };
-        if targets.any(|target| is_loopback(&target.service)) {
+        if targets.any(|target| is_local(&target.service)) {
             self.listen.get_or_insert(Listen::Nodes);
         }
     }

@@ -1,22 +1,15 @@
 //! Settings that make the Engine connect to a server on its own host.
 
-use std::net::IpAddr;
-
 use url::Url;
 use wharfie_compose::model::{Project, Service};
 
+use crate::model::cidr::is_loopback;
 use crate::model::published_port::PublishedPort;
 
 /// Where the `fluentd` driver connects without `fluentd-address`.
 const FLUENTD_DEFAULT: &str = "localhost:24224";
 /// The socket of every host's syslog.
 const SYSLOG_SOCKET: &str = "/dev/log";
-
-fn is_loopback(host: &str) -> bool {
-    let address = host.trim_matches(['[', ']']).parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost")
-        || address.is_ok_and(|a| a.is_loopback() || a.is_unspecified())
-}
 
 /// Whether an address of a log driver, with or without a scheme, means something else on each host.
 fn is_of_one_host(project: &Project, address: &str) -> bool {

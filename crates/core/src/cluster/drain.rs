@@ -29,8 +29,7 @@ pub enum Absence {
 /// Whether the other nodes that answer would be a majority without this one.
 #[must_use]
 pub fn leaves_majority(snapshot: &ClusterSnapshot, node: &NodeId) -> bool {
-    let all = snapshot.nodes.iter().zip(&snapshot.places);
-    let counted = all.filter(|(_, place)| place.visibility != Visibility::Stopped);
+    let counted = snapshot.possible_hosts();
     let each = counted.map(|(n, place)| (&n.id, &place.labels, n.reachable && n.id != node));
     presence::partition(each) == Partition::Majority
 }
@@ -48,6 +47,12 @@ pub fn plan(
             lost.reachable = false;
         }
     }
+    let answering = snapshot.possible_hosts().filter(|(n, _)| n.reachable);
+    let unseen = if 2 * answering.count() < snapshot.possible_hosts().count() {
+        Visibility::Partitioned
+    } else {
+        Visibility::Unknown
+    };
     let mut running = snapshot.running_by_stack(|_| true);
     let mut planned = BTreeMap::new();
     for group in group_stacks(&mut snapshot, node, confine) {
@@ -55,7 +60,7 @@ pub fn plan(
         for place in snapshot.places.iter_mut().filter(|place| place.id == node) {
             if absence == Absence::Lost {
                 place.readiness = Readiness::Gone("is lost".to_owned());
-                place.visibility = Visibility::Unknown;
+                place.visibility = unseen;
                 place.silence = None;
             } else {
                 place.readiness = Readiness::Drained;

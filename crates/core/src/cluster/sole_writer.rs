@@ -39,7 +39,7 @@ fn states<'a>(
 
 impl ClusterSnapshot {
     /// All nodes but those that are confirmed to be down.
-    fn possible_hosts(&self) -> impl Iterator<Item = (&NodeSnapshot, &schedule::Node)> {
+    pub(super) fn possible_hosts(&self) -> impl Iterator<Item = (&NodeSnapshot, &schedule::Node)> {
         let all = self.nodes.iter().zip(&self.places);
         all.filter(|(_, place)| place.visibility != Visibility::Stopped)
     }

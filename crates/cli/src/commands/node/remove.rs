@@ -111,9 +111,7 @@ pub(super) fn only_copies(
             .map(|t| t.name.clone()),
     );
     only.retain(|name| !leaving.iter().any(|set| set.members.contains(name)));
-    only.into_iter()
-        .map(|name| format!("volume {name}"))
-        .collect()
+    only
 }
 
 impl Rm {
@@ -172,7 +170,8 @@ impl Rm {
                 Default::default()
             };
             warn_of_staying_tasks(node, &plan, &leaving);
-            let mut kept = only_copies(node, &remaining, &tied, &leaving);
+            let volumes = only_copies(node, &remaining, &tied, &leaving);
+            let mut kept = BTreeSet::from_iter(volumes.iter().map(|name| format!("volume {name}")));
             for (name, state) in anonymous_volumes(node, &plan) {
                 let planned = drained.iter().find(|task| task.full_name() == name);
                 if planned.is_some_and(|task| task.placement.moves) {

@@ -60,7 +60,9 @@ async fn sets_without(
     let can_vote = 2 * others.iter().filter(|other| other.may_answer()).count() > others.len() + 1;
     for set in &mut sets {
         set.copies.retain(|copy| copy.reachable);
-        set.backup_age_ms.take_if(|_| set.is_backup_on_same_host);
+        if set.is_backup_on_same_host {
+            set.backup_age_ms = None;
+        }
         set.automatic_failover &= can_vote;
     }
     Ok(sets)
@@ -103,12 +105,9 @@ async fn data_of(
     let protected = sets
         .iter()
         .map(|set| [set.members.join(" and "), what_is_left(set)]);
-    let single = single.into_iter().map(|name| {
-        [
-            name.trim_start_matches("volume ").to_owned(),
-            NOTHING_LEFT.to_owned(),
-        ]
-    });
+    let single = single
+        .into_iter()
+        .map(|name| [name, NOTHING_LEFT.to_owned()]);
     Ok(protected.chain(single).collect())
 }
 
@@ -153,7 +152,10 @@ impl WhatIf {
                 "data would be lost with {name}: give its volumes a `standby` or a `backup` in `x-wharfie`"
             ));
         }
-        for one in loss.services.iter().filter(|_| !others.is_empty()) {
+        if others.is_empty() {
+            return Ok(());
+        }
+        for one in &loss.services {
             if one.replicas > 1
                 && one.tasks.len() == one.replicas
                 && one
@@ -167,7 +169,7 @@ impl WhatIf {
                 ));
             }
         }
-        if !loss.leaves_majority && !others.is_empty() {
+        if !loss.leaves_majority {
             output::warn(
                 "the other nodes would be no majority: singletons and jobs that run at most once would stop",
             );

@@ -37,8 +37,8 @@ const MAX_PARALLEL_TARGETS: usize = 128;
 const MAX_LOCAL_TASKS: usize = 4;
 /// Connections to tasks on other nodes that all nodes together make for one check, unless it asks for all.
 const REMOTE_TRIES: usize = 300;
-/// How long a cluster that is too large to try all of them relies on a result without failures, unless something has changed.
-/// That holds for each node and again for the one that asks, so a result can be twice as old.
+/// The age up to which a check without failures is reused in a cluster that needs more tries than that, unless something has changed.
+/// Each node reuses its own result, and the asking node reuses the sum, so `status` may show one that is twice as old.
 const LARGE_CLUSTER_MAX_AGE_MS: u32 = 30_000;
 /// The Engine's resolver, which listens in every container.
 const ENGINE_RESOLVER: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(127, 0, 0, 11));

@@ -46,7 +46,7 @@ struct RecentAddresses {
     last: Option<IpAddr>,
 }
 
-/// What decides on the addresses of a project's new containers.
+/// Assigns addresses to the new containers of one project.
 struct Assigner {
     manager: Arc<NetworkManager>,
     static_addresses: StaticAddresses,
@@ -65,9 +65,9 @@ impl Assigner {
             return Err(why.clone());
         }
         let objects = manager.context.cache.networks();
-        let object = objects.networks.get(name);
-        let assigned = match object.filter(|_| !manager.context.is_alone()) {
+        let assigned = match objects.networks.get(name) {
             None => None,
+            Some(_) if manager.context.is_alone() => None,
             Some(_) if manager.context.nodes.report().borrow().engine.is_empty() => {
                 return Err(format!(
                     "the agent has not listed this node's containers yet, so it knows no free address on {name}"
@@ -349,12 +349,15 @@ impl NetworkManager {
     ) -> Result<NetworkAssignment, AgentError> {
         let _only = self.addressing.claim_lock.lock().await;
         let take = |spares_engine| self.take_addresses(name, static_addresses, spares_engine);
+        if let Some(assigned) = take(true) {
+            return Ok(assigned);
+        }
         let objects = self.context.cache.networks();
         let claimed = objects.networks.get(name).zip(objects.slices.get(name));
         let is_scarce = claimed.is_some_and(|(object, claims)| {
             !network::has_spare_slice(object, claims, self.context.nodes.count())
         });
-        if let Some(assigned) = take(true).or_else(|| is_scarce.then(|| take(false)).flatten()) {
+        if is_scarce && let Some(assigned) = take(false) {
             return Ok(assigned);
         }
         let refused = self.claim_slice(name, static_addresses).await;

@@ -1,10 +1,10 @@
-"""Takes over Caddy and Traefik, and orders certificates through DNS providers. Run it as `make test-ingress`."""
+"""Takes over Caddy and Traefik, and orders certificates and publishes names at DNS providers. Run it as `make test-ingress`."""
 
 import argparse
 import logging
 import sys
 
-from tests.ingress import caddy, certificates, differences, grpc_calls, homelab, lego
+from tests.ingress import caddy, certificates, differences, grpc_calls, homelab, lego, public_dns
 from tests.ingress.site_lab import site_lab
 from tests.lab import run_scenarios
 
@@ -14,6 +14,9 @@ STEPS = {
     "homelab": homelab.check,
     "certificates": certificates.check,
     "lego": lego.check,
+    "dns-bind": public_dns.check_bind,
+    "dns-cloudflare": public_dns.check_cloudflare,
+    "dns-command": public_dns.check_command,
     "grpc": grpc_calls.check,
 }
 

@@ -1,6 +1,7 @@
 """mocks.py CERTIFICATE: servers that the lab lacks. Each request is a line on the output.
 
-8443 is Cloudflare's API, after its reference. It writes the records to BIND, but late.
+8443 is Cloudflare's API, after its reference. It writes the records of challenges to BIND, but late, and all
+records to cloudflare.json beside the certificate. It sees each client at the address in the file `router` there.
 3128 is a proxy for HTTPS.
 14100 is a load balancer in front of Pebble, which is busy twice.
 """
@@ -25,6 +26,17 @@ ZONES = [{"id": "a" * 32, "name": "example.org"}]
 # The API may answer with fewer items than were asked for.
 PAGE_SIZE = 2
 RECORDS = {f"{n:032}": {"type": "TXT", "name": "_acme-challenge.cf.example.org", "content": f'"{n}"'} for n in range(5)}
+RECORDS["b" * 32] = {"type": "A", "name": "proxied.example.org", "content": "192.0.2.9", "proxied": True}
+
+
+def error(code: int, message: str) -> bytes:
+    return json.dumps({"success": False, "errors": [{"code": code, "message": message}], "result": None}).encode()
+
+
+def save_records() -> None:
+    draft = CERTIFICATE.with_name("cloudflare.draft")
+    draft.write_text(json.dumps(list(RECORDS.values())))
+    draft.rename(draft.with_suffix(".json"))
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -52,6 +64,7 @@ class Handler(BaseHTTPRequestHandler):
 
 class Cloudflare(Handler):
     posts = itertools.count()
+    transaction = threading.Lock()
 
     def result(self, result: object, **more: object) -> None:
         self.answer(200, json.dumps({"success": True, "errors": [], "result": result, **more}).encode())
@@ -61,12 +74,25 @@ class Cloudflare(Handler):
         command = ["nsupdate", "-k", str(CERTIFICATE.with_name("acme.key"))]
         threading.Timer(3, subprocess.run, [command], {"input": script.encode()}).start()
 
-    def serve(self) -> None:
-        def error(code: int, message: str) -> bytes:
-            return json.dumps(
-                {"success": False, "errors": [{"code": code, "message": message}], "result": None}
-            ).encode()
+    def execute(self, batch: dict[str, list[dict[str, str]]]) -> None:
+        """All changes, or none."""
+        deletes, patches, posts = (batch.get(verb, []) for verb in ("deletes", "patches", "posts"))
+        with self.transaction:
+            if any(record["id"] not in RECORDS for record in deletes + patches):
+                self.answer(404, error(81044, "Record does not exist."))
+                return
+            for record in deletes:
+                del RECORDS[record["id"]]
+            for record in patches:
+                RECORDS[record["id"]] |= record
+            RECORDS.update({uuid.uuid4().hex: record for record in posts})
+            save_records()
+        self.result(batch)
 
+    def serve(self) -> None:
+        if self.path == "/cdn-cgi/trace":
+            self.answer(200, f"h=mock\nip={CERTIFICATE.with_name('router').read_text()}\n".encode())
+            return
         url, body = urlsplit(self.path), self.body()
         query = dict(parse_qsl(url.query))
         if self.headers["Authorization"] != "Bearer right-token":
@@ -81,6 +107,8 @@ class Cloudflare(Handler):
             self.result({})
         elif next(self.posts) == 0:
             self.be_busy(429, error(971, "Please wait and consider throttling your request speed"))
+        elif url.path.endswith("/batch"):
+            self.execute(json.loads(body))
         else:
             record = RECORDS[uuid.uuid4().hex] = json.loads(body)
             self.publish("add", record)
@@ -123,6 +151,7 @@ class Balancer(Handler):
 
 
 def main() -> None:
+    save_records()
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(CERTIFICATE, CERTIFICATE.with_suffix(".key"))
     for port, handler in ((8443, Cloudflare), (14100, Balancer)):

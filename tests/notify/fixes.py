@@ -579,6 +579,16 @@ def certificate_failed(case: Case) -> None:
 
 
 @row
+def public_dns_failed(case: Case) -> None:
+    """`make test-ingress` follows the fixes for a provider that refuses, and for the records of others."""
+    (host,) = case.start()
+    host.wharfie("ingress", "init", "--publish-dns", "command:/bin/true")
+    case.up(SERVER | route(host="shop.example.org", tls="never"))
+    case.appears()
+    case.follow("node label", NODE=host.name, ADDRESS=host.address)
+
+
+@row
 def git_poll_failed(case: Case) -> None:
     repository = follow_repository(case)
     repository.git("branch", "--move", "other")

@@ -51,11 +51,16 @@ pub(crate) enum Reach {
     Any,
     /// Not the loopback, and no link-local address, where clouds serve their credentials.
     Remote,
+    /// Only over IPv4, and through no proxy, so that the server sees the address of this host's router.
+    DirectIpv4,
 }
 
 /// The addresses of a server.
 pub(crate) async fn resolve(host: &str, port: u16, reach: Reach) -> io::Result<Vec<SocketAddr>> {
-    let addresses = Vec::from_iter(tokio::net::lookup_host((host, port)).await?);
+    let mut addresses = Vec::from_iter(tokio::net::lookup_host((host, port)).await?);
+    if reach == Reach::DirectIpv4 {
+        addresses.retain(SocketAddr::is_ipv4);
+    }
     let is_local = |address: &SocketAddr| match address.ip().to_canonical() {
         IpAddr::V4(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_link_local(),
         IpAddr::V6(ip) => ip.is_loopback() || ip.is_unspecified() || ip.is_unicast_link_local(),
@@ -176,7 +181,7 @@ where
         .port_u16()
         .unwrap_or(if tls.is_some() { 443 } else { 80 });
     let reach = request.extensions().get().copied().unwrap_or_default();
-    let proxy = if tls.is_some() {
+    let proxy = if tls.is_some() && reach != Reach::DirectIpv4 {
         proxy_for(&uri, &host, request.extensions().get())?
     } else {
         None

@@ -246,6 +246,11 @@ impl Agent {
             "requests of rollouts",
             ingress::watch_traffic(Arc::clone(&ingress), found_traffic),
         );
+        loops.spawn(
+            "public addresses",
+            ingress::find_public_addresses(Arc::clone(&ingress)),
+        );
+        loops.spawn("public names", ingress::publish_names(Arc::clone(&ingress)));
         loops.spawn("the proxy", ingress::reconcile(ingress));
         loops.spawn("certificates", ingress::maintain_certificates(certificates));
         let observer = Observer {

@@ -193,6 +193,9 @@ pub struct Explained {
     /// The certificate that clients see, or why there is none. Unset for a request over HTTP.
     #[serde(default)]
     pub certificate: Option<String>,
+    /// What `--publish-dns` has done for each host name of the route.
+    #[serde(default)]
+    pub records: Vec<String>,
 }
 
 /// Query of `GET /v1/connect`.

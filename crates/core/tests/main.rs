@@ -25,6 +25,7 @@ mod network;
 mod notifications;
 mod pod;
 mod previous;
+mod public_dns;
 mod receivers;
 mod reconcile;
 mod releases;

@@ -273,6 +273,7 @@ impl IngressManager {
             notes: clashes
                 .chain(ignored)
                 .chain(table.old_proxy.describe(&settings.labels))
+                .chain(self.unpublished_names(&table))
                 .collect(),
             findings: self.findings(&table),
             settings: Some(settings),
@@ -299,6 +300,9 @@ impl IngressManager {
             _ => None,
         };
         Ok(Explained {
+            records: route
+                .map(|route| self.describe_records(route))
+                .unwrap_or_default(),
             certificate,
             tasks: tasks.collect(),
             route: route.map(|r| self.line(r, &services)),

@@ -61,6 +61,9 @@ impl IngressManager {
         if let Some(setup) = &request.traefik {
             self.write(IMPORTED, Some(setup), "ingress import").await?;
         }
+        if new.publish_dns.is_some() {
+            self.create_dns_mark().await?;
+        }
         self.write(SETTINGS, Some(&*new), note).await?;
         if before.traefik.is_some() && request.old_proxy == Some(OldProxyChoice::Ignore) {
             self.write(IMPORTED, None::<&Setup>, note).await?;
@@ -94,11 +97,13 @@ impl IngressManager {
             return Err(AgentError::invalid("HTTP and HTTPS need different ports"));
         }
 
-        if let Some(acme) = &new.acme {
-            self.certificates
-                .check_credentials(acme, request.credentials.as_ref())
-                .await?;
+        if let Some(publishing) = &new.publish_dns {
+            publishing.check()?;
+            self.context.check_all_are_upgraded("`--publish-dns`")?;
         }
+        self.certificates
+            .check_credentials(new, request.credentials.as_ref())
+            .await?;
         let before = self.context.ingress_settings().and_then(|old| old.acme);
         if let Some(code) = new.acme.as_ref().and_then(Acme::lego_provider)
             && before.as_ref().and_then(Acme::lego_provider) != Some(code)

@@ -12,6 +12,7 @@ use wharfie_core::data::verification::Verification;
 use wharfie_core::data::{BackupState, Term};
 use wharfie_core::director::{self, Address, Director, RecordSet};
 use wharfie_core::git::{Deployment, PollFindings, Repository};
+use wharfie_core::ingress::public_dns::{FoundAddresses, PublicName};
 use wharfie_core::ingress::sleep::{self, Sleep};
 use wharfie_core::jobs::{self, Ledger};
 use wharfie_core::model::assignment::{self, Assignment};
@@ -172,6 +173,15 @@ kinds! {
     /// Services that sleep or wake up, by `stack/service`.
     SLEEP: Sleep = sleep::SLEEP,
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |name| Wakes::Placement(stack_of(name).to_owned()) };
+    /// The mark of the cluster's public DNS records. A restored copy of the cluster must not have it.
+    DNS_MARK: String = "dns-mark",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// The public addresses that each node has found, by its id.
+    PUBLIC_ADDRESSES: FoundAddresses = "public-addresses",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
+    /// The state of each public host name at its DNS provider.
+    PUBLIC_NAME: PublicName = "public-name",
+        { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Snapshot, wakes: |_| Wakes::Nobody };
     /// Notes of `Idempotency-Key` headers, by a digest of user and key.
     REQUEST_KEY: RequestNote = "request-key",
         { history: Versions(1), backup: Nothing, owner: Cluster, conflict: Ignore, cache: Uncached, wakes: |_| Wakes::Nobody };

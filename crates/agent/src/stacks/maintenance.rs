@@ -233,17 +233,11 @@ impl StackManager {
         all
     }
 
-    /// What the loss of a node would do to the services.
+    /// Plans which of a node's services would move after its loss, and which would wait.
     fn plan_loss(&self, id: &NodeId) -> Loss {
         let names = self.node_names();
         let snapshot = Arc::unwrap_or_clone(self.context.snapshot());
         let leaves_majority = drain::leaves_majority(&snapshot, id);
-        let remaining = snapshot.nodes.iter().filter(|n| n.reachable && n.id != id);
-        let counted = snapshot
-            .places
-            .iter()
-            .filter(|place| place.visibility != schedule::Visibility::Stopped);
-        let is_minority = 2 * remaining.count() < counted.count();
         let mut services = Vec::new();
         for (stack, decisions) in self.decide_without(snapshot, id, Absence::Lost, &[]) {
             let entry = self.context.cache.stack(&stack).unwrap_or_default();
@@ -255,10 +249,7 @@ impl StackManager {
                     continue;
                 }
                 let tasks = by_service.entry(decision.service.clone()).or_default();
-                let is_only_task = entry.stack.count(&decision.service) == 1;
-                let stops = !leaves_majority
-                    && (is_minority && is_only_task
-                        || !runs_isolated(&entry.stack, &decision.service));
+                let stops = !leaves_majority && !runs_isolated(&entry.stack, &decision.service);
                 let mut task = describe_decision(decision, &names);
                 if stops && task.moves {
                     (task.moves, task.waits, task.node) = (false, true, None);
@@ -355,10 +346,13 @@ pub(super) async fn drain(
         Ok(node) => node,
         Err(failure) => return error_response(StatusCode::NOT_FOUND, failure),
     };
-    match manager.drain(node.id, drained).await {
-        Ok(()) => Json(()).into_response(),
-        Err(failure) => error_response(StatusCode::INTERNAL_SERVER_ERROR, failure),
+    if let Err(failure) = manager.drain(node.id.clone(), drained).await {
+        return error_response(StatusCode::INTERNAL_SERVER_ERROR, failure);
     }
+    if drained && let Err(failure) = manager.wait_for_visitors(&node).await {
+        return error_response(StatusCode::CONFLICT, failure);
+    }
+    Json(()).into_response()
 }
 
 /// `POST /v1/rebalance`.

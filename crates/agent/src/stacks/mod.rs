@@ -40,6 +40,7 @@ mod taken;
 mod vacate;
 mod variables;
 mod wake;
+mod withdrawal;
 pub(crate) mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -87,6 +88,8 @@ pub(crate) struct StackManager {
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::model::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
+    /// Since when this agent knows that the addresses of a drained node have left the public names.
+    withdrawn: Mutex<BTreeMap<wharfie_core::NodeId, tokio::time::Instant>>,
     /// Set before the agent connects to the Engine.
     pub(crate) data_guard: std::sync::OnceLock<Arc<dyn DataGuard>>,
 }
@@ -105,6 +108,7 @@ impl StackManager {
     ) -> Result<Arc<Self>, AgentError> {
         let manager = Arc::new(Self {
             context: Arc::clone(&networks.context),
+            withdrawn: Mutex::default(),
             networks,
             lan,
             images,

@@ -49,6 +49,7 @@ impl StackManager {
                     "`wharfie status` shows what is wrong. Then run `wharfie node rm {name}` again, or `wharfie node rm --no-drain {name}`, which may run tasks twice for a moment"
                 ))
             })?;
+            self.wait_for_visitors(node).await?;
         }
         let Some((stack, service)) = departure.sole_writer(&self.context.snapshot()) else {
             return Ok(());

@@ -3,6 +3,7 @@
 mod acme;
 mod import;
 mod init;
+mod public_dns;
 
 use clap::{Args, Subcommand};
 use serde_json::json;
@@ -316,6 +317,7 @@ impl Explain {
             Some(route) => lines.extend(explain_route(route, &explained.tasks)),
         }
         lines.extend(explained.certificate);
+        lines.extend(explained.records);
         let others = explained.others.iter();
         lines.extend(others.map(|(name, why)| format!("not {name}: {why}")));
         output::lines(lines)?;

@@ -121,7 +121,7 @@ pub struct Dns {
     pub wait_secs: Option<u32>,
 }
 
-/// A place for the records of challenges.
+/// A place for DNS records.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredProvider", into = "StoredProvider")]
 pub enum DnsProvider {

@@ -23,6 +23,7 @@ mod nginx_proxy;
 pub mod old_proxy;
 mod order;
 pub mod pattern;
+pub mod public_dns;
 pub mod rule;
 pub mod servers;
 pub mod site;
@@ -264,9 +265,19 @@ pub struct Settings {
     /// Certificates in files of nodes.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificate_files: Vec<CertificateFiles>,
+    /// Where the addresses of public host names are written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub publish_dns: Option<public_dns::Publishing>,
 }
 
 impl Settings {
+    /// The providers that prove and publish names. They share one set of credentials.
+    pub fn dns_providers(&self) -> impl Iterator<Item = &certificates::DnsProvider> {
+        let proving = self.acme.iter().filter_map(|acme| acme.dns.as_ref());
+        let publishing = self.publish_dns.iter().map(|dns| &dns.provider);
+        proving.map(|dns| &dns.provider).chain(publishing)
+    }
+
     /// The names of the proxies whose labels define routes.
     #[must_use]
     pub fn proxies(&self) -> Vec<&'static str> {
@@ -288,6 +299,7 @@ impl Default for Settings {
             exposed_by_default: false,
             limits: Limits::default(),
             certificate_files: Vec::new(),
+            publish_dns: None,
         }
     }
 }

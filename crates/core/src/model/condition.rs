@@ -225,6 +225,8 @@ codes! {
     RouteErrors = "route-errors", Critical, WhileTrue;
     /// A certificate has expired, or cannot be ordered.
     CertificateFailed = "certificate-failed", Warning, WhileTrue;
+    /// The records of a public host name do not follow the nodes.
+    PublicDnsFailed = "public-dns-failed", Warning, WhileTrue;
     /// A git repository cannot be polled.
     GitPollFailed = "git-poll-failed", Warning, WhileTrue;
     /// The last commit has failed.

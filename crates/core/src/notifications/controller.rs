@@ -59,6 +59,7 @@ fn may_follow_loss(code: Code) -> bool {
             | Code::BootFailed
             | Code::RouteClosed
             | Code::CertificateFailed
+            | Code::PublicDnsFailed
             | Code::ReceiverRefuses
             | Code::ReceiverMissing
     );

@@ -52,5 +52,5 @@ pub use serial::Version;
 pub use server::{Server, Settings};
 pub use text::show;
 pub use tsig::Key;
-pub use update::Update;
+pub use update::{Change, Update};
 pub use zones::{Secondary, TransferRule, Zone, Zones};

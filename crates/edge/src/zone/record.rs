@@ -69,6 +69,15 @@ impl Record {
         }
     }
 
+    /// The first string of a TXT record.
+    #[must_use]
+    pub fn text(&self) -> Option<&str> {
+        match (self.kind, self.data.split_first()?) {
+            (kind::TXT, (length, rest)) => str::from_utf8(rest.get(..usize::from(*length))?).ok(),
+            _ => None,
+        }
+    }
+
     /// The name that the record points to, for NS, CNAME, PTR, MX and SRV records.
     #[must_use]
     pub fn target(&self) -> Option<Name> {

@@ -3,11 +3,12 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use instant_acme::ExternalAccountKey;
-use wharfie_core::ingress::Acme;
 use wharfie_core::ingress::certificates::{ACCOUNT_KEY, CREDENTIALS, Credentials};
+use wharfie_core::ingress::{Acme, Settings};
 
-use super::{CertificateManager, dns};
+use super::CertificateManager;
 use crate::error::AgentError;
+use crate::ingress::dns_providers;
 
 /// The key that binds a new account to one at the authority (RFC 8555 section 7.3.4).
 pub(super) fn account_key(
@@ -38,16 +39,24 @@ impl CertificateManager {
     /// Checks that new credentials, or else the stored ones, suit the settings.
     pub(in crate::ingress) async fn check_credentials(
         &self,
-        acme: &Acme,
+        settings: &Settings,
         new: Option<&Credentials>,
     ) -> Result<(), AgentError> {
         let stored = self.stored().await;
         let credentials = new.unwrap_or(&stored.credentials);
-        account_key(acme, credentials)
-            .map_err(|why| AgentError::invalid(why).help("`--acme-credentials FILE` reads them"))?;
-        acme.dns.as_ref().map_or(Ok(()), |dns| {
-            dns::check_credentials(&dns.provider, credentials)
-        })
+        if let Some(acme) = &settings.acme {
+            account_key(acme, credentials).map_err(|why| {
+                AgentError::invalid(why).help("`--acme-credentials FILE` reads them")
+            })?;
+        }
+        let mut providers = settings.dns_providers();
+        providers.try_for_each(|provider| dns_providers::check_credentials(provider, credentials))
+    }
+
+    /// The stored credentials. `None` while this node cannot decrypt them.
+    pub(in crate::ingress) async fn credentials(&self) -> Option<Credentials> {
+        let stored = self.stored().await;
+        (stored.is_complete || !stored.credentials.is_empty()).then(|| stored.credentials.clone())
     }
 
     pub(in crate::ingress) async fn store_credentials(

@@ -1,9 +1,6 @@
 //! The TXT records that prove names (DNS-01): where they belong, and when the world sees them.
 
-mod cloudflare;
-pub(super) mod command;
 mod lookup;
-mod rfc2136;
 
 use std::time::Duration;
 
@@ -11,12 +8,10 @@ use wharfie_core::ingress::Acme;
 use wharfie_core::ingress::certificates::{Credentials, Dns, DnsProvider};
 use wharfie_edge::zone::Name;
 
-use self::cloudflare::Cloudflare;
 use self::lookup::Resolvers;
-use self::rfc2136::UpdateServer;
 use super::CertificateManager;
 use super::order::OrderError;
-use crate::error::AgentError;
+use crate::ingress::dns_providers::{Cloudflare, UpdateServer, command, parse};
 use crate::zone::challenge_name;
 
 /// The DNS provider of the cluster.
@@ -24,31 +19,6 @@ pub(super) struct Provider<'p> {
     manager: &'p CertificateManager,
     settings: Dns,
     credentials: &'p Credentials,
-}
-
-/// Checks that the credentials are those that a provider needs.
-pub(super) fn check_credentials(
-    provider: &DnsProvider,
-    credentials: &Credentials,
-) -> Result<(), AgentError> {
-    let checked = match provider {
-        DnsProvider::Cloudflare(api) => Cloudflare::new(api, credentials).map(drop),
-        DnsProvider::Rfc2136(server) => UpdateServer::new(server, credentials).map(drop),
-        DnsProvider::Command(program) if !program.starts_with('/') => {
-            return Err(AgentError::invalid(format!(
-                "{program:?} is not an absolute path"
-            )));
-        }
-        DnsProvider::Command(_) | DnsProvider::Lego(_) | DnsProvider::Zone => Ok(()),
-    };
-    checked.map_err(|why| {
-        AgentError::invalid(why.to_string()).help("`--acme-credentials FILE` reads them")
-    })
-}
-
-fn parse(name: &str) -> Result<Name, OrderError> {
-    name.parse()
-        .map_err(|why| OrderError::Refused(format!("{name}: {why}")))
 }
 
 impl<'p> Provider<'p> {
@@ -118,29 +88,22 @@ impl<'p> Provider<'p> {
     pub(super) async fn set(&self, name: &str, value: &str, adds: bool) -> Result<(), OrderError> {
         let parsed = parse(name)?;
         match &self.settings.provider {
-            _ if self.is_own(&parsed) => {
-                Ok(self.manager.zone.set_challenge(name, value, adds).await?)
-            }
-            DnsProvider::Zone | DnsProvider::Lego(_) => Ok(()),
+            _ if self.is_own(&parsed) => self.manager.zone.set_challenge(name, value, adds).await?,
+            DnsProvider::Zone | DnsProvider::Lego(_) => {}
             DnsProvider::Cloudflare(api) => {
-                Cloudflare::new(api, self.credentials)?
-                    .set(&parsed, value, adds)
-                    .await
+                let cloudflare = Cloudflare::new(api, self.credentials)?;
+                cloudflare.set_text(&parsed, value, adds).await?;
             }
             DnsProvider::Rfc2136(server) => {
-                UpdateServer::new(server, self.credentials)?
-                    .set(&parsed, value, adds)
-                    .await
+                let server = UpdateServer::new(server, self.credentials)?;
+                server.set_text(&parsed, value, adds).await?;
             }
             DnsProvider::Command(program) => {
-                command::run(
-                    program,
-                    self.credentials,
-                    [if adds { "present" } else { "cleanup" }, name, value],
-                )
-                .await
+                let verb = if adds { "present" } else { "cleanup" };
+                command::run(program, self.credentials, &[verb, name, value]).await?;
             }
         }
+        Ok(())
     }
 
     /// Returns when the authority will find a record.

@@ -14,10 +14,10 @@ use wharfie_core::ingress::certificates::{Credentials, Order};
 use wharfie_core::ingress::lego::{ACCOUNTS, Run, is_provider};
 
 use super::CertificateManager;
-use super::dns::command::last_line;
 use super::order::OrderError;
 use crate::error::AgentError;
 use crate::executors::blocking;
+use crate::ingress::dns_providers::command::last_line;
 
 /// Some providers take half an hour until their servers have a record.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(60 * 60);

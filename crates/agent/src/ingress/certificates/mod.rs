@@ -109,7 +109,7 @@ pub(crate) struct CertificateManager {
     context: Arc<Context>,
     networks: Arc<NetworkManager>,
     secrets: Arc<SecretManager>,
-    zone: Arc<ZoneManager>,
+    pub(super) zone: Arc<ZoneManager>,
     /// Follows the proxy's configuration, so it is empty after a start and late after a change. Requests bring their own.
     wanted: watch::Sender<Wanted>,
     /// Signalled when a certificate or an order may have changed, or the nodes that are up.

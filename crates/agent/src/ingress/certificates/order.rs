@@ -15,6 +15,7 @@ use super::CertificateManager;
 use super::dns::Provider;
 use crate::context::now;
 use crate::error::AgentError;
+use crate::ingress::dns_providers::ProviderError;
 
 /// Time that the authority has to check a name, and to issue the certificate.
 const AUTHORITY: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(120));
@@ -94,6 +95,16 @@ impl From<Error> for OrderError {
 impl From<rcgen::Error> for OrderError {
     fn from(error: rcgen::Error) -> Self {
         Self::Refused(error.to_string())
+    }
+}
+
+impl From<ProviderError> for OrderError {
+    fn from(error: ProviderError) -> Self {
+        match error {
+            ProviderError::Delayed(why) => Self::Delayed(why),
+            ProviderError::Busy(why, until) => Self::busy(why, Some(until)),
+            ProviderError::Refused(why) => Self::Refused(why),
+        }
     }
 }
 

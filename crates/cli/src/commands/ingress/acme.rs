@@ -31,7 +31,7 @@ pub(super) struct AcmeOptions {
     #[arg(long, value_name = "PROVIDER", value_parser = provider)]
     acme_dns: Option<ProviderChoice>,
     /// File with the secrets for the DNS provider and the CA, as lines of NAME=VALUE; "-" for standard input
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, visible_alias = "dns-credentials", value_name = "FILE")]
     acme_credentials: Option<PathBuf>,
     /// Resolver for finding aliases and authoritative servers (repeatable) [default: those of the host]
     #[arg(long, value_name = "ADDRESS", value_parser = resolver)]
@@ -46,9 +46,9 @@ pub(super) struct AcmeOptions {
 
 /// A provider, or none.
 #[derive(Debug, Clone)]
-struct ProviderChoice(Option<DnsProvider>);
+pub(super) struct ProviderChoice(pub(super) Option<DnsProvider>);
 
-fn provider(text: &str) -> Result<ProviderChoice, String> {
+pub(super) fn provider(text: &str) -> Result<ProviderChoice, String> {
     Ok(ProviderChoice(Some(
         match text.split_once(':').unwrap_or((text, "")) {
             ("none", "") => return Ok(ProviderChoice(None)),
@@ -97,8 +97,8 @@ fn read_credentials(text: &str, sole: Option<&str>) -> Result<Credentials, Strin
 }
 
 impl AcmeOptions {
-    /// Changes the settings, and returns new credentials.
-    pub(super) fn apply_to(&self, settings: &mut Settings) -> Result<Option<Credentials>, Failure> {
+    /// Changes the settings.
+    pub(super) fn apply_to(&self, settings: &mut Settings) -> Result<(), Failure> {
         match self.acme.as_deref() {
             Some("none") => settings.acme = None,
             Some(mail) if !mail.contains('@') => {
@@ -119,9 +119,8 @@ impl AcmeOptions {
         let has_dns_options = !self.acme_dns_resolver.is_empty() || self.acme_dns_wait.is_some();
         let Some(acme) = &mut settings.acme else {
             let texts = [&self.acme_server, &self.acme_eab].map(Option::is_some);
-            let files = [&self.acme_roots, &self.acme_credentials].map(Option::is_some);
             if texts.contains(&true)
-                || files.contains(&true)
+                || self.acme_roots.is_some()
                 || self.acme_dns.is_some()
                 || has_dns_options
             {
@@ -129,7 +128,7 @@ impl AcmeOptions {
                     "the options that begin with --acme- need --acme with a mail address",
                 ));
             }
-            return Ok(None);
+            return Ok(());
         };
         self.set_authority(acme)?;
         match &self.acme_dns {
@@ -154,12 +153,28 @@ impl AcmeOptions {
                 dns.resolvers.clone_from(&self.acme_dns_resolver);
             }
         }
+        Ok(())
+    }
+
+    /// Reads the new credentials for these settings, if there are any.
+    pub(super) fn credentials(&self, settings: &Settings) -> Result<Option<Credentials>, Failure> {
         let Some(path) = &self.acme_credentials else {
             return Ok(None);
         };
-        let sole = match acme.dns.as_ref().map(|dns| &dns.provider) {
-            Some(DnsProvider::Cloudflare(_)) => Some("CF_DNS_API_TOKEN"),
-            _ => (!acme.account_key_id.is_empty()).then_some(ACCOUNT_KEY),
+        let acme = settings.acme.as_ref();
+        if acme.is_none() && settings.publish_dns.is_none() {
+            return Err(Failure::usage(
+                "credentials need --acme with a mail address, or --publish-dns",
+            ));
+        }
+        let sole = if settings
+            .dns_providers()
+            .any(|p| matches!(p, DnsProvider::Cloudflare(_)))
+        {
+            Some("CF_DNS_API_TOKEN")
+        } else {
+            acme.is_some_and(|acme| !acme.account_key_id.is_empty())
+                .then_some(ACCOUNT_KEY)
         };
         let (name, text) =
             input::read_argument(path, MAX_CREDENTIALS_BYTES, "it takes lines of NAME=VALUE")?;

@@ -10,6 +10,7 @@ use wharfie_core::NodeId;
 use wharfie_core::ingress::{AccessLog, CertificateFiles, LabelKind, Settings, definition};
 
 use super::acme::AcmeOptions;
+use super::public_dns::{self, PublicDnsOptions};
 use crate::context::Context;
 use crate::control::Control;
 
@@ -18,7 +19,7 @@ use crate::output;
 /// Enables the proxy, or changes its settings. Omitted options keep their values.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  wharfie ingress init\n  wharfie ingress init --http 8080 --https 8443\n  wharfie ingress init --labels traefik,nginx-proxy,caddy\n  wharfie ingress init --access-log json\n  wharfie ingress init --acme it@example.org --acme-dns cloudflare --acme-credentials token.txt"
+    after_help = "Examples:\n  wharfie ingress init\n  wharfie ingress init --http 8080 --https 8443\n  wharfie ingress init --labels traefik,nginx-proxy,caddy\n  wharfie ingress init --access-log json\n  wharfie ingress init --acme it@example.org --acme-dns cloudflare --acme-credentials token.txt\n  wharfie ingress init --publish-dns cloudflare --dns-credentials token.txt"
 )]
 pub(super) struct Init {
     /// Port for HTTP on each node; 0 for none [default: 80]
@@ -45,6 +46,8 @@ pub(super) struct Init {
     access_log: Option<Log>,
     #[command(flatten)]
     acme: AcmeOptions,
+    #[command(flatten)]
+    public_dns: PublicDnsOptions,
     /// Certificate and key, as PEM files on this node; all nodes serve them and pick up changes (repeatable; "none"
     /// removes all)
     #[arg(long, value_name = "CHAIN,KEY")]
@@ -133,9 +136,11 @@ impl Init {
         let before: IngressStatus = agent.call(routes::INGRESS_LS).await?;
         let mut settings = before.settings.unwrap_or_default();
         let acme_before = settings.acme.clone();
+        let publishing_before = settings.publish_dns.clone();
         self.apply_to(&mut settings);
-        let credentials = self.acme.apply_to(&mut settings)?;
-
+        self.acme.apply_to(&mut settings)?;
+        self.public_dns.apply_to(&mut settings)?;
+        let credentials = self.acme.credentials(&settings)?;
         self.set_certificates(&mut settings)?;
         let request = SetIngress {
             settings,
@@ -177,6 +182,9 @@ impl Init {
         ))?;
         if request.settings.acme != acme_before {
             output::line(&describe_certificates(&request.settings))?;
+        }
+        if request.settings.publish_dns != publishing_before {
+            output::line(&public_dns::describe(&request.settings))?;
         }
         Ok(())
     }

@@ -89,7 +89,8 @@ struct Label {
 /// Moves all tasks from nodes to other nodes.
 ///
 /// Volumes with standby copies move with their tasks. Other tasks with local data stay, and are listed:
-/// `--volumes` moves those too, and stops each of them for a moment.
+/// `--volumes` moves those too, and stops each of them for a moment. If the cluster publishes DNS records,
+/// the command ends once visitors have stopped using the node's address.
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  wharfie node drain h3")]
 struct Drain {
@@ -187,6 +188,12 @@ async fn set_drained(
     // Change nothing unless all of them exist.
     let found = names.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
     let found = found.collect::<Result<Vec<_>, _>>()?;
+    let publishing = if drained {
+        let settings = agent.call(routes::INGRESS_LS).await?.settings;
+        settings.and_then(|settings| settings.publish_dns)
+    } else {
+        None
+    };
     for node in &found {
         if drained {
             let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
@@ -196,6 +203,12 @@ async fn set_drained(
                     task.stack, task.placement.task
                 ));
             }
+        }
+        if let Some(publishing) = &publishing {
+            output::say(&format!(
+                "Withdrawing any public address of {}, which takes its TTL of {} s",
+                node.name, publishing.ttl
+            ));
         }
         let route = routes::NODE_DRAIN.at([&node.id]);
         agent.send(route, &wharfie_api::Drain { drained }).await?;

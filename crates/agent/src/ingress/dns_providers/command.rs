@@ -1,18 +1,18 @@
-//! A program that writes records at any DNS provider. It has the arguments of lego's provider `exec`.
+//! A program that writes records at any DNS provider. For challenges, it has the arguments of lego's provider `exec`.
 
 use std::process::Stdio;
 use std::time::Duration;
 
 use wharfie_core::ingress::certificates::Credentials;
 
-use super::super::order::OrderError;
+use super::ProviderError;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
 /// Characters at the end of its error output that a message has.
 const MAX_MESSAGE_CHARS: usize = 300;
 
 /// The last line of a program's output, without secrets.
-pub(in super::super) fn last_line(output: &[u8], credentials: &Credentials) -> String {
+pub(in crate::ingress) fn last_line(output: &[u8], credentials: &Credentials) -> String {
     let text = String::from_utf8_lossy(output);
     let line = text.trim().lines().last().unwrap_or_default().to_owned();
     let secrets = credentials.values().map(|secret| secret.trim());
@@ -21,12 +21,12 @@ pub(in super::super) fn last_line(output: &[u8], credentials: &Credentials) -> S
     line.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
-/// Runs the program with the credentials as variables. A failure says nothing about the order, which is continued later.
-pub(super) async fn run(
+/// Runs the program with the credentials as variables. Its failures count as temporary.
+pub(in crate::ingress) async fn run(
     program: &str,
     credentials: &Credentials,
-    arguments: [&str; 3],
-) -> Result<(), OrderError> {
+    arguments: &[&str],
+) -> Result<(), ProviderError> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).envs(credentials).kill_on_drop(true);
     command
@@ -44,8 +44,8 @@ pub(super) async fn run(
         Ok(Err(error)) => format!("{error}; the program has to be on every node"),
         Err(_) => format!("it did not end within {} s", COMMAND_TIMEOUT.as_secs()),
     };
-    Err(OrderError::Delayed(format!(
+    Err(ProviderError::Delayed(format!(
         "`{program} {}` failed: {why}",
-        arguments[0]
+        arguments.first().unwrap_or(&"")
     )))
 }

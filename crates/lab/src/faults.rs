@@ -96,8 +96,12 @@ impl Faults {
         for (name, direction) in &self.cut {
             let _ = writeln!(rules, "    {} drop", port(name, *direction));
         }
-        for (from, to) in &self.apart {
-            let _ = writeln!(rules, "    iifname \"{from}\" oifname \"{to}\" drop");
+        if !self.apart.is_empty() {
+            // With a rule for each pair, the two halves of 100 hosts would cost each packet 5,000 comparisons.
+            let pairs = self.apart.iter();
+            let pairs = Vec::from_iter(pairs.map(|(from, to)| format!("\"{from}\" . \"{to}\"")));
+            let pairs = pairs.join(", ");
+            let _ = writeln!(rules, "    iifname . oifname {{ {pairs} }} drop");
         }
         for (name, percent) in &self.loss {
             for direction in [Direction::In, Direction::Out] {
@@ -146,7 +150,7 @@ mod tests {
         let ruleset = faults.ruleset();
         assert!(ruleset.contains("iifname \"h1\" drop"));
         assert!(!ruleset.contains("oifname \"h1\" drop"));
-        assert!(ruleset.contains("iifname \"h2\" oifname \"h3\" drop"));
+        assert!(ruleset.contains("iifname . oifname { \"h2\" . \"h3\" } drop"));
         assert!(ruleset.contains("oifname \"h2\" numgen random mod 100 < 30 drop"));
         assert_eq!(faults.describe("h2"), "does not reach h3, loses 30 %");
     }

@@ -16,7 +16,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::CertifiedKey;
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error,
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, NamedGroup,
     PeerIncompatible, ServerConfig, SignatureScheme,
 };
 
@@ -53,14 +53,19 @@ impl Keys {
         let public = public.ok_or_else(|| Error::General("no public key".to_owned()))?;
         let node = node_of(&public).ok_or(CertificateError::BadEncoding)?;
         let shown = CertificateDer::from(public.to_vec());
+        #[expect(
+            deprecated,
+            reason = "no post-quantum key exchange: see ARCHITECTURE.md"
+        )]
+        let mut provider = rustls::crypto::ring::default_provider();
+        // It prefers P-384, which is much slower in `ring`. A node makes one with each other node when it starts.
+        provider
+            .kx_groups
+            .sort_by_key(|group| group.name() != NamedGroup::X25519);
         Ok(Self {
             node,
             own: Arc::new(CertifiedKey::new(vec![shown], key)),
-            #[expect(
-                deprecated,
-                reason = "no post-quantum key exchange: see ARCHITECTURE.md"
-            )]
-            provider: Arc::new(rustls::crypto::ring::default_provider()),
+            provider: Arc::new(provider),
         })
     }
 

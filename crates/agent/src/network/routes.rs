@@ -158,7 +158,6 @@ async fn trace(
         Ok(path) => path,
         Err(failure) => return error_response(StatusCode::BAD_REQUEST, failure),
     };
-    probe_crossing(&manager, &mut path).await;
     let target = if path.arrives() {
         path.target.as_ref()
     } else {
@@ -173,14 +172,18 @@ async fn trace(
         };
         (target.node.clone(), query)
     });
-    let listening = match query {
-        None => None,
-        Some((node, query)) => match manager.context.nodes.by_id(&node) {
-            Some(node) if node.me => Some(manager.find_listener(&query).await),
-            Some(node) => Some(call_node(&manager, &node, routes::NETWORK_LISTENERS, &query).await),
-            None => None,
-        },
+    let ask_target = async {
+        let (node, query) = query?;
+        let node = manager.context.nodes.by_id(&node)?;
+        Some(if node.me {
+            manager.find_listener(&query).await
+        } else {
+            call_node(&manager, &node, routes::NETWORK_LISTENERS, &query).await
+        })
     };
+    // Both wait for a node that has just died.
+    let (listening, ()) = tokio::join!(ask_target, probe_crossing(&manager, &mut path));
+    let listening = if path.arrives() { listening } else { None };
     // A failed check does not count as a missing listener.
     let listening = listening.map(|checked: Result<Listening, AgentError>| {
         checked.unwrap_or_else(|failure| Listening {

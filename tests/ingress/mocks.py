@@ -27,6 +27,7 @@ ZONES = [{"id": "a" * 32, "name": "example.org"}]
 PAGE_SIZE = 2
 RECORDS = {f"{n:032}": {"type": "TXT", "name": "_acme-challenge.cf.example.org", "content": f'"{n}"'} for n in range(5)}
 RECORDS["b" * 32] = {"type": "A", "name": "proxied.example.org", "content": "192.0.2.9", "proxied": True}
+RECORDS["c" * 32] = RECORDS["b" * 32] | {"name": "*.hidden.example.org"}
 
 
 def error(code: int, message: str) -> bytes:

@@ -204,6 +204,8 @@ def check_cloudflare(site: Site) -> None:
     batch = "https://127.0.0.1:8443/client/v4/zones/a/dns_records/batch"
     site.on_client("curl", "-fsSk", "-H", "Authorization: Bearer right-token", "--json", json.dumps(record), batch)
     wait_for_records("proxied.example.org", {(host.address, True) for host in site.hosts})
+    add_route(site, "a.hidden.example.org")
+    wait_for_records("a.hidden.example.org", {(host.address, True) for host in site.hosts})
     site.hosts[2].power_off()
     wait_for_records(NAME, {(host.address, False) for host in site.hosts[:2]})
     expect("too early" not in site.log("mocks"), f"a request came before Retry-After:\n{site.log('mocks')}")
@@ -211,7 +213,7 @@ def check_cloudflare(site: Site) -> None:
 
 def check_command(site: Site) -> None:
     calls = site.place / "calls"
-    program = site.write("publish", f'#!/bin/sh\necho "$TOKEN $*" >>{calls}\n')
+    program = site.write("publish", f'#!/bin/sh\n[ "$2" != mail.example.org. ] || exit 3\necho "$TOKEN $*" >>{calls}\n')
     program.chmod(0o755)
     calls.touch()
 
@@ -224,7 +226,10 @@ def check_command(site: Site) -> None:
     site.h1.wharfie("ingress", "init", "--publish-dns", f"command:{program}", "--dns-ttl", "1s", *credentials)
     add_route(site, NAME)
     first, second, third = (host.address for host in site.hosts)
-    wait_for_call("publish", f"{NAME}.", "1", first, second, third)
+    wait_for_call("claim", f"{NAME}.", "1", first, second, third)
+    add_route(site, "mail.example.org")
+    wait_for_problem(site, "mail.example.org does not follow the nodes")
+    expect("--publish-dns none" in site.h1.wharfie("ingress", "release", code=1), "`release` names no way out")
     site.h1.wharfie("node", "rm", "h3")
     expect(calls.read_text().endswith(f"{first} {second}\n"), "the node was removed before its address")
     # Half of the cluster is enough.

@@ -278,6 +278,9 @@ pub struct RolloutChange {
 pub struct Drain {
     /// Whether the node is to be drained: its tasks move to other nodes.
     pub drained: bool,
+    /// Whether the answer waits until public DNS records have stopped sending visitors to the drained node.
+    #[serde(default)]
+    pub waits: bool,
 }
 
 /// The query of `DELETE /v1/nodes/{node}`.

@@ -29,7 +29,7 @@ fn host(number: u8) -> PublicHost {
         addresses: addresses(&[number]),
         is_up: true,
         is_drained: false,
-        has_valid_label: true,
+        source: AddressSource::Automatic,
     }
 }
 
@@ -41,6 +41,9 @@ struct Side {
     routed: BTreeSet<String>,
     stored: BTreeMap<String, PublicName>,
     knows_all_routes: bool,
+    is_minority: bool,
+    /// The answer of the silent addresses.
+    failure: Answer,
 }
 
 impl Side {
@@ -52,6 +55,8 @@ impl Side {
             routed: [NAME.to_owned()].into(),
             stored: BTreeMap::new(),
             knows_all_routes: true,
+            is_minority: false,
+            failure: Answer::Silent,
         }
     }
 
@@ -65,7 +70,7 @@ impl Side {
         for probe in self.publisher.due_probes(&self.hosts) {
             let is_silent = self.silent.contains(&probe.0);
             let answer = if is_silent {
-                Answer::Silent
+                self.failure
             } else {
                 Answer::Open
             };
@@ -78,7 +83,7 @@ impl Side {
         let goal = Goal {
             publishing: publishing.clone(),
             mark: new_mark(1),
-            targets: self.publisher.targets(&self.hosts),
+            targets: self.publisher.targets(&self.hosts, self.is_minority),
             ..Goal::default()
         };
         self.publisher
@@ -129,6 +134,7 @@ fn a_node_is_withdrawn_only_when_it_is_down_and_silent() {
     side.silent.insert(address(3));
     assert_eq!(side.step(&mut records, SECOND), 0);
     side.silent.insert(address(2));
+    assert_eq!(side.step(&mut records, SECOND), 0, "one lost probe");
     side.step(&mut records, 2 * SECOND);
     assert_eq!(records.addresses, addresses(&[1, 3]));
 
@@ -168,6 +174,45 @@ fn a_changed_address_replaces_the_old_one_although_that_answers() {
     side.hosts[0].addresses = addresses(&[9]);
     side.step(&mut records, SECOND);
     assert_eq!(records.addresses, addresses(&[2, 3, 9]));
+}
+
+#[test]
+fn a_minority_keeps_the_address_of_a_node_that_it_does_not_know() {
+    let (mut side, mut records) = published();
+    side.hosts.pop();
+    side.is_minority = true;
+    side.lose(2);
+    side.step(&mut records, SECOND);
+    assert_eq!(records.addresses, addresses(&[1, 3]));
+}
+
+#[test]
+fn a_node_with_only_ipv6_leaves_the_last_a_records() {
+    let (mut side, mut records) = published();
+    let v6: IpAddr = "2001:db8::1".parse().unwrap();
+    side.hosts[0].addresses = [v6].into();
+    side.lose(2);
+    side.lose(3);
+    side.step(&mut records, SECOND);
+    assert_eq!(records.addresses, [address(2), address(3), v6].into());
+}
+
+#[test]
+fn a_router_that_cannot_be_probed_is_published_only_on_request_or_for_lack_of_others() {
+    let chosen = |others: &[u8], source| {
+        let mut side = Side::new();
+        let mut records = FoundRecords::default();
+        side.hosts.pop();
+        side.hosts[0].source = source;
+        side.hosts[1].addresses = addresses(others);
+        side.silent = addresses(&[1]);
+        side.failure = Answer::BehindRouter;
+        side.step(&mut records, 0);
+        records.addresses
+    };
+    assert_eq!(chosen(&[2], AddressSource::Automatic), addresses(&[2]));
+    assert_eq!(chosen(&[2], AddressSource::Router), addresses(&[1, 2]));
+    assert_eq!(chosen(&[], AddressSource::Automatic), addresses(&[1]));
 }
 
 #[test]

@@ -32,6 +32,16 @@ impl IngressManager {
                 new.prefers_tls |= old.prefers_tls;
             }
         }
+        // Certificates and public names may use different providers, and a file for one must not take the other's secrets.
+        if request.settings.acme.is_some()
+            && request.settings.publish_dns.is_some()
+            && let Some(new) = &mut request.credentials
+        {
+            let stored = self.certificates.credentials().await;
+            for (name, secret) in stored.unwrap_or_default() {
+                new.entry(name).or_insert(secret);
+            }
+        }
         self.check_settings(&request).await?;
         let new = &mut request.settings;
         let note = "ingress init";
@@ -187,6 +197,12 @@ impl IngressManager {
 
     pub(super) async fn release(&self) -> Result<(), AgentError> {
         let objects = self.context.cache.ingress();
+        if objects.settings.iter().any(|s| s.publish_dns.is_some()) {
+            return Err(AgentError::failed(
+                "the records of public names would stop following the nodes",
+            )
+            .help("if you want that, run `wharfie ingress init --publish-dns none` first"));
+        }
         let stacks = self.context.cache.extended_stacks();
         if objects.traefik.is_some() && objects.settings.is_some() {
             let own = stacks

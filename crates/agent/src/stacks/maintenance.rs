@@ -340,7 +340,7 @@ pub(super) async fn plan_loss(
 pub(super) async fn drain(
     State(manager): State<Arc<StackManager>>,
     Path(wanted): Path<String>,
-    Json(Drain { drained }): Json<Drain>,
+    Json(Drain { drained, waits }): Json<Drain>,
 ) -> Response {
     let node = match manager.context.nodes.find(&wanted) {
         Ok(node) => node,
@@ -349,7 +349,10 @@ pub(super) async fn drain(
     if let Err(failure) = manager.drain(node.id.clone(), drained).await {
         return error_response(StatusCode::INTERNAL_SERVER_ERROR, failure);
     }
-    if drained && let Err(failure) = manager.wait_for_visitors(&node).await {
+    if drained
+        && waits
+        && let Err(failure) = manager.wait_for_visitors(&node).await
+    {
         return error_response(StatusCode::CONFLICT, failure);
     }
     Json(()).into_response()

@@ -88,8 +88,6 @@ pub(crate) struct StackManager {
     /// Recent crashes of this node's containers.
     crashes: Mutex<wharfie_core::model::crashes::Crashes>,
     logs_were_kept: tokio::sync::Notify,
-    /// Since when this agent knows that the addresses of a drained node have left the public names.
-    withdrawn: Mutex<BTreeMap<wharfie_core::NodeId, tokio::time::Instant>>,
     /// Set before the agent connects to the Engine.
     pub(crate) data_guard: std::sync::OnceLock<Arc<dyn DataGuard>>,
 }
@@ -108,7 +106,6 @@ impl StackManager {
     ) -> Result<Arc<Self>, AgentError> {
         let manager = Arc::new(Self {
             context: Arc::clone(&networks.context),
-            withdrawn: Mutex::default(),
             networks,
             lan,
             images,

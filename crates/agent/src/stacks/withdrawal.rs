@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{sleep, timeout};
 use wharfie_api::Node;
 use wharfie_core::ingress::public_dns::{leaving_addresses, list, public_hosts};
 use wharfie_core::support::shell::quote;
@@ -28,6 +28,8 @@ impl StackManager {
             return Ok(());
         }
         let mut changes = objects.changes(&PUBLIC_NAME);
+        // A node that is down may have left the records long ago.
+        let mut may_have_visitors = node.may_answer();
         loop {
             let names = objects.of(&PUBLIC_NAME);
             let Some(name) = names.iter().find_map(|(name, known)| {
@@ -36,7 +38,7 @@ impl StackManager {
             }) else {
                 break;
             };
-            self.withdrawn.lock().remove(&node.id);
+            may_have_visitors = true;
             if timeout(PROGRESS_TIMEOUT, changes.changed()).await.is_err() {
                 return Err(AgentError::failed(format!(
                     "node {} is drained, but {name} still sends visitors to {}",
@@ -49,13 +51,9 @@ impl StackManager {
                 )));
             }
         }
-        // `node rm` asks for a drain twice.
-        let since = *self
-            .withdrawn
-            .lock()
-            .entry(node.id.clone())
-            .or_insert_with(Instant::now);
-        sleep_until(since + Duration::from_secs(publishing.ttl.into())).await;
+        if may_have_visitors {
+            sleep(Duration::from_secs(publishing.ttl.into())).await;
+        }
         Ok(())
     }
 }

@@ -31,7 +31,10 @@ pub(super) async fn drain(view: View) -> Result<Response, Failure> {
             view.api
                 .send(
                     routes::NODE_DRAIN.at([view.params.get("node")]),
-                    &Drain { drained: true },
+                    &Drain {
+                        drained: true,
+                        waits: true,
+                    },
                 )
                 .await?;
             let late = || {
@@ -119,7 +122,10 @@ pub(super) async fn undrain(view: &View) -> Result<Update, Failure> {
     view.api
         .send(
             routes::NODE_DRAIN.at([view.params.get("node")]),
-            &Drain { drained: false },
+            &Drain {
+                drained: false,
+                waits: false,
+            },
         )
         .await?;
     Ok(done(

@@ -100,7 +100,7 @@ impl<'p> Provider<'p> {
             }
             DnsProvider::Command(program) => {
                 let verb = if adds { "present" } else { "cleanup" };
-                command::run(program, self.credentials, &[verb, name, value]).await?;
+                command::run(program, self.credentials, &[verb, name, value], &[0]).await?;
             }
         }
         Ok(())

@@ -53,6 +53,10 @@ fn id_of(item: &Value) -> Option<&str> {
         .filter(|id| id.bytes().all(|b| b.is_ascii_alphanumeric()))
 }
 
+fn is_proxied(record: &Value) -> bool {
+    record["proxied"] == true
+}
+
 fn reference(record: &Value) -> Value {
     json!({"id": record["id"]})
 }
@@ -301,7 +305,16 @@ impl<'c> Cloudflare<'c> {
         edit: &Edit,
         goal: &Goal,
     ) -> Result<(), ProviderError> {
+        // A new record without Cloudflare's proxy would reveal what the others hide.
+        let proxied = match edit {
+            Edit::Claim(_) => self.is_wildcard_proxied(&listing, &names.host).await?,
+            _ => listing.addresses.iter().any(is_proxied),
+        };
         let (Edit::Claim(wanted) | Edit::Replace(wanted)) = edit else {
+            // The next claim would not know that the name is to be hidden.
+            if proxied && !self.is_wildcard_proxied(&listing, &names.host).await? {
+                return Ok(());
+            }
             let marks = listing
                 .marks
                 .iter()
@@ -309,11 +322,6 @@ impl<'c> Cloudflare<'c> {
             let deletes = Vec::from_iter(listing.addresses.iter().chain(marks).map(reference));
             return self.execute(&listing, json!({"deletes": deletes})).await;
         };
-        // A new record without Cloudflare's proxy would reveal what the others hide.
-        let proxied = listing
-            .addresses
-            .iter()
-            .any(|record| record["proxied"] == true);
         let ttl = if proxied {
             AUTOMATIC_TTL
         } else {
@@ -342,6 +350,27 @@ impl<'c> Cloudflare<'c> {
             json!({"deletes": deletes, "patches": patches, "posts": posts}),
         )
         .await
+    }
+
+    /// Whether the nearest wildcard above a name is behind Cloudflare's proxy.
+    async fn is_wildcard_proxied(
+        &self,
+        listing: &Listing,
+        name: &Name,
+    ) -> Result<bool, ProviderError> {
+        let above = std::iter::successors(name.parent(), Name::parent).map(|parent| plain(&parent));
+        let wildcards = above
+            .filter(|parent| parent.contains('.'))
+            .map(|parent| format!("*.{parent}"));
+        for wildcard in Vec::from_iter(wildcards.filter(|wildcard| *wildcard != plain(name))) {
+            let records = self
+                .named(&listing.path, &self.for_records, &wildcard)
+                .await?;
+            if !records.is_empty() {
+                return Ok(records.iter().any(is_proxied));
+            }
+        }
+        Ok(false)
     }
 
     async fn execute(&self, listing: &Listing, batch: Value) -> Result<(), ProviderError> {

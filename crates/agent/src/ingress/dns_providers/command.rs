@@ -21,12 +21,14 @@ pub(in crate::ingress) fn last_line(output: &[u8], credentials: &Credentials) ->
     line.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
-/// Runs the program with the credentials as variables. Its failures count as temporary.
+/// Runs the program with the credentials as variables, and returns its exit code if that is one of the `expected`. Failures count as
+/// temporary.
 pub(in crate::ingress) async fn run(
     program: &str,
     credentials: &Credentials,
     arguments: &[&str],
-) -> Result<(), ProviderError> {
+    expected: &[i32],
+) -> Result<i32, ProviderError> {
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).envs(credentials).kill_on_drop(true);
     command
@@ -35,12 +37,14 @@ pub(in crate::ingress) async fn run(
         .stderr(Stdio::piped());
     let run = async { command.spawn()?.wait_with_output().await };
     let why = match tokio::time::timeout(COMMAND_TIMEOUT, run).await {
-        Ok(Ok(output)) if output.status.success() => return Ok(()),
-        Ok(Ok(output)) => format!(
-            "{}: {}",
-            output.status,
-            last_line(&output.stderr, credentials)
-        ),
+        Ok(Ok(output)) => match output.status.code() {
+            Some(code) if expected.contains(&code) => return Ok(code),
+            _ => format!(
+                "{}: {}",
+                output.status,
+                last_line(&output.stderr, credentials)
+            ),
+        },
         Ok(Err(error)) => format!("{error}; the program has to be on every node"),
         Err(_) => format!("it did not end within {} s", COMMAND_TIMEOUT.as_secs()),
     };

@@ -16,6 +16,9 @@ pub(super) use rfc2136::UpdateServer;
 
 use crate::error::AgentError;
 
+/// The exit code by which a program says that a name is not the cluster's to publish.
+const CLAIM_DECLINED: i32 = 3;
+
 /// Why a provider has not done what it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProviderError {
@@ -116,26 +119,25 @@ impl<'g> OpenName<'g> {
     pub(super) async fn write(self, edit: &Edit) -> Result<bool, ProviderError> {
         let Self { names, place, goal } = self;
         match place {
-            Place::Cloudflare(client, listing) => client.write(listing, &names, edit, goal).await?,
-            Place::Rfc2136(client, listing) => {
-                return client.write(listing, &names, edit, goal).await;
-            }
+            Place::Cloudflare(client, listing) => client
+                .write(listing, &names, edit, goal)
+                .await
+                .map(|()| true),
+            Place::Rfc2136(client, listing) => client.write(listing, &names, edit, goal).await,
             Place::Command(program) => {
-                let name = names.host.to_string();
-                let words = match edit {
-                    Edit::Remove => vec!["unpublish".to_owned(), name],
-                    Edit::Claim(addresses) | Edit::Replace(addresses) => {
-                        let first = ["publish".to_owned(), name, goal.publishing.ttl.to_string()];
-                        first
-                            .into_iter()
-                            .chain(addresses.iter().map(IpAddr::to_string))
-                            .collect()
-                    }
+                let (verb, addresses, expected) = match edit {
+                    Edit::Claim(addresses) => ("claim", Some(addresses), &[0, CLAIM_DECLINED][..]),
+                    Edit::Replace(addresses) => ("publish", Some(addresses), &[0][..]),
+                    Edit::Remove => ("unpublish", None, &[0][..]),
                 };
+                let mut words = vec![verb.to_owned(), names.host.to_string()];
+                if let Some(addresses) = addresses {
+                    words.push(goal.publishing.ttl.to_string());
+                    words.extend(addresses.iter().map(IpAddr::to_string));
+                }
                 let words = Vec::from_iter(words.iter().map(String::as_str));
-                command::run(program, &goal.credentials, &words).await?;
+                Ok(command::run(program, &goal.credentials, &words, expected).await? == 0)
             }
         }
-        Ok(true)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
-use std::net::IpAddr;
+use std::net::{IpAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -91,14 +91,20 @@ impl Session<'_> {
     async fn probe_hosts(&mut self, hosts: &[PublicHost], settings: &Settings) {
         let context = &self.manager.context;
         let found = context.cache.objects.of(&PUBLIC_ADDRESSES);
-        let own_router = found.get(context.nodes.id().as_str()).and_then(|f| f.outer);
+        let me = context.nodes.id();
+        let own = hosts
+            .iter()
+            .filter(|host| host.id == me)
+            .flat_map(|host| &host.addresses);
+        let mut routers = Addresses::from_iter(own.copied());
+        routers.extend(found.get(me.as_str()).and_then(|found| found.outer));
+        let is_router =
+            |address| routers.contains(&address) && UdpSocket::bind((address, 0)).is_err();
         let due = self.publisher.due_probes(hosts);
         let answers = join_all(due.iter().map(|(address, _)| probe(*address, settings))).await;
         for (probe, answer) in due.into_iter().zip(answers) {
-            // Many routers do not forward what comes from their own LAN.
-            let is_inconclusive = answer == Answer::Silent && Some(probe.0) == own_router;
-            let answer = if is_inconclusive {
-                Answer::Unknown
+            let answer = if answer == Answer::Silent && is_router(probe.0) {
+                Answer::BehindRouter
             } else {
                 answer
             };
@@ -202,14 +208,17 @@ impl Session<'_> {
         };
         let hosts = public_hosts(&context.snapshot(), &objects.of(&PUBLIC_ADDRESSES));
         self.probe_hosts(&hosts, settings).await;
+        let confidence = context.confidence();
         let goal = Goal {
             publishing: settings.publish_dns.clone().unwrap_or_default(),
-            targets: self.publisher.targets(&hosts),
+            targets: self
+                .publisher
+                .targets(&hosts, confidence == Confidence::Minority),
             mark,
             credentials,
         };
         let routed = self.routed_names(settings);
-        let knows_all_routes = context.confidence() == Confidence::Majority;
+        let knows_all_routes = confidence == Confidence::Majority;
         let elapsed = self.elapsed();
         self.publisher.aim(
             goal,
@@ -243,6 +252,8 @@ pub(crate) async fn publish_names(manager: Arc<IngressManager>) {
             Some(settings)
                 if is_first()
                     && !context.is_closing()
+                    && !context.nodes.is_expelled()
+                    && !context.access.is_void()
                     && manager.networks.is_cluster_known(started.elapsed()) =>
             {
                 let session = session.get_or_insert_with(|| Session {

@@ -161,11 +161,12 @@ fn all_or_failures<T>(
 impl Drain {
     async fn run(&self, context: &Context) -> Result<(), Failure> {
         let agent = context.agent();
-        for node in set_drained(&agent, &self.nodes, true).await? {
+        let drained = set_drained(&agent, &self.nodes, true).await?;
+        for node in &drained {
             if self.volumes {
-                super::volume::move_all_from(context, &node, &nodes(&agent).await?).await?;
+                super::volume::move_all_from(context, node, &nodes(&agent).await?).await?;
             }
-            let leaving = remove::leaving_sets(context, &node).await;
+            let leaving = remove::leaving_sets(context, node).await;
             for set in &leaving {
                 output::say(&format!(
                     "{} moves to its standby",
@@ -173,10 +174,33 @@ impl Drain {
                 ));
             }
             let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
-            remove::warn_of_staying_tasks(&node, &plan, &leaving);
+            remove::warn_of_staying_tasks(node, &plan, &leaving);
+        }
+        if announce_wait_for_visitors(&agent).await? {
+            let request = wharfie_api::Drain {
+                drained: true,
+                waits: true,
+            };
+            let waits = drained
+                .iter()
+                .map(|node| agent.send(routes::NODE_DRAIN.at([&node.id]), &request));
+            all_or_failures(wharfie_spawn::join_all(waits).await)?;
         }
         Ok(())
     }
+}
+
+/// Returns whether the cluster publishes DNS records, so that a drain waits for their TTL.
+async fn announce_wait_for_visitors(agent: &Client) -> Result<bool, Failure> {
+    let settings = agent.call(routes::INGRESS_LS).await?.settings;
+    let publishing = settings.and_then(|settings| settings.publish_dns);
+    if let Some(publishing) = &publishing {
+        output::say(&format!(
+            "Waiting until no public name sends visitors there; its records have a TTL of {} s",
+            publishing.ttl
+        ));
+    }
+    Ok(publishing.is_some())
 }
 
 async fn set_drained(
@@ -188,12 +212,6 @@ async fn set_drained(
     // Change nothing unless all of them exist.
     let found = names.iter().map(|n| wharfie_api::nodes::find(&nodes, n));
     let found = found.collect::<Result<Vec<_>, _>>()?;
-    let publishing = if drained {
-        let settings = agent.call(routes::INGRESS_LS).await?.settings;
-        settings.and_then(|settings| settings.publish_dns)
-    } else {
-        None
-    };
     for node in &found {
         if drained {
             let plan = agent.call(routes::NODE_DRAIN_PLAN.at([&node.id])).await?;
@@ -204,14 +222,16 @@ async fn set_drained(
                 ));
             }
         }
-        if let Some(publishing) = &publishing {
-            output::say(&format!(
-                "Withdrawing any public address of {}, which takes its TTL of {} s",
-                node.name, publishing.ttl
-            ));
-        }
         let route = routes::NODE_DRAIN.at([&node.id]);
-        agent.send(route, &wharfie_api::Drain { drained }).await?;
+        agent
+            .send(
+                route,
+                &wharfie_api::Drain {
+                    drained,
+                    waits: false,
+                },
+            )
+            .await?;
         output::say(&if drained {
             format!(
                 "Draining {}: its tasks move to other nodes where possible",

@@ -214,6 +214,9 @@ impl Rm {
         for node in found.iter().filter(|node| self.drains(node)) {
             super::set_drained(&agent, &[node.id.to_string()], true).await?;
         }
+        if found.iter().any(|node| self.drains(node)) {
+            super::announce_wait_for_visitors(&agent).await?;
+        }
         for node in found {
             // The question above has relied on the drain.
             let drain = if self.no_drain {

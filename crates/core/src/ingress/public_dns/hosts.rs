@@ -104,8 +104,8 @@ pub struct PublicHost {
     pub is_up: bool,
     /// Whether it is drained.
     pub is_drained: bool,
-    /// Whether its label is understood.
-    pub has_valid_label: bool,
+    /// The meaning of its label.
+    pub source: AddressSource,
 }
 
 /// All nodes. `found` is by their ids.
@@ -131,13 +131,13 @@ pub fn public_hosts(
         name: node.name.clone(),
         is_up: node.me || node.reachable,
         is_drained: node.is_drained,
-        has_valid_label: source != AddressSource::Invalid,
-        addresses: match source {
-            AddressSource::Fixed(addresses) => addresses,
+        addresses: match &source {
+            AddressSource::Fixed(addresses) => addresses.clone(),
             AddressSource::Invalid => Addresses::new(),
             AddressSource::Automatic if has_public_host => found.own,
             _ => found.own.into_iter().chain(found.outer).collect(),
         },
+        source,
     });
     each.collect()
 }
@@ -149,7 +149,7 @@ pub fn leaving_addresses(hosts: &[PublicHost], node: &NodeId) -> Addresses {
         .iter()
         .filter(|host| host.id != node && host.is_up && !host.is_drained);
     let staying = Addresses::from_iter(others.flat_map(|host| &host.addresses).copied());
-    let own = hosts.iter().filter(|host| host.id == node && host.is_up);
+    let own = hosts.iter().filter(|host| host.id == node);
     let own = own.flat_map(|host| &host.addresses).copied();
     own.filter(|address| !staying.contains(address) && has_family_of(&staying, *address))
         .collect()
@@ -166,8 +166,10 @@ pub enum Answer {
     Open,
     /// It was refused, or got no answer.
     Silent,
-    /// The publisher cannot tell: it has no route there, or is behind the same router.
+    /// The publisher has no route there.
     Unknown,
+    /// It has failed at the publisher's own router. Many routers forward nothing that comes from their LAN.
+    BehindRouter,
 }
 
 /// The addresses of all nodes, by what a name does with them.
@@ -181,16 +183,41 @@ pub struct Targets {
     drained: Addresses,
     /// Those of drained nodes that answer. It gets them if it would have no other of their family.
     spare: Addresses,
+    /// Those of all nodes.
+    known: Addresses,
+    /// Whether it keeps the others. Nodes may have joined without the knowledge of a minority.
+    keeps_unknown: bool,
 }
 
 impl Targets {
     /// `answer` returns the result of the last probe of a node's address.
-    pub fn new(hosts: &[PublicHost], answer: impl Fn(&PublicHost, IpAddr) -> Answer) -> Self {
-        let mut targets = Self::default();
+    pub(super) fn new(
+        hosts: &[PublicHost],
+        is_minority: bool,
+        answer: impl Fn(&PublicHost, IpAddr) -> Answer,
+    ) -> Self {
+        let is_open = |host: &PublicHost| {
+            host.addresses
+                .iter()
+                .any(|a| answer(host, *a) == Answer::Open)
+        };
+        let is_any_open = hosts.iter().any(|host| !host.is_drained && is_open(host));
+        let mut targets = Self {
+            keeps_unknown: is_minority,
+            ..Self::default()
+        };
         for host in hosts {
             for &address in &host.addresses {
-                let answer = answer(host, address);
-                let works = answer == Answer::Open || answer == Answer::Unknown && host.is_up;
+                targets.known.insert(address);
+                let works = match answer(host, address) {
+                    Answer::Open => true,
+                    Answer::Silent => false,
+                    Answer::Unknown => host.is_up || is_open(host),
+                    // A home's address is not revealed on a guess while another one works.
+                    Answer::BehindRouter => {
+                        host.is_up && (host.source != AddressSource::Automatic || !is_any_open)
+                    }
+                };
                 if host.is_drained {
                     targets.drained.insert(address);
                     targets.spare.extend(works.then_some(address));
@@ -213,12 +240,17 @@ impl Targets {
     pub(super) fn choose(&self, present: &Addresses, restored: &Addresses) -> Addresses {
         let stays = |address: &&IpAddr| {
             self.doubtful.contains(address)
+                || self.keeps_unknown && !self.known.contains(address)
                 || restored.contains(address) && !self.drained.contains(address)
         };
         let kept = present.iter().filter(stays);
         let mut chosen = Addresses::from_iter(self.serving.iter().chain(kept).copied());
         let needed = self.spare.iter().filter(|a| !has_family_of(&chosen, **a));
         chosen.extend(Vec::from_iter(needed.copied()));
+        // Many visitors have no IPv6, and their resolvers would remember an empty answer for long.
+        if !chosen.is_empty() && !chosen.iter().any(IpAddr::is_ipv4) {
+            chosen.extend(present.intersection(&self.known).filter(|a| a.is_ipv4()));
+        }
         if chosen.is_empty() {
             present.clone()
         } else {

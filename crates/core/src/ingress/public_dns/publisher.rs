@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use wharfie_time::{Backoff, Millis, millis};
 
-use super::hosts::{ADDRESS_LABEL, Answer, PublicHost, Targets};
+use super::hosts::{ADDRESS_LABEL, AddressSource, Answer, PublicHost, Targets};
 use super::{
     Addresses, Edit, FoundRecords, MARK_OFF, NameState, PublicName, Publishing, mark_name,
 };
+use crate::ingress::certificates::DnsProvider;
 use crate::support::shell::quote;
 
 /// Pauses after the failures of one name.
@@ -81,6 +82,8 @@ struct Progress {
 pub struct Publisher {
     /// By address, and by whether its node was up. So a node that goes down is probed again.
     answers: BTreeMap<(IpAddr, bool), Answer>,
+    /// The addresses of nodes that are down which have answered, but not to the last probe.
+    missed: Addresses,
     goal: Goal,
     names: BTreeMap<String, Progress>,
     paused_until: Millis,
@@ -97,7 +100,7 @@ impl Publisher {
         self.answers.retain(|key, _| all.contains(key));
         let is_due = |key: &(IpAddr, bool)| match self.answers.get(key) {
             None => true,
-            Some(answer) if key.1 => *answer == Answer::Silent,
+            Some(answer) if key.1 => matches!(answer, Answer::Silent | Answer::BehindRouter),
             Some(answer) => *answer == Answer::Open,
         };
         all.into_iter().filter(is_due).collect()
@@ -105,6 +108,13 @@ impl Publisher {
 
     /// Notes the result of one of the [`Self::due_probes`].
     pub fn note_answer(&mut self, probe: (IpAddr, bool), answer: Answer) {
+        let (address, is_up) = probe;
+        // A withdrawal lasts until the agent returns, so one lost packet must not cause it.
+        let has_answered = !is_up && self.answers.get(&probe) == Some(&Answer::Open);
+        if has_answered && answer != Answer::Open && self.missed.insert(address) {
+            return;
+        }
+        self.missed.remove(&address);
         self.answers.insert(probe, answer);
     }
 
@@ -115,8 +125,10 @@ impl Publisher {
 
     /// The addresses of the nodes, after their probes.
     #[must_use]
-    pub fn targets(&self, hosts: &[PublicHost]) -> Targets {
-        Targets::new(hosts, |host, address| self.answer(host, address))
+    pub fn targets(&self, hosts: &[PublicHost], is_minority: bool) -> Targets {
+        Targets::new(hosts, is_minority, |host, address| {
+            self.answer(host, address)
+        })
     }
 
     /// Sets the goal, and the names: those that routes have, and the `stored` ones. Names expire only while this node
@@ -131,11 +143,17 @@ impl Publisher {
     ) {
         self.names
             .retain(|name, _| routed.contains(name) || stored.contains_key(name));
-        let has_changed = goal != self.goal;
+        let has_new_targets = goal.targets != self.goal.targets;
+        self.goal.targets.clone_from(&goal.targets);
+        let has_new_settings = goal != self.goal;
         self.goal = goal;
         for name in routed.iter().chain(stored.keys()) {
             let progress = self.names.entry(name.clone()).or_default();
-            if has_changed {
+            // Other names would only use up the provider's limit during a failover.
+            let is_ours = stored.get(name).is_none_or(|known| {
+                matches!(known.state, NameState::Pending | NameState::Published(_))
+            });
+            if has_new_settings || has_new_targets && is_ours {
                 progress.checked_at = None;
                 progress.retry_at = 0;
                 progress.failures = 0;
@@ -154,7 +172,7 @@ impl Publisher {
         &self.goal
     }
 
-    /// The names to work on now, at most `limit`.
+    /// The names to work on now, at most `limit`. Those that have visitors come first.
     pub fn due(
         &mut self,
         hosts: &[PublicHost],
@@ -175,7 +193,14 @@ impl Publisher {
         let changed = ready
             .clone()
             .filter(|(_, p)| p.checked_at.is_none() || has_expired(p));
-        let mut due = Vec::from_iter(changed.take(limit).map(work));
+        let mut changed = Vec::from_iter(changed);
+        let provider = &self.goal.publishing.provider;
+        changed.sort_by_key(|(name, _)| {
+            stored
+                .get(*name)
+                .is_none_or(|n| n.addresses_at(provider).is_none())
+        });
+        let mut due = Vec::from_iter(changed.into_iter().take(limit).map(work));
         if due.is_empty() && now >= self.next_recheck {
             let is_split = hosts.iter().any(|host| !host.is_up);
             let is_old = |(name, progress): &(&String, &Progress)| {
@@ -286,11 +311,16 @@ impl Publisher {
                 format!(
                     "{name} does not follow the nodes: it has records that this cluster has not written"
                 ),
-                format!(
-                    "set the TXT record {} to \"{}\" to let the cluster replace them, or to \"{MARK_OFF}\" to keep them",
-                    mark_name(name),
-                    self.goal.mark
-                ),
+                match &self.goal.publishing.provider {
+                    DnsProvider::Command(program) => {
+                        format!("let {program} accept the claim to it, or remove the route")
+                    }
+                    _ => format!(
+                        "set the TXT record {} to \"{}\" to let the cluster replace them, or to \"{MARK_OFF}\" to keep them",
+                        mark_name(name),
+                        self.goal.mark
+                    ),
+                },
             );
         }
         if let Some((name, _)) = states.first()
@@ -313,7 +343,7 @@ impl Publisher {
         for host in hosts {
             let name = &host.name;
             let quoted = quote(name);
-            if !host.has_valid_label {
+            if host.source == AddressSource::Invalid {
                 add(
                     format!("the label {ADDRESS_LABEL} of {name} is not understood"),
                     format!(

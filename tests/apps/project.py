@@ -28,7 +28,9 @@ class Project:
 
     def command(self, *arguments: str, code: int | None = 0) -> str:
         """Runs a command that both programs have."""
-        arguments = ("-f", f"/srv/{self.name}/compose.yaml", *arguments)
+        # After the loss of the first host, none has the file.
+        has_file = (self.directory / "compose.yaml").exists()
+        arguments = (*(("-f", f"/srv/{self.name}/compose.yaml") if has_file else ("-p", self.name)), *arguments)
         if self.uses_wharfie:
             return self.host.wharfie(*arguments, code=code)
         name = f"`docker-compose {' '.join(arguments)}` on {self.host.name}"

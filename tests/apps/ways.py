@@ -1,7 +1,9 @@
-"""The four ways to run the applications. Each has one lab for all of them, and probes them after every stage."""
+"""The ways to run the applications. Each has one lab for all of them, and probes them after every stage."""
 
 import json
 import logging
+import re
+import shlex
 import shutil
 import time
 from collections import Counter
@@ -19,6 +21,8 @@ OUTAGE_SECONDS = 60
 # After a boot, an agent may wait two minutes for the other hosts.
 RECOVERY_TIMEOUT_SECONDS = 300
 AGENT_LOG_LINES = 15
+# Two intervals of default copies, and their transfer.
+COPY_TIMEOUT_SECONDS = 700
 
 
 def answers_file(application: Application) -> Path:
@@ -159,6 +163,31 @@ class Trial:
         self.cut_power([self.first], OUTAGE_SECONDS)
         self.compare("outage")
 
+    def lose_first(self) -> None:
+        """Waits for copies from after now, switches the first host off for good, and follows `status`."""
+        lost, began = self.first, time.monotonic()
+
+        def check_copies() -> None:
+            waited_ms = 1000 * (time.monotonic() - began)
+            sets = json.loads(lost.ask_agent("/v1/data-sets?all=true"))
+            late = [one for one in sets if not any(copy["age_ms"] < waited_ms for copy in one["copies"])]
+            expect(not late, f"no recent copy of {[(one['members'], one['problems']) for one in late]}")
+
+        eventually(check_copies, COPY_TIMEOUT_SECONDS, pause=5)
+        lost.power_off()
+        # The projects have the same list.
+        self.hosts.remove(lost)
+        self.first = self.hosts[0]
+
+        def find_commands() -> set[str]:
+            fixes = [one["fix"] for one in self.first.listing("status")[0]["Conditions"]]
+            commands = set(re.findall(r"`wharfie (volume promote [^`]+)`", " ".join(fixes)))
+            expect(commands, f"`status` advises {fixes}")
+            return commands
+
+        in_parallel(lambda command: self.first.wharfie(*shlex.split(command), "--yes"), eventually(find_commands))
+        self.compare("loss")
+
     def reboot(self) -> None:
         self.cut_power(self.hosts, 0)
         self.compare("reboot")
@@ -211,8 +240,23 @@ def cluster(trial: Trial) -> None:
     trial.reboot()
 
 
+def loss(trial: Trial) -> None:
+    """Wharfie on one host, which two others join before it is lost with all data"""
+    trial.first.start_agent()
+    trial.deploy()
+    trial.join()
+    trial.up_again()
+    trial.lose_first()
+
+
 # With the number of hosts.
-WAYS = {"compose": (compose, 1), "single": (single, 1), "joined": (joined, 3), "cluster": (cluster, 3)}
+WAYS = {
+    "compose": (compose, 1),
+    "single": (single, 1),
+    "joined": (joined, 3),
+    "cluster": (cluster, 3),
+    "loss": (loss, 3),
+}
 
 
 def run_way(name: str, applications: list[Application], engines: list[str], hold: Callable[[Lab], None]) -> None:

@@ -1,4 +1,4 @@
-"""Takes over Caddy and Traefik, and orders certificates and publishes names at DNS providers. Run it as `make test-ingress`."""
+"""Takes over Caddy and Traefik, and uses DNS providers for certificates and names. Run it as `make test-ingress`."""
 
 import argparse
 import logging

@@ -4,6 +4,8 @@ import argparse
 import contextlib
 import functools
 import itertools
+import json
+import os
 import re
 import statistics
 import subprocess
@@ -19,11 +21,14 @@ from tests.volumes.hosts import (
     cluster,
     copies_in_memory,
     data_set,
+    data_sets,
     deploy,
     pid,
+    sleeper,
     standby,
     store,
     volume,
+    write_stack,
     writer,
 )
 from tests.volumes.writers import POSTGRES
@@ -365,6 +370,46 @@ def many_files(hosts: list[LabHost], count: int) -> None:
     )
 
 
+def agent_seconds(hosts: list[LabHost]) -> float:
+    """The CPU time of their agents so far."""
+    pids = (json.loads(host.ask_agent("/v1/info"))["pid"] for host in hosts)
+    stats = (Path(f"/proc/{process}/stat").read_text().rpartition(")")[2].split() for process in pids)
+    return sum(int(fields[11]) + int(fields[12]) for fields in stats) / os.sysconf("SC_CLK_TCK")
+
+
+def default_copies(hosts: list[LabHost], scale: str) -> None:
+    """Copies come ten times as often as by default, so that each phase has some."""
+    h1, every, duration = hosts[0], "30s", 60
+
+    def wait_for_copies(count: int) -> None:
+        def check() -> None:
+            copied = sum(bool(found["copies"]) for found in data_sets(h1))
+            expect(copied == count, f"{copied} sets have a copy")
+
+        eventually(check, pause=2)
+
+    def cpu_percent(count: int, **settings: object) -> float:
+        services = {f"s{n}": sleeper(f"v{n}:/data", network_mode="none", stop_grace_period="0s") for n in range(100)}
+        write_stack(h1, "quiet", services, {f"v{n}": settings for n in range(100)})
+        h1.wharfie("up", "-d")
+        wait_for_copies(count)
+        before = agent_seconds(hosts)
+        time.sleep(duration)
+        return 100 * (agent_seconds(hosts) - before) / duration
+
+    without = cpu_percent(0, standby=0)
+    show("100 quiet volumes", cpu_percent(100, every=every), "three agents, without copies", without, "%")
+    h1.wharfie("down", "-v")
+    command = writer("postgres_alone", scale)
+    deploy(h1, "pg", command, standby=0)
+    wait_until_ready(h1)
+    without = transactions(h1, duration)
+    deploy(h1, "pg", command, every=every)
+    wait_for_copies(1)
+    show("a busy database", transactions(h1, duration), "without copies", without, "tps")
+    print("its problems:", [problem["text"] for problem in data_set(h1)["problems"]])
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--file-system", choices=["ext4", "xfs", "btrfs"], default="", help="use one on a loop device")
@@ -372,7 +417,12 @@ def main() -> None:
     parser.add_argument("--minutes", type=int, default=2, help="of pgbench with copies; 0 measures only freezes")
     parser.add_argument("--files", type=int, default=1_000_000, help="in the volume of many files; 0 skips it")
     parser.add_argument("--large", action="store_true", help="measure only `x-wharfie.btrfs`; 680 is a scale for it")
+    parser.add_argument("--defaults", action="store_true", help="measure only the cost of default copies")
     options = parser.parse_args()
+    if options.defaults:
+        with cluster(options.file_system) as hosts:
+            default_copies(hosts, options.scale)
+        return
     if options.large:
         with cluster("", lambda host: setattr(host, "agent_options", ("--log-level", "debug"))) as hosts:
             large_database(hosts, int(options.scale), options.minutes)

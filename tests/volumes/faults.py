@@ -22,6 +22,7 @@ from tests.volumes.hosts import (
     store,
     volume,
     wait_for_problem,
+    wait_until_well,
     write_stack,
 )
 
@@ -83,6 +84,27 @@ def full_standby(hosts: list[LabHost]) -> None:
         h1.wharfie("volume", "move", "tight_data", target.name)
         expect(describe(volume(target, "tight_data")) == files, "the moved files differ")
         h1.wharfie("down", "-v")
+
+
+def default_copy_gives_way(hosts: list[LabHost]) -> None:
+    """A default copy stays below 80 % of a disk, and leaves one that fills, unless its primary is down."""
+    h1, *others = hosts
+    _, process = start(h1, "modest")
+    with copies_in_memory(others, "34M") as remount:
+        deploy(h1, "modest", IDLE, every="1s")
+        wait_for_problem(h1, "modest_data", "fill no disk beyond 80 %")
+        remount("size=300M")
+        target = standby(h1)
+        with h1.frozen_agent():
+            wait_for_problem(target, "modest_data is on a node that is down")
+            remount("size=32M")
+            time.sleep(3)
+            expect(list(store(target).glob("mirrors/*/data/modest_data/random")), "the last copy was removed")
+        eventually(lambda: expect(not data_sets(h1)[0]["copies"], "the copy stays on a full disk"))
+        wait_for_problem(h1, "modest_data", "fill no disk beyond 80 %")
+        deploy(h1, "modest", IDLE, standby=0)
+        wait_until_well(h1)
+        expect(pid(h1, "modest") == process, "the service was restarted")
 
 
 def damaged_standby(hosts: list[LabHost]) -> None:
@@ -312,6 +334,7 @@ def read(file: Path) -> str:
 FAULTS = [
     full_primary,
     full_standby,
+    default_copy_gives_way,
     damaged_standby,
     backup_of_odd_files,
     backup_with_a_link,

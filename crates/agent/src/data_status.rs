@@ -2,6 +2,7 @@
 
 use wharfie_api::data::{DataProblem, DataSetInfo, StandbyCopy, Verified};
 use wharfie_core::cluster::snapshot::StackEntry;
+use wharfie_core::data::default_copies::default_sets;
 use wharfie_core::data::distance::Distance;
 use wharfie_core::data::{self, DataSet, Problem};
 use wharfie_core::model::protection::{self, is_path, tie_name};
@@ -27,6 +28,18 @@ pub(crate) fn protected_sets(context: &Context) -> Vec<DataSet> {
         .filter(|entry| protection::is_used_in(&entry.stack.project));
     let sets = stacks.flat_map(|entry| data::sets(&entry.stack));
     sets.filter(|set| !set.protection.is_empty()).collect()
+}
+
+/// The data sets that get standby copies, by their settings or by default.
+pub(crate) fn copied_sets(context: &Context) -> Vec<DataSet> {
+    let mut sets = protected_sets(context);
+    sets.retain(|set| set.protection.standby() > 0);
+    let stacks = context.cache.extended_stacks();
+    let by_default = stacks.values().flat_map(|entry| default_sets(&entry.stack));
+    let by_default =
+        Vec::from_iter(by_default.filter(|set| !sets.iter().any(|other| set.shares_data(other))));
+    sets.extend(by_default);
+    sets
 }
 
 /// Id of the node that has the data of a set, if that is known.
@@ -79,18 +92,52 @@ pub(crate) fn last_repository(context: &Context, set: &DataSet) -> Option<String
 
 /// The state of the sets with standby copies or backups, or of `all`.
 pub(crate) fn all(context: &Context, all: bool) -> Vec<DataStatus> {
-    let mut sets = if all {
-        context
-            .cache
-            .stacks()
-            .values()
-            .flat_map(|entry| data::sets(&entry.stack))
-            .collect()
+    let stacks = if all {
+        context.cache.stacks()
     } else {
-        protected_sets(context)
+        context.cache.extended_stacks()
     };
-    sets.retain(|set| all || set.protection.promises_copies());
-    sets.into_iter().map(|set| status(context, set)).collect()
+    let terms = context.cache.all_terms();
+    let mut statuses = Vec::new();
+    for entry in stacks.values() {
+        // A default copy shows once it has begun. The last node may still have that of a removed one.
+        let is_shown = |term: &data::Term| !context.is_alone() || term.node != context.nodes.id();
+        let mut by_default = default_sets(&entry.stack);
+        by_default.retain(|set| terms.of(set).is_some_and(is_shown));
+        let mut own = Vec::new();
+        for set in data::sets(&entry.stack) {
+            if all
+                || set.protection.promises_copies()
+                || by_default.iter().any(|other| other.shares_data(&set))
+            {
+                own.push(status(context, set));
+            }
+        }
+        for set in by_default {
+            add_default_copy(&mut own, status(context, set));
+        }
+        statuses.extend(own);
+    }
+    statuses
+}
+
+/// Shows a default copy with the sets that it covers. It is a set of its own if it has only paths that no setting covers.
+fn add_default_copy(statuses: &mut Vec<DataStatus>, mut copy: DataStatus) {
+    let covered = statuses
+        .iter_mut()
+        .filter(|status| status.set.shares_data(&copy.set));
+    let covered = Vec::from_iter(covered);
+    if covered.is_empty() {
+        return statuses.push(copy);
+    }
+    for DataStatus { info, problems, .. } in covered {
+        info.standby = copy.info.standby;
+        info.is_standby_default = true;
+        info.default_members.clone_from(&copy.set.members);
+        info.copies.clone_from(&copy.info.copies);
+        info.problems.extend_from_slice(&copy.info.problems);
+        problems.append(&mut copy.problems);
+    }
 }
 
 /// The sets of a stack that is down.
@@ -108,7 +155,7 @@ pub(crate) fn of_down(context: &Context, stack: &Stack) -> Vec<DataSetInfo> {
 
 fn status(context: &Context, set: DataSet) -> DataStatus {
     let snapshot = context.snapshot();
-    let terms = context.cache.terms();
+    let terms = context.cache.all_terms();
     let now = now();
     let term = terms.of(&set);
     let backup = set.protection.backup();
@@ -156,6 +203,12 @@ fn status(context: &Context, set: DataSet) -> DataStatus {
         services: set.services.iter().cloned().collect(),
         node: holder(context, &set).unwrap_or_default(),
         standby: set.protection.standby(),
+        is_standby_default: set.protection.is_default(),
+        default_members: if set.protection.is_default() {
+            set.members.clone()
+        } else {
+            Vec::new()
+        },
         automatic_failover: set.protection.is_automatic(),
         copies: copies.collect(),
         backup_age_ms: state.and_then(|state| Some((now - state.last_with_data()?).max(0))),

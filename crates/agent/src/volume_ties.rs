@@ -45,7 +45,7 @@ pub(crate) async fn tie(
         return Ok(Vec::new());
     }
     let mut puts = Puts::new();
-    for term in context.cache.terms().0.values() {
+    for term in context.cache.all_terms().0.values() {
         let mut gone = ties
             .iter()
             .filter(|(_, place)| place.as_ref().is_none_or(|place| place.node == GIVEN_UP));

@@ -36,6 +36,10 @@ pub struct DataSetInfo {
     pub node: NodeId,
     /// Number of standby copies that it should have.
     pub standby: usize,
+    /// Whether it has that copy without a setting. A drain does not move such data.
+    pub is_standby_default: bool,
+    /// All volumes and paths in that default copy. It may have more than `members`.
+    pub default_members: Vec<String>,
     /// Whether a standby takes over without a command.
     pub automatic_failover: bool,
     /// The complete copies, the latest first.

@@ -27,7 +27,7 @@ pub fn plan_promotion<'n>(
 ) -> Result<Promotion<'n>, Fault> {
     if set.standby == 0 {
         return Err(Fault::failed(format!("{volume} has no standby copies"))
-            .help("`x-wharfie: {standby: 1}` asks for one"));
+            .help("a default copy begins five minutes after `up`; `x-wharfie: {standby: 1}` asks for one at once"));
     }
     let missing = |what: String| {
         let reasons = String::from_iter(set.problems.iter().map(|p| format!("; {}", p.text)));
@@ -37,7 +37,12 @@ pub fn plan_promotion<'n>(
     let to = to.or(latest.map(|copy| copy.node.as_str()));
     let to = to.ok_or_else(|| missing(format!("no node that is up has a copy of {volume}")))?;
     let to = nodes::find(all, to)?;
-    let start = format!("Start {} on {}", set.members.join(" and "), to.name);
+    let members = if set.is_standby_default {
+        &set.default_members
+    } else {
+        &set.members
+    };
+    let start = format!("Start {} on {}", members.join(" and "), to.name);
     if to.id == set.node {
         let lines = vec![format!(
             "{start} with the data there. Make sure that no standby has taken over."

@@ -6,6 +6,7 @@ mod adoption;
 mod assignment;
 mod caddy;
 mod changes;
+mod default_copies;
 mod delivery;
 mod desired;
 mod director;

@@ -27,7 +27,7 @@ mod writer;
 pub use files::{remove, sync_file_system};
 pub use mirror::{Mirror, copy_over};
 pub use scan::{Scan, Source, Stamps};
-pub use space::spare_bytes;
+pub use space::{bytes_below, spare_bytes};
 pub use transfer::{Link, send_live, send_once};
 pub use verify::Cursor;
 pub use view::View;

@@ -24,6 +24,19 @@ pub fn spare_bytes(path: &Path) -> io::Result<u64> {
     Ok((disk.f_bavail * disk.f_frsize).saturating_sub(reserve))
 }
 
+/// How many bytes may be written until the file system with a path is full to some percent, as `df` counts them. 0 if its inodes are.
+///
+/// # Errors
+/// The path does not exist.
+pub fn bytes_below(path: &Path, percent: u64) -> io::Result<u64> {
+    let disk = statvfs(path)?;
+    if (disk.f_files - disk.f_ffree) / percent > disk.f_files / 100 {
+        return Ok(0);
+    }
+    let used = disk.f_blocks - disk.f_bfree;
+    Ok(((used + disk.f_bavail) * percent / 100).saturating_sub(used) * disk.f_frsize)
+}
+
 /// Fails unless some bytes can be written and the reserve stays free.
 pub(crate) fn check(path: &Path, bytes: u64) -> io::Result<()> {
     if spare_bytes(path)? > bytes {

@@ -15,7 +15,7 @@ const AGENT: &str = "
 
 /// The modules of `core`, from the top to the bottom.
 const CORE: &str = "
-    notifications health git scale promote variables revise safeguards updates bundles data director release merge restart defaults removal controller network secrets boot ingress jobs probation heal intent placement reconcile
+    notifications health git scale promote variables revise safeguards updates bundles release defaults data director merge restart removal controller network secrets boot ingress jobs probation heal intent placement reconcile
     concerned displaced sole_writer drain volumes builds duty snapshot presence rollout schedule assignment report_text report scrape transit
     published_port labels needs outcome rollout_state versions desired migration requirements up_options origin adoption pre_start services
     deploy_defaults protection traffic firewall identity shared_volume pod repair local_tasks unused_resources crashes extension job_task observed plan select

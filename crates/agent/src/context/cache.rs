@@ -69,6 +69,7 @@ struct Parsed {
     drained: BTreeSet<NodeId>,
     volumes: Arc<BTreeMap<String, VolumePlace>>,
     terms: Arc<Terms>,
+    all_terms: Arc<Terms>,
     networks: Arc<NetworkObjects>,
     /// Number of writes that `networks` may lack.
     unread_writes: usize,
@@ -210,7 +211,12 @@ impl StateCache {
         self.lock().drained.contains(node)
     }
 
-    /// The current terms of the data sets with standby copies.
+    /// The current terms, with those of default copies.
+    pub(crate) fn all_terms(&self) -> Arc<Terms> {
+        Arc::clone(&self.lock().all_terms)
+    }
+
+    /// The current terms of the data sets whose files ask for standby copies. Only these decide where data is.
     pub(crate) fn terms(&self) -> Arc<Terms> {
         Arc::clone(&self.lock().terms)
     }
@@ -256,7 +262,8 @@ impl StateCache {
         let drained = nodes.iter().filter(|(_, node)| node.drained);
         let drained = drained.map(|(node, _)| node.as_str().into()).collect();
         let mut volumes = self.objects.of(&VOLUME);
-        let terms = Terms::new(self.objects.of(&TERM).values());
+        let all_terms = Terms::new(self.objects.of(&TERM).values());
+        let terms = Terms::new(all_terms.0.values().filter(|term| !term.is_default));
         // A former primary may have written a tie later than the node that took over.
         for term in terms.0.values() {
             let place = VolumePlace {
@@ -276,11 +283,13 @@ impl StateCache {
         if *parsed.ingress != ingress {
             parsed.ingress = Arc::new(ingress);
         }
-        if parsed.drained != drained || parsed.volumes != volumes || *parsed.terms != terms {
+        if parsed.drained != drained || parsed.volumes != volumes || *parsed.all_terms != all_terms
+        {
             parsed.generation += 1;
             parsed.drained = drained;
             parsed.volumes = volumes;
             parsed.terms = Arc::new(terms);
+            parsed.all_terms = Arc::new(all_terms);
             self.changes.send_replace(());
         }
         if *parsed.director != director {
@@ -337,7 +346,7 @@ fn resources(stack: &Stack) -> impl Iterator<Item = &String> {
     networks.chain(stack.project.volumes.values().map(|v| &v.name))
 }
 
-/// Whether a stack has jobs, or settings under `x-wharfie` at its top, in a service or in a volume.
+/// Whether a stack has jobs, default copies, or settings under `x-wharfie` at its top, in a service or in a volume.
 fn is_extended(stack: &Stack) -> bool {
     let project = &stack.project;
     let services = project.services.values();
@@ -346,6 +355,7 @@ fn is_extended(stack: &Stack) -> bool {
         .chain(services.map(|service| &service.extensions))
         .chain(project.volumes.values().map(|volume| &volume.extensions));
     !stack.job_versions.is_empty()
+        || wharfie_core::model::protection::has_default_copies(project)
         || extensions.any(|all| all.contains_key(wharfie_core::model::extension::KEY))
 }
 

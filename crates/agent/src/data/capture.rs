@@ -355,7 +355,10 @@ impl DataManager {
                 Ok(Some(frozen)) if has_same_writers => return Ok(frozen),
                 Ok(None) if has_same_writers => {
                     let bytes = mirror.bytes()?;
-                    if bytes >= SMALL_SET_BYTES || attempt == MAX_FREEZES {
+                    if bytes >= SMALL_SET_BYTES
+                        || attempt == MAX_FREEZES
+                        || set.protection.is_default()
+                    {
                         return Err(over_budget(set, bytes));
                     }
                 }
@@ -493,5 +496,9 @@ fn over_budget(set: &DataSet, bytes: u64) -> AgentError {
         "no copy of {} was made: its containers would be frozen for more than {budget}",
         set.name()
     ))
-    .help(content::how_to_shorten_freeze(bytes))
+    .help(if set.protection.is_default() {
+        "in `x-wharfie`, `standby: 1` allows a longer `freeze`, and `standby: 0` does without a copy".to_owned()
+    } else {
+        content::how_to_shorten_freeze(bytes)
+    })
 }

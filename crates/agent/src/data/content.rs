@@ -22,7 +22,7 @@ pub(super) const PREFIX: &str = "data-content/";
 
 /// The present content of the members of a set.
 pub(super) struct Found {
-    members: BTreeMap<String, Content>,
+    pub(super) members: BTreeMap<String, Content>,
     /// [`super::State::replacements`] before they were read.
     replacements: u64,
 }
@@ -290,7 +290,10 @@ impl DataManager {
     }
 
     /// An anonymous volume that hides a part of a set, or that one of its services has written to.
-    async fn find_uncovered(&self, set: &DataSet) -> Result<Option<Problem>, AgentError> {
+    pub(super) async fn find_uncovered(
+        &self,
+        set: &DataSet,
+    ) -> Result<Option<Problem>, AgentError> {
         let report = self.context.nodes.report().borrow().clone();
         let stack = self.context.cache.desired(&set.stack);
         let reported = report

@@ -24,7 +24,7 @@ const REFUSAL_LIFETIME: Duration = Duration::from_secs(15);
 impl DataManager {
     /// The terms of the data that a service has to be next to.
     fn terms_of(&self, stack: &str, service: &str) -> Vec<Term> {
-        let terms = self.context.cache.terms();
+        let terms = self.context.cache.all_terms();
         let entry = if terms.0.is_empty() {
             None
         } else {
@@ -38,7 +38,7 @@ impl DataManager {
             .any_service(service)
             .map(|s| data::members_of(project, s))
             .unwrap_or_default();
-        let sets = self.sets();
+        let sets = self.copied_sets();
         let own = sets
             .iter()
             .filter(|set| set.stack == stack && set.services.contains(service));
@@ -48,7 +48,8 @@ impl DataManager {
                 .iter()
                 .any(|member| terms.with(stack, member).any(|t| t == *term))
         };
-        terms.0.values().filter(is_used).cloned().collect()
+        let own = terms.0.values().filter(|term| self.decides_starts(term));
+        own.filter(is_used).cloned().collect()
     }
 
     /// Why a member that does not exist must not be created.
@@ -60,25 +61,25 @@ impl DataManager {
     ) -> Result<(), AgentError> {
         let node = self.context.nodes.me().name;
         let quoted = quote(member);
-        if self
-            .context
-            .cache
-            .terms()
-            .with(stack, member)
-            .next()
-            .is_some()
-        {
-            let give_up = if is_path(member) {
+        let terms = self.context.cache.all_terms();
+        let has_copies = |term: &&Term| !term.is_default || self.has_default_copy(term);
+        if let Some(term) = terms.with(stack, member).find(has_copies) {
+            let give_up = if is_path(member) && term.is_default {
+                format!("`mkdir {quoted}`")
+            } else if is_path(member) {
                 format!("`mkdir {quoted}` and `wharfie volume accept {quoted}`")
             } else {
                 format!("`wharfie volume rm {quoted}`")
             };
-            return Err(AgentError::failed(format!(
+            let name = quote(term.members.first().unwrap_or(member));
+            let failure = AgentError::failed(format!(
                 "{member} is missing on {node}, and has standby copies"
             ))
             .help(format!(
-                "`wharfie volume promote {quoted}` starts from a copy. To start empty: {give_up}"
-            )));
+                "`wharfie volume promote {name}` starts from a copy. To start empty: {give_up}"
+            ));
+            self.show_missing(term, &failure);
+            return Err(failure);
         }
         // A volume is gone for good, while a path may be on a disk that is not mounted.
         if !is_path(member) {
@@ -211,10 +212,12 @@ impl DataGuard for DataManager {
         plan: &'a Plan,
     ) -> BoxFuture<'a, Result<(), AgentError>> {
         Box::pin(async move {
-            if !protection::is_used_in(project) && self.context.cache.terms().0.is_empty() {
+            if !protection::is_used_in(project) && self.context.cache.all_terms().0.is_empty() {
                 return Ok(());
             }
-            let sets = data::sets(&self.context.cache.desired(&project.name));
+            let stack = self.context.cache.desired(&project.name);
+            let mut sets = data::sets(&stack);
+            sets.extend(data::default_copies::default_sets(&stack));
             let mut members = BTreeSet::from_iter(self.new_members(project, plan, &sets).await);
             members.extend(self.vanished_volumes(project, plan, &sets).await?);
             for member in members {

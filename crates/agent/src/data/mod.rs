@@ -44,7 +44,7 @@ use wharfie_core::model::condition::{Code, Condition};
 use wharfie_core::model::report::DataReport;
 
 use crate::context::{Context, with_replica};
-use crate::data_status::protected_sets;
+use crate::data_status::{copied_sets, protected_sets};
 use crate::error::AgentError;
 
 use crate::stacks::StackManager;
@@ -60,6 +60,9 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of the check for snapshots to remove, and for a restore that has not been finished.
 const CLEAN_INTERVAL: Duration = Duration::from_secs(30);
 
+/// More than one, so that a large first copy does not hold up all others.
+const DEFAULT_COPIES_AT_ONCE: usize = 2;
+
 /// Snapshots, standby copies and backups on this node.
 pub(crate) struct DataManager {
     context: Arc<Context>,
@@ -68,6 +71,12 @@ pub(crate) struct DataManager {
     state: Mutex<State>,
     /// The data sets that have settings.
     sets: watch::Sender<Arc<Vec<DataSet>>>,
+    /// The data sets that get standby copies, also by default.
+    copied: watch::Sender<Arc<Vec<DataSet>>>,
+    /// Limits the default copies that are made at once.
+    default_turns: tokio::sync::Semaphore,
+    /// The bytes that default copies are about to write to this node's disk.
+    reserved_bytes: std::sync::atomic::AtomicU64,
     /// Held while containers are frozen. Another snapshot would thaw them too early.
     freezing: tokio::sync::Mutex<()>,
     /// Held while copies are put in place, and while snapshots are removed.
@@ -146,6 +155,9 @@ impl DataManager {
             stacks: Arc::clone(stacks),
             state: Mutex::new(state),
             sets: watch::Sender::default(),
+            copied: watch::Sender::default(),
+            default_turns: tokio::sync::Semaphore::new(DEFAULT_COPIES_AT_ONCE),
+            reserved_bytes: Default::default(),
             freezing: Default::default(),
             installing: Default::default(),
             backing_up: Default::default(),
@@ -171,11 +183,17 @@ impl DataManager {
         Arc::clone(&self.sets.borrow())
     }
 
-    /// Returns whether they have changed.
+    fn copied_sets(&self) -> Arc<Vec<DataSet>> {
+        Arc::clone(&self.copied.borrow())
+    }
+
+    /// Returns whether those with standby copies have changed.
     fn refresh_sets(&self) -> bool {
-        let sets = Arc::new(protected_sets(&self.context));
-        self.sets
-            .send_if_modified(|known| std::mem::replace(known, sets) != *known)
+        let replace = |sets: &watch::Sender<Arc<Vec<DataSet>>>, new| {
+            sets.send_if_modified(|known| std::mem::replace(known, Arc::new(new)) != *known)
+        };
+        replace(&self.sets, protected_sets(&self.context));
+        replace(&self.copied, copied_sets(&self.context))
     }
 
     /// Stores a value on this node alone, or deletes it.
@@ -200,7 +218,7 @@ impl DataManager {
         work.push(Box::pin(Arc::clone(&self).inspect_sets()));
         work.push(Box::pin(Arc::clone(&self).forget_departed()));
         let mut changes = self.context.cache.changes();
-        let mut terms = self.context.cache.terms();
+        let mut terms = self.context.cache.all_terms();
         let mut stacks = Arc::default();
         changes.mark_changed();
         let mut checks = tokio::time::interval(CHECK_INTERVAL);
@@ -214,8 +232,8 @@ impl DataManager {
                     }
                 }
                 Ok(()) = changes.changed() => {
-                    let former_terms = std::mem::replace(&mut terms, self.context.cache.terms());
-                    let former_sets = self.sets();
+                    let former_terms = std::mem::replace(&mut terms, self.context.cache.all_terms());
+                    let former_sets = self.copied_sets();
                     let former_stacks = std::mem::replace(&mut stacks, self.context.cache.extended_stacks());
                     let has_new_sets = !Arc::ptr_eq(&former_stacks, &stacks) && self.refresh_sets();
                     if has_new_sets || former_terms != terms {
@@ -230,8 +248,8 @@ impl DataManager {
 
     /// A primary that is woken asks all nodes, so only the replicas whose term or set has changed are.
     fn wake_changed_replicas(&self, former_terms: &Terms, former_sets: &[DataSet]) {
-        let terms = self.context.cache.terms();
-        let sets = self.sets();
+        let terms = self.context.cache.all_terms();
+        let sets = self.copied_sets();
         let have_sets_changed = former_sets != *sets;
         for (lineage, replica) in &self.state().replicas {
             let term = terms.0.get(lineage);

@@ -265,7 +265,14 @@ async fn promote(
     }: StackRequest<OfDataSet>,
 ) -> Response {
     stream(manager, async move |manager, progress| {
-        let set = manager.find_set(&stack, &body.volume)?;
+        let copied = manager.copied_sets();
+        let set = match copied
+            .iter()
+            .find(|set| set.stack == stack && DataSet::overlaps(&set.members, &body.volume))
+        {
+            Some(set) => set.clone(),
+            None => manager.find_set(&stack, &body.volume)?,
+        };
         manager.promote(&set, &progress).await.map(|()| Vec::new())
     })
 }

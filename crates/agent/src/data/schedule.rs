@@ -83,8 +83,8 @@ impl DataManager {
         code: Code,
         problem: Option<Problem>,
     ) {
-        // The set has no regular copies, and nothing would end its problem.
-        if set.protection.is_empty() {
+        // The set is not inspected, so nothing would end its problem.
+        if set.protection.is_empty() || set.protection.is_default() {
             return;
         }
         let key = (backup_key(set), member.to_owned(), code);

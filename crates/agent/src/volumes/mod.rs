@@ -270,13 +270,11 @@ async fn remove(
             .help("run `wharfie down` or remove the container first"));
         }
         let is_tied = tied_to(context, &volume.name) == Some(context.nodes.id());
-        let has_copies = context
-            .cache
-            .terms()
+        let terms = context.cache.all_terms();
+        let is_primary = terms
             .with("", &volume.name)
-            .next()
-            .is_some();
-        if !(engine.remove_volume(&volume.name).await? || is_tied && has_copies) {
+            .any(|term| term.node == context.nodes.id());
+        if !(engine.remove_volume(&volume.name).await? || is_primary) {
             return Err(AgentError::failed(format!(
                 "there is no volume {} on node {}",
                 volume.name,
@@ -289,6 +287,10 @@ async fn remove(
         let given_up_on = context.given_up_on(&volume.name);
         if is_tied || given_up_on == Some(context.nodes.id()) {
             untie(context, vec![volume.name], "volume rm").await?;
+        } else if is_primary {
+            // An external volume may have no tie, whose deletion would end its copies.
+            let ended = tie(context, vec![(volume.name, None)], "volume rm").await?;
+            context.nodes.send_records(ended);
         }
         Ok(())
     };

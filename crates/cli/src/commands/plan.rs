@@ -85,6 +85,7 @@ pub(super) async fn print(
     control.check_labels(loaded, true).await;
     shape::warn_of_idle_checks(&loaded.project);
     shape::warn_of_missing_standbys(control, &loaded.project).await;
+    shape::describe_default_copies(control, &loaded.project).await;
     super::job::describe_plan(&loaded.project);
     let name = &loaded.project.name;
     let intent = Intent::Up {

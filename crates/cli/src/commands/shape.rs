@@ -305,6 +305,23 @@ pub(super) async fn warn_of_missing_standbys(control: &Control, project: &Projec
     }
 }
 
+/// Says which data gets a copy without a setting, and what keeps data from having one.
+pub(super) async fn describe_default_copies(control: &Control, project: &Project) {
+    let lines = wharfie_core::data::default_copies::describe(project);
+    if !control.several() || lines.is_empty() {
+        return;
+    }
+    lines.iter().for_each(|line| crate::output::say(line));
+    let route = routes::DATA_SET_LS.query(&wharfie_api::data::WhichDataSets::default());
+    let sets = control.read(route).await.unwrap_or_default();
+    let own = sets
+        .iter()
+        .filter(|set| set.stack == project.name && set.is_standby_default);
+    for problem in own.flat_map(|set| &set.problems) {
+        warn(&format!("{}: {}", problem.text, problem.fix));
+    }
+}
+
 fn truthy(text: &str) -> bool {
     matches!(
         text.to_ascii_lowercase().as_str(),

@@ -414,7 +414,9 @@ pub(super) async fn move_all_from(
     targets.sort_by_key(|node| node.report.as_ref().map(|report| report.containers.len()));
     let mut sets = volume_copies::all_sets(context).await?;
     sets.retain(|set| {
-        set.node == from.id && set.standby == 0 && !set.members.iter().any(|member| is_path(member))
+        set.node == from.id
+            && (set.standby == 0 || set.is_standby_default)
+            && !set.members.iter().any(|member| is_path(member))
     });
     let tasks = context
         .agent()

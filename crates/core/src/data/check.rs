@@ -13,6 +13,11 @@ use crate::stack::schedule::{LocalData, is_data_path, is_shared_volume};
 /// Longest path of a member, in bytes. It becomes the name of a directory, with three bytes for each slash.
 const MAX_PATH_BYTES: usize = 255;
 
+/// Whether a member is a path that cannot be copied for its length.
+pub(super) fn is_too_long(member: &str) -> bool {
+    is_path(member) && member.len() + 2 * member.matches(['/', '%']).count() > MAX_PATH_BYTES
+}
+
 /// Checks the settings of a stack's data.
 ///
 /// # Errors
@@ -63,9 +68,10 @@ fn check_service(project: &Project, service: &Service, sets: &[DataSet]) -> Resu
         ));
     }
     let own = service.extensions.get(extension::KEY);
-    let promise = ["standby", "backup"]
-        .into_iter()
-        .find(|key| own.is_some_and(|own| own.get(key).is_some()));
+    let promise = ["standby", "backup"].into_iter().find(|key| {
+        own.and_then(|own| own.get(key))
+            .is_some_and(|value| *value != 0)
+    });
     match promise {
         Some(key) if !sets.iter().any(|set| set.services.contains(&service.name)) => Err(format!(
             "`x-wharfie.{key}` has nothing to copy: the service needs a named local volume, or a writable bind mount outside of /etc, /usr, /run and /tmp"
@@ -82,10 +88,7 @@ fn check_set(project: &Project, set: &DataSet) -> Result<(), String> {
             set.members.join(" and ")
         ));
     }
-    let is_too_long = |path: &&String| {
-        is_path(path) && path.len() + 2 * path.matches(['/', '%']).count() > MAX_PATH_BYTES
-    };
-    if let Some(path) = set.members.iter().find(is_too_long) {
+    if let Some(path) = set.members.iter().find(|member| is_too_long(member)) {
         return Err(format!("the path {path} is too long to be copied"));
     }
     let verified = protection.backup().and_then(|b| b.verified_services);
@@ -99,7 +102,7 @@ fn check_set(project: &Project, set: &DataSet) -> Result<(), String> {
         ));
     }
     if protection.standby() == 0 {
-        let needs_standby = ["every", "failover", "max-loss"]
+        let needs_standby = ["failover", "max-loss"]
             .into_iter()
             .find(|key| protection.has(key));
         return match needs_standby {

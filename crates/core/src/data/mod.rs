@@ -8,6 +8,7 @@ pub mod backups;
 mod check;
 pub mod content;
 pub mod controller;
+pub mod default_copies;
 pub mod descent;
 pub mod distance;
 mod former;
@@ -26,7 +27,7 @@ pub use former::former_sets;
 pub use sets::{DataSet, anonymous_sets, members_of, sets};
 pub use standbys::{
     CopyAge, PrimaryState, PromotionError, Succession, check_promotion, copies, credential_readers,
-    drain_target, eligible_nodes, standbys,
+    drain_target, eligible_nodes, has_working_primary, standbys,
 };
 pub use status::{FormerPrimary, Problem, describe_age, failover_condition, standby_problems};
 pub use term::{Term, Terms};

@@ -47,6 +47,18 @@ impl DataSet {
             .any(|member| member == source || is_path(member) && nests(member))
     }
 
+    /// Whether two sets have a volume in common, or a path of one stack.
+    #[must_use]
+    pub fn shares_data(&self, other: &Self) -> bool {
+        let is_within = |inner: &Self, outer: &Self| {
+            let mut members = inner.members.iter();
+            members.any(|m| {
+                (inner.stack == outer.stack || !is_path(m)) && Self::overlaps(&outer.members, m)
+            })
+        };
+        is_within(self, other) || is_within(other, self)
+    }
+
     /// The members that the compose file names, without anonymous volumes.
     pub fn named(members: &[String]) -> impl Iterator<Item = &String> {
         members
@@ -112,11 +124,17 @@ impl DataSet {
     }
 }
 
-/// The paths that the settings of a service cover: those that it may write to.
+/// The paths that the settings of a service cover.
 fn covered_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String> {
-    if LocalData::of(project, service).host_path.is_none()
-        || Protection::of_service(project, service).is_empty()
-    {
+    if !Protection::of_service(project, service).asks_for_anything() {
+        return Vec::new();
+    }
+    written_paths(project, service)
+}
+
+/// The paths of the host to which a service may write its data.
+pub(super) fn written_paths<'s>(project: &Project, service: &'s Service) -> Vec<&'s String> {
+    if LocalData::of(project, service).host_path.is_none() {
         return Vec::new();
     }
     let is_data = |path: &Path| {
@@ -169,6 +187,14 @@ pub fn anonymous_sets(snapshot: &ClusterSnapshot, stack: &Stack) -> Vec<DataSet>
 /// The data sets of a stack, also those without settings.
 #[must_use]
 pub fn sets(stack: &Stack) -> Vec<DataSet> {
+    sets_with(stack, covered_paths)
+}
+
+/// The data sets of a stack's volumes, and of some paths of each service.
+pub(super) fn sets_with(
+    stack: &Stack,
+    paths_of: for<'s> fn(&Project, &'s Service) -> Vec<&'s String>,
+) -> Vec<DataSet> {
     let project = &stack.project;
     let services = stack
         .services()
@@ -176,7 +202,7 @@ pub fn sets(stack: &Stack) -> Vec<DataSet> {
     let services: BTreeMap<&str, &Service> = services.collect();
     let paths: BTreeSet<&Path> = services
         .values()
-        .flat_map(|s| covered_paths(project, s))
+        .flat_map(|s| paths_of(project, s))
         .map(Path::new)
         .collect();
     // The Engine mounts a volume with a device only while containers use it.

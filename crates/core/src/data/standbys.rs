@@ -86,7 +86,11 @@ pub fn eligible_nodes(snapshot: &ClusterSnapshot, set: &DataSet) -> BTreeSet<Nod
             ))
         });
         let cluster = schedule::Cluster::new(&snapshot.places, &snapshot.stored.volumes);
-        let allowed = schedule::allowed_nodes(&part, &current.collect(), &cluster);
+        let allowed = if set.protection.is_default() {
+            schedule::allowed_nodes_with_copies(&part, &current.collect(), &cluster)
+        } else {
+            schedule::allowed_nodes(&part, &current.collect(), &cluster)
+        };
         for allowed in set
             .services
             .iter()
@@ -138,6 +142,8 @@ pub fn standbys(
                 return None;
             }
             Readiness::Closed(_) => return None,
+            // Nobody has asked for the traffic between sites.
+            _ if term.is_default && site_of(place) != primary_site => return None,
             Readiness::Drained => 4,
             _ if is_fresh => 0,
             Readiness::Ready => has_begun.map_or(2, |works| if works { 1 } else { 3 }),
@@ -238,6 +244,23 @@ pub enum PromotionError {
     NoData,
 }
 
+/// Whether the primary of a term is up, reports no problem with its data, and has all writes that its copies have.
+#[must_use]
+pub fn has_working_primary(snapshot: &ClusterSnapshot, term: &Term) -> bool {
+    let works = |node: &NodeSnapshot| {
+        // A default copy often cannot be made of data that is well.
+        let has_problem = reported(node, term).is_some_and(|data| {
+            if term.is_default {
+                data.lacks_data
+            } else {
+                !data.problem.is_empty()
+            }
+        });
+        node.id == term.node && node.has_engine() && !has_problem
+    };
+    node_with_newer_copy(snapshot, term).is_none() && snapshot.nodes.iter().any(works)
+}
+
 /// Checks that a command may make the node with id `me` the primary.
 ///
 /// # Errors
@@ -249,16 +272,11 @@ pub fn check_promotion(
     me: &NodeId,
     has_data: bool,
 ) -> Result<(), PromotionError> {
-    let is_outdated = node_with_newer_copy(snapshot, term).is_some();
-    let works = |node: &NodeSnapshot| {
-        let has_problem = reported(node, term).is_some_and(|data| !data.problem.is_empty());
-        node.id == term.node && node.has_engine() && !has_problem && !is_outdated
-    };
     if !eligible_nodes(snapshot, set).contains(me) {
         Err(PromotionError::NotEligible)
     } else if term.node == me && !has_data {
         Err(PromotionError::NoData)
-    } else if term.node != me && snapshot.nodes.iter().any(works) {
+    } else if term.node != me && has_working_primary(snapshot, term) {
         Err(PromotionError::PrimaryWorks)
     } else {
         Ok(())

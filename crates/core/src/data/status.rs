@@ -124,6 +124,11 @@ fn outdated(set: &DataSet, primary: &NodeSnapshot, newer: &NodeSnapshot) -> Prob
     let name = set.name();
     let old = &primary.name;
     let new = &newer.name;
+    let effect = if set.protection.is_default() {
+        ""
+    } else {
+        ", and its services do not start"
+    };
     let promote = |node: &str| {
         format!(
             "`wharfie volume promote --to {} {}`",
@@ -139,7 +144,7 @@ fn outdated(set: &DataSet, primary: &NodeSnapshot, newer: &NodeSnapshot) -> Prob
     Problem {
         code: Code::VolumeReplaced,
         text: format!(
-            "{name} on {old} lacks writes that its copy on {new} has, as after a return to an older disk. It replaces no copy, and its services do not start"
+            "{name} on {old} lacks writes that its copy on {new} has, as after a return to an older disk. It replaces no copy{effect}"
         ),
         fix: format!(
             "{first}{} goes on with the copy. To go on with the data on {old}: {}. Either keeps the other side as a snapshot",
@@ -249,7 +254,16 @@ pub fn standby_problems(
         };
         add(format!("{name} on {}: {}", node.name, data.problem), fix);
     }
-    if chosen.len() < protection.standby() {
+    if protection.is_default() && chosen.is_empty() {
+        if !protection.is_default_beside_backups() {
+            add(
+                format!(
+                    "{name} gets no standby copy: no other node at its site is up and allowed to run its services"
+                ),
+                "bring a node back, add one, or relax the constraints. In `x-wharfie`, `backup` protects it instead, `standby: 1` may use other sites, and `standby: 0` does without a copy",
+            );
+        }
+    } else if chosen.len() < protection.standby() {
         let text = format!(
             "{name} has `standby: {}`, but {} other nodes can take a copy",
             protection.standby(),
@@ -259,7 +273,10 @@ pub fn standby_problems(
             text,
             "add a node that the constraints of its services allow, bring one back, or lower `standby`",
         );
-    } else if fresh < protection.standby() && failures.is_empty() {
+    } else if fresh < protection.standby()
+        && failures.is_empty()
+        && (is_overdue || !protection.is_default())
+    {
         match copies.get(fresh) {
             Some(copy) => add(
                 format!(

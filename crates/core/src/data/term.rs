@@ -28,6 +28,9 @@ pub struct Term {
     pub members: Vec<String>,
     /// When the term began.
     pub since: Millis,
+    /// Whether it is of a [default copy](super::default_copies).
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_default: bool,
 }
 
 impl Term {
@@ -40,13 +43,18 @@ impl Term {
     /// Whether it is about a data set. A set whose members change begins a new lineage.
     #[must_use]
     pub fn is_of(&self, set: &DataSet) -> bool {
-        self.stack == set.stack && DataSet::named(&set.members).eq(&self.members)
+        self.stack == set.stack
+            && self.is_default == set.protection.is_default()
+            && DataSet::named(&set.members).eq(&self.members)
     }
 
     /// Whether its lineage has to end, because its stack no longer asks for copies of exactly these members. A stack that is
     /// down keeps its copies, unless one of all `sets` asks for copies of its volumes: the project has been renamed.
     #[must_use]
     pub fn is_obsolete(&self, stack: Option<&Stack>, sets: &[DataSet]) -> bool {
+        if self.is_default {
+            return super::default_copies::is_obsolete(self, stack, sets);
+        }
         let wants_copies = |set: &DataSet| set.protection.standby() > 0;
         if let Some(stack) = stack {
             return !super::sets(stack)
@@ -55,7 +63,10 @@ impl Term {
         }
         let is_ours = |member: &String| !is_path(member) && self.members.contains(member);
         sets.iter().any(|set| {
-            set.stack != self.stack && wants_copies(set) && set.members.iter().any(is_ours)
+            set.stack != self.stack
+                && wants_copies(set)
+                && !set.protection.is_default()
+                && set.members.iter().any(is_ours)
         })
     }
 

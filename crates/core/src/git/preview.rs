@@ -170,6 +170,11 @@ impl Preview {
             })
             .collect();
         self.isolate_settings(&mut project.extensions);
+        if !project.volumes.is_empty() {
+            // Its data goes with its branch, so it needs no default copy.
+            let settings = project.extensions.entry(extension::KEY.to_owned());
+            settings.or_insert(Value::Null)["standby"] = 0.into();
+        }
         for service in project.services.values_mut() {
             if let Some(own) = images.get(&service.image) {
                 service.image.clone_from(own);

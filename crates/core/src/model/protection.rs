@@ -21,6 +21,10 @@ const KEYS: [&str; 9] = [
     "snapshots",
     "standby",
 ];
+/// The attribute of a stored project that says that its data gets default copies.
+pub(crate) const DEFAULT_COPIES: &str = "x-wharfie-default-copies";
+/// In the settings of a default copy: whether its data has backups. No file can have this key.
+const BY_DEFAULT: &str = "by default, beside backups";
 const MINUTE_MS: Millis = 60_000;
 const DAY_MS: Millis = 24 * 60 * MINUTE_MS;
 /// About half of a gigabit link.
@@ -83,6 +87,37 @@ impl Protection {
     #[must_use]
     pub fn of_service(project: &Project, service: &Service) -> Self {
         Self::read(|key| extension::setting(project, service, key))
+    }
+
+    /// The settings of the default copy of data with these.
+    pub(crate) fn of_default_copy(&self) -> Self {
+        let mut copy = Self::default();
+        let every = self.0.get("every").cloned().unwrap_or("5m".into());
+        copy.0.insert("every".to_owned(), every);
+        copy.0.insert("rate".to_owned(), self.get("rate").clone());
+        // A longer freeze may be meant for a nightly backup.
+        let freeze = format!("{}ms", self.freeze().min(250));
+        copy.0.insert("freeze".to_owned(), freeze.into());
+        copy.0.insert("standby".to_owned(), 1.into());
+        copy.0
+            .insert(BY_DEFAULT.to_owned(), self.has("backup").into());
+        copy
+    }
+
+    /// Whether these are the settings of a copy that no file has asked for.
+    #[must_use]
+    pub fn is_default(&self) -> bool {
+        self.has(BY_DEFAULT)
+    }
+
+    /// Whether they are, and its data has backups.
+    pub(crate) fn is_default_beside_backups(&self) -> bool {
+        *self.get(BY_DEFAULT) == true
+    }
+
+    /// Whether anything is set, besides a `standby: 0` that only turns the default copy off.
+    pub(crate) fn asks_for_anything(&self) -> bool {
+        self.standby() > 0 || self.0.keys().any(|key| key != "standby")
     }
 
     /// Whether nothing is set.
@@ -210,6 +245,12 @@ impl Protection {
             verified_services: texts(&backup["verify-services"]),
         })
     }
+}
+
+/// Whether the data of a stored project gets [default copies](crate::data::default_copies).
+#[must_use]
+pub fn has_default_copies(project: &Project) -> bool {
+    project.extensions.contains_key(DEFAULT_COPIES)
 }
 
 /// Whether a project has any of these settings.

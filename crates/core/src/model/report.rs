@@ -175,6 +175,9 @@ pub struct DataReport {
     pub branch: String,
     /// The epoch whose primary has data that is older than a standby's copy, if the node has found that.
     pub outdated_in: Option<u64>,
+    /// Whether it is the primary of a default copy, and does not find the data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_data: bool,
     /// Why the node cannot do its part. Empty if it can.
     pub problem: String,
     /// What to do about it.

@@ -28,6 +28,9 @@ pub fn resolve(
     if options.is_update {
         return;
     }
+    if options.derived.is_none() && !options.is_scale {
+        crate::data::default_copies::resolve(project);
+    }
     let routed = routed_ports(project, surroundings, settings);
     let is_meant = |s: &&Service| {
         if options.derived.is_some() {

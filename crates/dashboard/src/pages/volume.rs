@@ -181,7 +181,7 @@ fn summary(volume: &Volume, size: Html) -> Html {
         ),
         (
             "Standby copies",
-            html! { @if set.standby == 0 { "none" } @else { (set.copies.len()) " of " (set.standby) ", " (failover) " failover" } },
+            html! { @if set.standby == 0 { "none" } @else { (set.copies.len()) " of " (set.standby) ", " (failover) " failover" @if set.is_standby_default { ", by default" } } },
         ),
         (
             "Repository",

@@ -50,6 +50,7 @@ mod dashboard_data;
 mod dashboard_delivery;
 mod dashboard_pages;
 mod dashboard_work;
+mod default_copies;
 mod delivery;
 mod dependencies;
 mod diagnosis;

@@ -76,7 +76,7 @@ pub(crate) fn count_beyond(node: &Node, volume: &str, least: usize) -> usize {
     })
 }
 
-fn snapshots(node: &Node) -> Vec<Value> {
+pub(crate) fn snapshots(node: &Node) -> Vec<Value> {
     // It lists those of the other nodes also if it misses one.
     node.run("volume snapshots --format json").json_lines()
 }
@@ -87,7 +87,7 @@ fn data_set(node: &Node) -> Result<Value> {
 
 /// Waits until all is well, and returns the node with the only copy.
 #[track_caller]
-fn standby<'c>(cluster: &'c Cluster, asked: &Node) -> &'c Node {
+pub(crate) fn standby<'c>(cluster: &'c Cluster, asked: &Node) -> &'c Node {
     wait_until(|| {
         let set = data_set(asked)?;
         ensure!(
@@ -104,7 +104,7 @@ fn standby<'c>(cluster: &'c Cluster, asked: &Node) -> &'c Node {
 
 /// Waits until a standby has a copy from after now.
 #[track_caller]
-fn wait_for_new_copy(asked: &Node) {
+pub(crate) fn wait_for_new_copy(asked: &Node) {
     let since = std::time::Instant::now();
     wait_until(|| {
         let waited = since.elapsed().as_millis() as u64;
@@ -121,7 +121,7 @@ fn wait_for_new_copy(asked: &Node) {
 }
 
 #[track_caller]
-fn wait_for_db_on(cluster: &Cluster, node: &Node) {
+pub(crate) fn wait_for_db_on(cluster: &Cluster, node: &Node) {
     wait_until(|| {
         let running = running_tasks(cluster, node.stack_name());
         ensure!(
@@ -251,7 +251,7 @@ fn settings_that_cannot_be_kept_are_refused() {
     for (compose, message) in [
         (counter("more", "", "standbys: 1"), "standbys"),
         (
-            counter("more", "", "every: 1m"),
+            counter("more", "", "failover: auto"),
             "no effect without `standby: 1`",
         ),
         (

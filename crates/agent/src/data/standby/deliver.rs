@@ -62,6 +62,7 @@ impl Sender<'_> {
                 stack: self.set.stack.clone(),
                 members: self.set.members.clone(),
                 volumes: captured.volumes.clone(),
+                default_of: self.term.is_default.then(|| self.term.node.clone()),
             },
             age: (now() - captured.taken).max(0),
             bytes: outgoing.bytes()?,

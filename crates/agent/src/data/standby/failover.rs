@@ -9,6 +9,7 @@ use wharfie_core::NodeId;
 use wharfie_core::data::controller::{Event, Role};
 use wharfie_core::data::{self, DataSet, PromotionError, Term};
 use wharfie_core::model::desired::task;
+use wharfie_core::model::protection::tie_name;
 use wharfie_core::support::shell::quote;
 use wharfie_mirror::Cursor;
 use wharfie_spawn::join_all;
@@ -19,6 +20,7 @@ use super::{Duty, Replica};
 use crate::data::link::{Priority, on_thread};
 use crate::data::{DataManager, Progress, tasks};
 use crate::error::AgentError;
+use crate::volume_ties::{tie, tied_to};
 
 /// How long a copy is compared with its hashes before it takes over. The rest was verified within the last day.
 const VERIFY_TIME: Duration = Duration::from_secs(3);
@@ -48,6 +50,30 @@ impl DataManager {
                 quote(name)
             )),
         }
+    }
+
+    /// Whether a term has a say in the start of services. That of a default copy has one only around a promotion.
+    pub(crate) fn decides_starts(&self, term: &Term) -> bool {
+        if !term.is_default {
+            return true;
+        }
+        let is_there = |member: &String| {
+            tied_to(&self.context, &tie_name(&term.stack, member)).as_ref() == Some(&term.node)
+        };
+        match self.replica(term).role(term) {
+            Role::Installing | Role::SteppingDown => true,
+            // A former primary may still have the assignments.
+            Role::Standby => term.epoch > 1 && term.members.iter().all(is_there),
+            Role::Leased { .. } | Role::Held | Role::Fenced => false,
+        }
+    }
+
+    /// Whether this node is the primary of a default copy that could bring missing data back.
+    pub(crate) fn has_default_copy(&self, term: &Term) -> bool {
+        term.is_default
+            && term.node == self.context.nodes.id()
+            && (self.decides_starts(term)
+                || !data::copies(&self.context.snapshot(), term, crate::context::now()).is_empty())
     }
 
     /// Holds a set if this node is its primary, and has no hold yet.
@@ -86,7 +112,7 @@ impl DataManager {
                 warn!(data = ?term.members, "its containers will be cut off until an agent is back: {}", e.text());
             }
         };
-        let terms = self.context.cache.terms();
+        let terms = self.context.cache.all_terms();
         let me = self.context.nodes.id();
         join_all(terms.0.values().filter(|term| term.node == me).map(hold)).await;
     }
@@ -167,7 +193,7 @@ impl DataManager {
         let term = self
             .context
             .cache
-            .terms()
+            .all_terms()
             .of(set)
             .ok_or_else(no_term)?
             .clone();
@@ -207,6 +233,7 @@ impl DataManager {
                 quote(&me.name)
             )),
         })?;
+        let further_ties = self.ties_of_left_out(set).await?;
         let taken = if term.node == me.id {
             None
         } else {
@@ -230,6 +257,9 @@ impl DataManager {
         }
         drop((copies, driver));
         replica.wake();
+        self.context
+            .nodes
+            .send_records(tie(&self.context, further_ties, "volume promote").await?);
         if taken.is_some() {
             progress.note(former.describe_data(&term));
         }

@@ -3,6 +3,7 @@
 //! Two loops run for each. [`driver`] has the votes, in a task of its own that never waits for a disk full of data. The loop
 //! here has the copies: it sends them as the primary, and installs or retires the data when this node's role says so.
 
+mod by_default;
 mod deliver;
 mod driver;
 mod failover;
@@ -26,6 +27,7 @@ use tokio::sync::{Notify, OnceCell, watch};
 use tokio::time::Instant;
 use tracing::{info, warn};
 use wharfie_core::NodeId;
+use wharfie_core::data::content::Content;
 use wharfie_core::data::controller::{FailoverController, Record, Role};
 use wharfie_core::data::descent::{Ancestry, Position};
 use wharfie_core::data::lease::{Grant, Voter};
@@ -50,6 +52,10 @@ const VOTE_PREFIX: &str = "data-vote/";
 /// Longest pause of the loops.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The pause for a default copy, on a node that has a part in it and on one that only votes. Most volumes have one.
+const DEFAULT_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const VOTER_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Interval in which transfers are told to end, since one may begin later.
 const INTERRUPT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -64,6 +70,8 @@ struct Label {
     stack: String,
     members: Vec<String>,
     volumes: Vec<LocalVolume>,
+    /// For a default copy: the id of its primary.
+    default_of: Option<NodeId>,
 }
 
 impl Label {
@@ -97,8 +105,12 @@ pub(crate) struct Copies {
 enum Duty {
     Role,
     Lease,
+    /// On the primary of a default copy: to have the data.
+    Data,
     Copy,
     Readiness,
+    /// On the primary of a default copy: to have all data of the services in it.
+    Coverage,
 }
 
 struct Shown {
@@ -108,6 +120,8 @@ struct Shown {
     has_mirror: bool,
     /// Of the data on a primary.
     ancestry: Ancestry,
+    /// On the primary of a default copy: what the members were at the last one.
+    content: BTreeMap<String, Content>,
     /// As in [`DataReport`].
     outdated_in: Option<u64>,
     problems: BTreeMap<Duty, AgentError>,
@@ -155,6 +169,7 @@ impl Replica {
                 label: None,
                 has_mirror: false,
                 ancestry: Ancestry::default(),
+                content: BTreeMap::new(),
                 outdated_in: None,
                 problems: BTreeMap::new(),
                 starting: 0,
@@ -256,7 +271,7 @@ impl DataManager {
             if let Some(store) = self.store.get()
                 && let Ok(Some(origin)) = origin::Origin::read(store, &lineage)
             {
-                replica.shown().ancestry = origin.ancestry;
+                origin.show(&replica);
             }
             self.state().replicas.insert(lineage, replica);
         }
@@ -283,20 +298,25 @@ impl DataManager {
     pub(crate) fn replica_of(&self, set: &DataSet) -> Option<Arc<Replica>> {
         self.context
             .cache
-            .terms()
+            .all_terms()
             .of(set)
             .map(|term| self.replica(term))
     }
 
     fn term(&self, replica: &Replica) -> Option<Term> {
-        self.context.cache.terms().0.get(&replica.lineage).cloned()
+        self.context
+            .cache
+            .all_terms()
+            .0
+            .get(&replica.lineage)
+            .cloned()
     }
 
     /// The set of a term, if its stack still asks for standby copies.
     pub(crate) fn set_of(&self, term: &Term) -> Option<DataSet> {
-        self.sets()
+        self.copied_sets()
             .iter()
-            .find(|set| term.is_of(set) && set.protection.standby() > 0)
+            .find(|set| term.is_of(set))
             .cloned()
     }
 
@@ -304,7 +324,7 @@ impl DataManager {
     pub(super) fn start_replicas(self: &Arc<Self>) -> Vec<BoxFuture<'static, ()>> {
         self.context
             .cache
-            .terms()
+            .all_terms()
             .0
             .values()
             .for_each(|term| drop(self.replica(term)));
@@ -351,6 +371,14 @@ impl DataManager {
                     forgotten => forgotten.map(drop),
                 },
             };
+            let mut pause = CHECK_INTERVAL;
+            let changed = match &term {
+                Some(term) if term.is_default && changed.is_ok() => {
+                    pause = self.default_pause(replica, term);
+                    self.give_way(replica, term).await
+                }
+                _ => changed,
+            };
             self.show_problem(replica, Duty::Role, changed.err());
             if let Ok(mut copies) = replica.copies.try_lock()
                 && copies.release_costly_snapshots()
@@ -365,14 +393,29 @@ impl DataManager {
                     self.get_ready(replica, &set, &mut readiness).await;
                 } else {
                     self.show_outdated(replica, &term);
+                    if replica.shown().problems.contains_key(&Duty::Data) {
+                        let _ = self.find_default_content(replica, &set).await;
+                    }
                     if self.obstacle(&term).is_none() {
                         self.show_problem(replica, Duty::Readiness, None);
                         self.send_if_due(replica, &term, &set, &mut schedule).await;
                     }
                 }
             }
-            let _ = tokio::time::timeout(CHECK_INTERVAL, replica.wake_copies.notified()).await;
+            let _ = tokio::time::timeout(pause, replica.wake_copies.notified()).await;
         }
+    }
+
+    fn default_pause(&self, replica: &Replica, term: &Term) -> Duration {
+        if term.node != self.context.nodes.id() && !replica.shown().has_mirror {
+            return VOTER_CHECK_INTERVAL;
+        }
+        let every = self
+            .set_of(term)
+            .map(|set| Duration::from_millis(set.protection.every().unsigned_abs()));
+        every.map_or(DEFAULT_CHECK_INTERVAL, |every| {
+            every.min(DEFAULT_CHECK_INTERVAL)
+        })
     }
 
     /// Opens the mirror. The caller holds `copies`.
@@ -431,6 +474,7 @@ impl DataManager {
             serial: label.map(|label| label.serial).unwrap_or_default(),
             branch: label.map_or("", |label| label.ancestry.branch()).to_owned(),
             outdated_in: shown.outdated_in,
+            lacks_data: shown.problems.contains_key(&Duty::Data),
             problem: problem
                 .map(|problem| problem.what.clone())
                 .unwrap_or_default(),

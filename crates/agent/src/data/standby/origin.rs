@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use serde::{Deserialize, Serialize};
 use tracing::{info, warn};
-use wharfie_core::data::content::Known;
+use wharfie_core::data::content::{Content, Known};
 use wharfie_core::data::controller::Event;
 use wharfie_core::data::descent::Ancestry;
 use wharfie_core::data::{DataSet, Term};
@@ -28,12 +28,20 @@ static BRANCH: LazyLock<String> = LazyLock::new(|| random_id() + &random_id());
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Origin {
-    pub(super) ancestry: Ancestry,
+    ancestry: Ancestry,
     /// The content of the members at their last copy.
     known: BTreeMap<String, Known>,
+    /// The same for a default copy, which shares no record with backups.
+    content: BTreeMap<String, Content>,
 }
 
 impl Origin {
+    pub(super) fn show(self, replica: &Replica) {
+        let mut shown = replica.shown();
+        shown.ancestry = self.ancestry;
+        shown.content = self.content;
+    }
+
     /// One that is damaged descends from no copy.
     pub(super) fn read(store: &Store, lineage: &str) -> io::Result<Option<Self>> {
         match std::fs::read(store.origin(lineage)) {
@@ -58,6 +66,7 @@ impl DataManager {
         let origin = Origin {
             ancestry,
             known: known.collect(),
+            content: replica.shown().content.clone(),
         };
         let bytes = serde_json::to_vec(&origin).map_err(io::Error::from)?;
         let path = self.store().await?.origin(&replica.lineage);
@@ -104,7 +113,7 @@ impl DataManager {
             let path = store.origin(&replica.lineage);
             on_thread(Priority::Normal, move || remove(&path)).await?;
         }
-        replica.shown().ancestry = Ancestry::default();
+        Origin::default().show(replica);
         Ok(())
     }
 
@@ -124,7 +133,7 @@ impl DataManager {
                 (None, false) => Ok(()),
                 (None, true) => self.write_origin(replica, &term.members, |_| ()).await,
                 (Some(origin), true) => {
-                    replica.shown().ancestry = origin.ancestry;
+                    origin.show(replica);
                     Ok(())
                 }
                 // Only a node without the data accepts a copy.
@@ -142,15 +151,15 @@ impl DataManager {
         term: &Term,
     ) -> Result<(), AgentError> {
         info!(data = ?term.members, "the store had lost that this node has the data");
-        for (member, known) in origin.known {
+        for (member, &known) in &origin.known {
             // There may have been a backup since the last copy.
             let known = Known {
                 backed_up: None,
                 ..known
             };
-            self.remember(&member, known).await?;
+            self.remember(member, known).await?;
         }
-        replica.shown().ancestry = origin.ancestry;
+        origin.show(replica);
         let mut driver = replica.driver.lock().await;
         self.notify_controller(replica, &mut driver, term, Event::Installed)
             .await?;

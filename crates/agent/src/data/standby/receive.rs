@@ -183,7 +183,13 @@ impl DataManager {
             .set_of(term)
             .map(|set| set.protection)
             .unwrap_or_default();
-        let mut snapshot = new_snapshot(&own.stack, &own.members, &protection, Cause::Unreplicated);
+        // Programs may empty their volumes often, and only a few snapshots with this cause are kept.
+        let cause = if term.is_default {
+            Cause::Standby
+        } else {
+            Cause::Unreplicated
+        };
+        let mut snapshot = new_snapshot(&own.stack, &own.members, &protection, cause);
         snapshot.taken = own.taken;
         let mirror = self.open_mirror(replica, Priority::Normal).await?;
         let kept = self.add_snapshot(mirror, snapshot).await;
@@ -205,7 +211,7 @@ impl DataManager {
         let known = self
             .context
             .cache
-            .terms()
+            .all_terms()
             .0
             .get(&term.lineage)
             .map(|term| self.replica(term));
@@ -230,6 +236,16 @@ impl DataManager {
             self.show_problem(&replica, Duty::Copy, Some(failure.clone()))
         })?;
         let needed = bytes.saturating_sub(mirror.bytes()?);
+        let _room = if term.is_default {
+            // Its loop has paused as that of a voter.
+            replica.wake_copies.notify_one();
+            let show = |failure: &AgentError| {
+                self.show_problem(&replica, Duty::Copy, Some(failure.clone()))
+            };
+            Some(self.reserve_room(needed).await.inspect_err(show)?)
+        } else {
+            None
+        };
         let spare = spare_bytes(&self.store().await?.0)?;
         if needed > spare {
             let text = format!(
@@ -337,7 +353,8 @@ impl DataManager {
         let is_ready = |(at, known): &(Instant, Arc<Stack>)| {
             at.elapsed() < READY_INTERVAL && Arc::ptr_eq(known, &stack)
         };
-        if !readiness.0.as_ref().is_some_and(is_ready) {
+        // The images of a default copy would take disk space beyond its limit. Builds have spare copies.
+        if !set.protection.is_default() && !readiness.0.as_ref().is_some_and(is_ready) {
             // A new term must not wait for an image.
             let fetched = tokio::select! {
                 fetched = self.fetch_needs(set) => fetched,

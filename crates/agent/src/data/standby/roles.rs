@@ -1,15 +1,20 @@
 //! Begins and ends lineages, and changes this node's role when a term says so.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::{info, warn};
 use wharfie_core::data::controller::{Event, Record, Role};
 use wharfie_core::data::descent::Ancestry;
 use wharfie_core::data::retention::Cause;
 use wharfie_core::data::{DataSet, Term};
+use wharfie_core::director::Confidence;
 use wharfie_core::model::protection::{Protection, is_path, tie_name};
 use wharfie_core::support::shell::quote;
 use wharfie_mirror::Mirror;
+use wharfie_time::millis;
 
 use super::{CHECK_INTERVAL, Duty, Label, RECORD_PREFIX, Replica, VOTE_PREFIX};
 use crate::context::{Puts, now};
@@ -18,7 +23,7 @@ use crate::data::install::{Install, finish_snapshot, keep, new_snapshot};
 use crate::data::link::{Priority, on_thread};
 
 use crate::data::{DataManager, random_id, tasks};
-use crate::data_status::holder;
+use crate::data_status::{backup_key, holder};
 use crate::error::AgentError;
 use crate::kinds::{TERM, VOLUME, VolumePlace};
 use crate::volume_ties::end_lineage;
@@ -44,7 +49,10 @@ impl DataManager {
         note: &'static str,
         mut puts: Puts,
     ) -> Result<(), AgentError> {
-        puts.extend(ties(term));
+        // A default copy says where data is only once it has been promoted.
+        if !term.is_default || term.epoch > 1 {
+            puts.extend(ties(term));
+        }
         puts.push(TERM.put(term.key(), term));
         let records = self.context.put_cached(puts, note).await?;
         self.context.notify.place_stacks();
@@ -52,39 +60,81 @@ impl DataManager {
         Ok(())
     }
 
-    /// Begins a lineage for each set on this node that asks for standby copies, as long as the agent runs.
+    /// Begins a lineage for each set on this node that gets standby copies, as long as the agent runs.
     pub(in crate::data) async fn begin_lineages(self: Arc<Self>) {
-        let mut sets = self.sets.subscribe();
-        let has_standby = |set: &DataSet| set.protection.standby() > 0;
-        while sets
-            .wait_for(|sets| sets.iter().any(has_standby))
-            .await
-            .is_ok()
-        {
-            for set in self.sets().iter().filter(|set| has_standby(set)) {
-                if let Err(e) = self.begin_lineage(set).await {
+        let mut sets = self.copied.subscribe();
+        // Since when the sets are on this node, by their keys.
+        let mut held = BTreeMap::new();
+        while sets.wait_for(|sets| !sets.is_empty()).await.is_ok() {
+            let before = std::mem::take(&mut held);
+            let me = Some(self.context.nodes.id());
+            for set in self
+                .copied_sets()
+                .iter()
+                .filter(|set| holder(&self.context, set) == me)
+            {
+                let key = backup_key(set);
+                let since: Instant = before.get(&key).copied().unwrap_or_else(Instant::now);
+                held.insert(key, since);
+                if let Err(e) = self.begin_lineage(set, since.elapsed()).await {
                     warn!(data = set.name(), "{}", e.text());
                 }
             }
             let _ = tokio::time::timeout(CHECK_INTERVAL, sets.changed()).await;
+            if sets.borrow().is_empty() {
+                held.clear();
+            }
         }
     }
 
-    async fn begin_lineage(&self, set: &DataSet) -> Result<(), AgentError> {
+    /// Ends the default copies of other primaries, for data that has come to this node without a promotion.
+    async fn end_former_defaults(&self, stack: &str, terms: &[&Term]) -> Result<(), AgentError> {
+        let is_former = |term: &&&Term| {
+            term.is_default && term.stack == stack && self.replica(term).role(term) == Role::Standby
+        };
+        let former = terms.iter().filter(is_former);
+        let puts =
+            Vec::from_iter(former.flat_map(|term| end_lineage(&self.context, &term.lineage)));
+        // The last node of a cluster has its copy to promote.
+        if !puts.is_empty()
+            && !self.context.is_alone()
+            && self.context.confidence() == Confidence::Majority
+        {
+            self.context
+                .nodes
+                .send_records(self.context.put_cached(puts, "standby").await?);
+        }
+        Ok(())
+    }
+
+    /// Begins a lineage for a set that has been on this node for some time, unless it has one.
+    async fn begin_lineage(&self, set: &DataSet, held_for: Duration) -> Result<(), AgentError> {
         let me = self.context.nodes.id();
-        let terms = self.context.cache.terms();
-        let has_term = set
-            .members
-            .iter()
-            .any(|member| terms.with(&set.stack, member).next().is_some());
-        if has_term || self.context.is_alone() || holder(&self.context, set) != Some(me.clone()) {
+        let terms = self.context.cache.all_terms();
+        let existing = Vec::from_iter(
+            set.members
+                .iter()
+                .flat_map(|member| terms.with(&set.stack, member)),
+        );
+        if !existing.is_empty() {
+            return self.end_former_defaults(&set.stack, &existing).await;
+        }
+        let is_default = set.protection.is_default();
+        // The first interval spares `up`, a service that sets up its data, and stacks that are soon removed.
+        let is_early = is_default
+            && (millis(held_for) < set.protection.every()
+                || self
+                    .context
+                    .check_all_are_upgraded("a default copy")
+                    .is_err());
+        if self.context.is_alone() || is_early {
             return Ok(());
         }
         // A node that has been away may not know yet that the data has moved.
         let Ok(engine) = self.context.engine() else {
             return Ok(());
         };
-        if self.context.confidence() != wharfie_core::director::Confidence::Majority
+        if self.context.confidence() != Confidence::Majority
             || locate(&engine, &set.members).await.is_err()
         {
             return Ok(());
@@ -96,6 +146,7 @@ impl DataManager {
             stack: set.stack.clone(),
             members: set.members.clone(),
             since: now(),
+            is_default,
         };
         let replica = self.replica(&term);
         let mut driver = replica.driver.lock().await;
@@ -128,14 +179,25 @@ impl DataManager {
     fn is_obsolete(&self, term: &Term) -> bool {
         let entry = self.context.cache.stack(&term.stack);
         self.set_of(term).is_none()
-            && term.is_obsolete(entry.as_ref().map(|entry| &*entry.stack), &self.sets())
+            && term.is_obsolete(
+                entry.as_ref().map(|entry| &*entry.stack),
+                &self.copied_sets(),
+            )
     }
 
     async fn end(&self, replica: &Replica, term: &Term) -> Result<(), AgentError> {
+        if term.is_default && self.is_default_needed(replica, term).await {
+            return Ok(());
+        }
         let mut driver = replica.driver.lock().await;
         self.notify_controller(replica, &mut driver, term, Event::HoldNeeded)
             .await?;
-        let mut puts = ties(term);
+        // Without a vote, this node may not know of a promotion.
+        let mut puts = if term.is_default {
+            Puts::new()
+        } else {
+            ties(term)
+        };
         puts.extend(end_lineage(&self.context, &term.lineage));
         info!(data = ?term.members, "standby copies end");
         self.context
@@ -187,7 +249,7 @@ impl DataManager {
         install: &Install,
     ) -> Result<(), AgentError> {
         let store = self.store().await?;
-        let terms = self.context.cache.terms();
+        let terms = self.context.cache.all_terms();
         let of = &install.replaced;
         self.forget_content(&of.members).await?;
         for term in terms.0.values().filter(|term| {
@@ -195,6 +257,7 @@ impl DataManager {
                 .iter()
                 .any(|m| terms.with(&of.stack, m).any(|t| t == *term))
         }) {
+            self.replica(term).shown().content.clear();
             let is_whole = install.from == store.mirror(&term.lineage)
                 || term.node == self.context.nodes.id()
                     && wharfie_core::data::DataSet::named(&of.members).eq(&term.members);
@@ -316,6 +379,8 @@ impl DataManager {
             .await?;
         driver.close_fences();
         self.show_problem(replica, Duty::Copy, None);
+        self.show_problem(replica, Duty::Data, None);
+        self.show_problem(replica, Duty::Coverage, None);
         let primary = self.context.name_of(&term.node);
         info!(data = ?term.members, snapshot = is_kept.then_some(id), "node {primary} is the primary now");
         Ok(())
@@ -326,8 +391,8 @@ impl DataManager {
         !replica.record().has_data
     }
 
-    /// Removes what this node has of a lineage that has ended. A complete copy becomes a snapshot. Returns false if the
-    /// lineage is only about to begin.
+    /// Removes what this node has of a lineage that has ended. A complete copy becomes a snapshot, unless it is a default
+    /// copy whose primary is up. Returns false if the lineage is only about to begin.
     pub(super) async fn forget(&self, replica: &Replica) -> Result<bool, AgentError> {
         let mut copies = replica.lock_urgently().await;
         let _driver = replica.driver.lock().await;
@@ -337,7 +402,18 @@ impl DataManager {
         *copies = Default::default();
         if let Some(store) = self.store.get().cloned() {
             let directory = store.mirror(&replica.lineage);
+            let primary = replica
+                .shown()
+                .label
+                .as_ref()
+                .and_then(|label| label.default_of.clone());
+            let is_spare = primary
+                .and_then(|id| self.context.nodes.by_id(&id))
+                .is_some_and(|node| node.may_answer());
             let retired = on_thread(Priority::Background, move || {
+                if is_spare {
+                    return store.discard(&directory).map(drop);
+                }
                 let label = Label::read(&directory)
                     .and_then(|_| Mirror::open(&directory).ok())
                     .and_then(|_| Label::read(&directory));

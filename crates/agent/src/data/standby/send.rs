@@ -63,10 +63,15 @@ impl DataManager {
             .filter_map(|id| self.context.nodes.by_id(id));
         let nodes: Vec<Node> = nodes.filter(Node::may_answer).collect();
         let has_standby = !nodes.is_empty();
-        let mut nodes = schedule
-            .seeds
-            .advance(self, replica, (term, set), nodes)
-            .await;
+        // A seed would not wait for its turn.
+        let mut nodes = if term.is_default {
+            nodes
+        } else {
+            schedule
+                .seeds
+                .advance(self, replica, (term, set), nodes)
+                .await
+        };
         // The mirror may be as old as the beginning of the seed.
         if std::mem::take(&mut schedule.seeds.has_arrival) {
             schedule.last = None;
@@ -88,6 +93,16 @@ impl DataManager {
         if nodes.is_empty() && !(is_due && has_standby && schedule.captured.is_none()) {
             return self.release_others(replica, term, set, &standbys).await;
         }
+        let _turn = if term.is_default {
+            // A new term must not wait for other copies.
+            tokio::select! {
+                biased;
+                turn = self.default_turns.acquire() => turn.ok(),
+                () = replica.wake_copies.notified() => return replica.wake_copies.notify_one(),
+            }
+        } else {
+            None
+        };
         let mut copies = replica.copies.lock().await;
         if self
             .term(replica)
@@ -108,6 +123,11 @@ impl DataManager {
         if is_due || !copies.is_consistent {
             schedule.last = Some((Instant::now(), set.protection.clone()));
             let captured = async {
+                if term.is_default {
+                    return self
+                        .capture_default(replica, set, &mirror, &mut copies)
+                        .await;
+                }
                 let found = Some(self.check_content(set).await?);
                 self.capture_outgoing(
                     replica,
@@ -129,6 +149,10 @@ impl DataManager {
                 schedule.failures + 1
             };
             self.show_problem(replica, Duty::Copy, captured.as_ref().err().cloned());
+            if term.is_default {
+                let uncovered = self.find_uncovered(set).await.unwrap_or_default();
+                self.show_problem(replica, Duty::Coverage, uncovered.map(AgentError::from));
+            }
             (schedule.captured, schedule.served, schedule.retry) =
                 (captured.ok(), Vec::new(), None);
         }

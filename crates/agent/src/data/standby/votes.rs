@@ -30,7 +30,7 @@ pub(super) fn monotonic() -> Millis {
 impl DataManager {
     /// Answers a request, once the grant is on the disk.
     pub(crate) async fn vote(&self, request: &Request) -> Result<Answer, AgentError> {
-        let terms = self.context.cache.terms();
+        let terms = self.context.cache.all_terms();
         let term = terms
             .0
             .get(&request.lineage)

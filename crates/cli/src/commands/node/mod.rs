@@ -88,7 +88,7 @@ struct Label {
 
 /// Moves all tasks from nodes to other nodes.
 ///
-/// Volumes with standby copies move with their tasks. Other tasks with local data stay, and are listed:
+/// Volumes with `standby` move with their tasks. Other tasks with local data stay, and are listed:
 /// `--volumes` moves those too, and stops each of them for a moment. If the cluster publishes DNS records,
 /// the command ends once visitors have stopped using the node's address.
 #[derive(Debug, Args)]
@@ -97,7 +97,7 @@ struct Drain {
     /// Names, ids, or id prefixes
     #[arg(value_name = "NODE", required = true)]
     nodes: Vec<String>,
-    /// Also move volumes without standby copies, with their tasks
+    /// Also move volumes without `standby`, with their tasks
     #[arg(long)]
     volumes: bool,
 }

@@ -40,7 +40,7 @@ pub(super) async fn leaving_sets(context: &Context, node: &Node) -> Vec<DataSetI
     let mut sets = crate::commands::volume_copies::all_sets(context)
         .await
         .unwrap_or_default();
-    sets.retain(|set| set.node == node.id && !set.copies.is_empty());
+    sets.retain(|set| set.node == node.id && !set.copies.is_empty() && !set.is_standby_default);
     sets
 }
 

@@ -166,6 +166,12 @@ impl FailoverController {
         let is_writer = facts.term.node == self.me && self.record.has_data;
         let mut work = new_work(Goal::Hold);
         let next = match event {
+            // No standby takes a default copy over by itself, so its primary need not ask.
+            Event::Tick | Event::HoldNeeded if is_writer && facts.term.is_default => {
+                work.goal = Goal::KeepHold(None);
+                self.record.held_in_boot = Some(self.boot.clone());
+                self.note_data(&mut work)
+            }
             Event::Tick if is_writer => self.keep_lease(&mut work, facts, now),
             Event::Tick => self.watch_primary(&mut work, facts),
             Event::HoldNeeded if is_writer => self.hold(&mut work),
@@ -437,6 +443,7 @@ impl FailoverController {
     ) -> Option<Millis> {
         match work.goal {
             Goal::Watch if self.suspects_primary(facts) => return Some(now + RETRY_MS),
+            Goal::Watch if facts.term.is_default => return Some(now + HOLD_MS),
             Goal::Watch => return Some(now + WATCH_MS),
             Goal::Renew | Goal::KeepHold(_) => {}
             _ => return None,

@@ -8,7 +8,7 @@ use wharfie_compose::model::{Extensions, Project, StoredContent};
 
 use crate::model::desired::{Stack, service_of};
 use crate::model::names;
-use crate::model::{deploy_defaults, extension, services};
+use crate::model::{deploy_defaults, extension, protection, services};
 
 /// Describes how the image of a service differs between two versions of a stack; `None` if it is
 /// the same.
@@ -191,6 +191,10 @@ fn definition_changes(old: &Stack, new: &Stack) -> Vec<String> {
         &old.project.extensions,
         &new.project.extensions,
     );
+    if protection::has_default_copies(&new.project) && !protection::has_default_copies(&old.project)
+    {
+        changes.push("in a cluster, data gets a standby copy by default".to_owned());
+    }
     changes.extend(variable_changes(&old.project, &new.project));
     changes.extend(resource_changes(&old.project, &new.project));
     if new.site.is_some() && old.site != new.site {

@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use wharfie_compose::model::Service;
+
 use super::Cluster;
 use super::pinned::RequiredNode;
 use super::placer::Placer;
@@ -18,6 +20,24 @@ pub fn allowed_nodes(
     current: &Tasks,
     cluster: &Cluster<'_>,
 ) -> BTreeMap<String, BTreeSet<NodeId>> {
+    nodes_by_service(stack, current, cluster, |s| has_standby(&stack.project, s))
+}
+
+/// The nodes that constraints and platforms allow, for services whose data all has copies.
+pub(crate) fn allowed_nodes_with_copies(
+    stack: &Stack,
+    current: &Tasks,
+    cluster: &Cluster<'_>,
+) -> BTreeMap<String, BTreeSet<NodeId>> {
+    nodes_by_service(stack, current, cluster, |_| true)
+}
+
+fn nodes_by_service(
+    stack: &Stack,
+    current: &Tasks,
+    cluster: &Cluster<'_>,
+    has_copies: impl Fn(&Service) -> bool,
+) -> BTreeMap<String, BTreeSet<NodeId>> {
     let running = Tasks::new();
     let placer = Placer::new(stack, current, &running, cluster);
     let mut allowed = BTreeMap::new();
@@ -26,7 +46,7 @@ pub fn allowed_nodes(
         let services = members().flat_map(|spec| spec.services());
         let mut services = services.filter_map(|name| stack.project.any_service(name));
         let required = match placer.required_node(index) {
-            RequiredNode::Node(..) if services.any(|s| has_standby(&stack.project, s)) => None,
+            RequiredNode::Node(..) if services.any(&has_copies) => None,
             RequiredNode::Node(node, _) => Some(node),
             RequiredNode::Unavailable(_) | RequiredNode::Any => None,
         };

@@ -40,6 +40,7 @@ mod wait;
 use std::collections::BTreeMap;
 
 pub use allowed::allowed_nodes;
+pub(crate) use allowed::allowed_nodes_with_copies;
 pub use away::services_away;
 pub use cluster::Cluster;
 pub use constraint::meets_constraint;

@@ -297,7 +297,7 @@ mod tests {
         );
         assert_eq!(
             names(|rules| matches!(rules.backup, Nothing)),
-            "condition alert pending-event git-deployment git-poll image-update kept-images node volume term volume-backup volume-verification assignment rollout slice vip address stack-file sleep request-key"
+            "condition alert pending-event git-deployment git-poll image-update kept-images node volume term volume-backup volume-verification assignment rollout slice vip address stack-file sleep dns-mark public-addresses public-name request-key"
         );
         let distinct: BTreeSet<&str> = KINDS.iter().map(|rules| rules.name).collect();
         assert_eq!(distinct.len(), KINDS.len());

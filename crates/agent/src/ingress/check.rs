@@ -92,6 +92,8 @@ impl PartialEq for Subject {
 pub(super) struct Measurement {
     began: Instant,
     subject: Subject,
+    /// Whether it tried every target on other nodes, not a sample.
+    is_whole: bool,
     probes: Vec<Probe>,
 }
 
@@ -135,10 +137,12 @@ impl IngressManager {
         let targets: BTreeSet<&Target> = targets.filter(|t| !may_sleep(t)).collect();
         let began = Instant::now();
         let subject = self.subject(&table, targets.iter().copied());
-        // Callers that have waited for a measurement share the next one.
+        // Callers that have waited for a measurement share the next one, whatever has changed since:
+        // with one each, they would wait for the timeouts of all before them.
         let is_current = |m: &&Measurement| {
             let is_good = m.began.elapsed() < max_age && !m.probes.iter().any(Probe::has_failed);
-            !query.all && m.subject == subject && (m.began > requested || is_good)
+            let is_next = m.began > requested && (m.is_whole || !query.all);
+            is_next || (is_good && !query.all && m.subject == subject)
         };
         if let Some(measurement) = last.as_ref().filter(is_current) {
             return measurement.probes.clone();
@@ -158,6 +162,7 @@ impl IngressManager {
             let earlier = last.as_ref().map_or(&[][..], |m| &m.probes);
             sample(&mut targets, earlier, self.context.nodes.count())
         };
+        let is_whole = count >= targets.len();
         let probes = targets.into_iter().enumerate();
         let probes =
             probes.map(|(i, target)| self.probe_target(target, i < count, services, &local));
@@ -170,6 +175,7 @@ impl IngressManager {
         *last = Some(Measurement {
             began,
             subject,
+            is_whole,
             probes: probes.clone(),
         });
         probes

@@ -184,7 +184,7 @@ fn replicas_take_turns_and_a_release_goes_back_as_a_whole() {
 /// With Docker's default interval, a check that is not early comes after 30 seconds. The version `late` fails its check for good, and
 /// `crash` ends when its file `/go` exists.
 fn checked(version: &str, check: &str) -> String {
-    let start = "[ $$VERSION != crash ] || { (until [ -e /go ]; do sleep 0.1; done; killall httpd) & }; sleep 1;";
+    let start = "[ $$VERSION != crash ] || { (until [ -e /go ] && killall -q -0 httpd; do sleep 0.1; done; rm /go; killall httpd) & }; sleep 1;";
     let check = format!(
         "    healthcheck: {{test: '[ $$VERSION != late ] && wget -qO- 127.0.0.1{PAGE}', {check}}}\n    post_start: [{{command: sh -c 'echo >>/started'}}]\n    deploy:"
     );

@@ -585,6 +585,7 @@ def public_dns_failed(case: Case) -> None:
     host.wharfie("ingress", "init", "--publish-dns", "command:/bin/true")
     case.up(SERVER | route(host="shop.example.org", tls="never"))
     case.appears()
+    case.follow("token")
     case.follow("node label", NODE=host.name, ADDRESS=host.address)
 
 

@@ -49,9 +49,14 @@ impl IngressManager {
     }
 
     fn set_dns_problems(&self, source: &str, problems: impl IntoIterator<Item = DnsProblem>) {
+        let is_alone = self.context.is_alone();
         let faults = problems.into_iter().map(|problem| NetworkFault {
             what: problem.text,
-            fix: problem.fix,
+            fix: if is_alone && problem.fix.contains(public_dns::ADDRESS_LABEL) {
+                problem.fix + ". Labels need a cluster, which `wharfie token` creates"
+            } else {
+                problem.fix
+            },
             code: Some(Code::PublicDnsFailed),
             ..NetworkFault::default()
         });

@@ -248,7 +248,7 @@ pub enum PromotionError {
 #[must_use]
 pub fn has_working_primary(snapshot: &ClusterSnapshot, term: &Term) -> bool {
     let works = |node: &NodeSnapshot| {
-        // A default copy often cannot be made of data that is well.
+        // A failed default copy does not mean that the data is damaged.
         let has_problem = reported(node, term).is_some_and(|data| {
             if term.is_default {
                 data.lacks_data

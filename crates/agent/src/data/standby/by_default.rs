@@ -1,4 +1,4 @@
-//! What keeps a default copy from hurting: its limits on a disk, and its way with data that was replaced.
+//! The safeguards of default copies: limits on disk space, and the handling of data that was replaced.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};

@@ -15,7 +15,7 @@ pub const ADDRESS_LABEL: &str = "wharfie.public-address";
 /// The meaning of [`ADDRESS_LABEL`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AddressSource {
-    /// The host's own public addresses. That of its router counts only if no node has one of its own.
+    /// The host's own public addresses. Its router's address counts only if no node has one of its own.
     Automatic,
     /// The host's own, or else that of its router.
     Router,
@@ -75,7 +75,7 @@ pub fn address_in(answer: &str) -> Option<IpAddr> {
 pub struct FoundAddresses {
     /// Those of the host.
     pub own: Addresses,
-    /// That of its router.
+    /// The public address of the host's router.
     pub outer: Option<IpAddr>,
 }
 

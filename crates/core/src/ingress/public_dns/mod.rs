@@ -93,7 +93,7 @@ pub fn mark_name(name: &str) -> String {
     }
 }
 
-/// What a provider has for a name.
+/// The records of a name at its provider.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FoundRecords {
     /// The texts at its [`mark_name`].
@@ -165,7 +165,7 @@ impl FoundRecords {
     }
 }
 
-/// What has become of a name.
+/// The state of a name's publication.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NameState {

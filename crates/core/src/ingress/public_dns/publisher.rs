@@ -1,4 +1,4 @@
-//! What the publisher does next. All times are those of a monotonic clock.
+//! Decides the publisher's next step. All times are those of a monotonic clock.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -25,7 +25,7 @@ const TRUCE_MS: Millis = 600_000;
 /// For how many TTLs a name outlives its route. Resolvers remember a missing name for long, which `down` and `up` must not cause.
 const UNUSED_TTLS: Millis = 60;
 
-/// What the records depend on. All names are written again when it changes.
+/// The inputs of the records. All names are written again when one changes.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Goal {
     /// The settings.
@@ -279,7 +279,7 @@ impl Publisher {
         }
     }
 
-    /// What keeps the names from following the nodes.
+    /// The problems that keep the names from following the nodes.
     #[must_use]
     pub fn problems(
         &self,

@@ -63,7 +63,7 @@ pub(crate) struct SecretManager {
     /// The last result of [`Self::all_with_prefix`] for each prefix, so that a new certificate does not decrypt all others.
     opened: Mutex<BTreeMap<String, contents::Opened>>,
     /// Held from reading the keys of contents until more are written. Two requests would overwrite each other's keys.
-    sharing: tokio::sync::Mutex<()>,
+    pub(crate) sharing: tokio::sync::Mutex<()>,
     /// Whether this agent has erased the secrets of a cluster that removed the node. Held during that, and during a join.
     pub(crate) is_erased: tokio::sync::Mutex<bool>,
     /// Whether the store may have unencrypted contents.

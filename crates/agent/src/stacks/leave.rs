@@ -116,10 +116,11 @@ impl StackManager {
         if is_marked(STOPPING).await? {
             let stacks = self.stored().await?;
             try_join_all(stacks.iter().map(|(name, _)| self.stop_stack(name))).await?;
-            // Secrets and users that exist by now are this node's own.
-            let stays =
-                |kind: &str| ERASED_FIRST.contains(&kind) || [MEMBER, REMOVED].contains(&kind);
-            self.delete_objects(|key| !stays(&key.kind)).await?;
+            // Commands have waited, so no object is this node's own yet. Keys that were being shared during the first step
+            // were written after it.
+            let _no_sharing = self.secrets.sharing.lock().await;
+            self.delete_objects(|key| ![MEMBER, REMOVED].contains(&&*key.kind))
+                .await?;
             self.erase_history().await?;
             with_replica(replica, |r| r.store().set_local(STOPPING, None)).await?;
         }

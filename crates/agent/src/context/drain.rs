@@ -1,4 +1,4 @@
-//! Draining of containers that are about to stop.
+//! Draining of containers that are about to stop, or to leave a network.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -56,6 +56,33 @@ impl Context {
                 let _ = tokio::time::timeout(limit, context.wait_for_requests(&container)).await;
             }
         })
+    }
+
+    /// Waits until the proxy's configuration follows from a report in which a container has an address on a network.
+    pub(crate) fn wait_until_routed(
+        self: &Arc<Self>,
+        id: &str,
+        network: &str,
+    ) -> BoxFuture<'static, ()> {
+        let (context, id, network) = (Arc::clone(self), id.to_owned(), network.to_owned());
+        let has_joined = move |report: &Arc<Report>| {
+            let mut containers = report.containers.iter();
+            let found = containers.find(|c| c.id == id && c.is_running());
+            found.is_none_or(|c| {
+                let at = c.attachments.get(&network);
+                at.is_some_and(|at| at.addresses().next().is_some())
+            })
+        };
+        let routed = async move {
+            drop(context.nodes.report().wait_for(&has_joined).await);
+            // The proxy's loop may have no interest in this stack.
+            context.notify.ingress.notify_one();
+            let mut routed = context.notify.routed_report.subscribe();
+            drop(routed.wait_for(&has_joined).await);
+        };
+        tokio::time::timeout(DRAIN_TIMEOUT, routed)
+            .map(drop)
+            .boxed()
     }
 
     /// Waits until a container has no more connections from proxies, which close theirs with the last request. Without another

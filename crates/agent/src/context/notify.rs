@@ -37,6 +37,8 @@ pub(crate) struct Notifications {
     pub(crate) ingress: Wakeup,
     /// The changes for which the proxy's loop is woken.
     pub(crate) proxy_interest: watch::Sender<ProxyInterest>,
+    /// This node's report at the beginning of the last run that the proxy's loop has finished.
+    pub(crate) routed_report: watch::Sender<Arc<Report>>,
     /// Jobs, their runs or their nodes may have changed.
     pub(crate) jobs: Notify,
     /// Jobs whose ledgers have changed in the store.

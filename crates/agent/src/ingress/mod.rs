@@ -180,6 +180,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
         interest.send_replace(ProxyInterest::default());
         manager.context.notify.ingress.clear();
         let began = tokio::time::Instant::now();
+        let report = Arc::clone(&manager.context.nodes.report().borrow());
         let mut objects = manager.context.cache.ingress();
         let settings = manager.context.ingress_settings();
         if settings.is_none() && manager.networks.ambassadors.all().is_empty() {
@@ -193,6 +194,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
                 is_off = true;
             }
             manager.applied.send_replace(objects);
+            manager.context.notify.routed_report.send_replace(report);
             manager.context.notify.ingress.notified().await;
             continue;
         }
@@ -245,6 +247,7 @@ pub(crate) async fn reconcile(manager: Arc<IngressManager>) {
             }
         }
         manager.applied.send_replace(objects);
+        manager.context.notify.routed_report.send_replace(report);
         manager.held.send_replace(Some(held));
         let rested = manager.context.rested_at(began);
         tokio::select! {

@@ -335,6 +335,8 @@ impl StackManager {
         let context = Arc::clone(&self.context);
         let leave = move |id: &str, timeout| context.drain_container(id, timeout);
         let serves = self.serving_check(project);
+        let context = Arc::clone(&self.context);
+        let after_joining = move |id: &str, network: &str| context.wait_until_routed(id, network);
         let is_taken_down = self.context.cache.stack(stack).is_none();
         let keep = self.outcome_keeper(engine, is_taken_down);
         let keep_owners = self.owner_keeper(stack, engine);
@@ -348,6 +350,7 @@ impl StackManager {
             addresses: Some(&addresses),
             leave: if drains { Some(&leave) } else { None },
             serves: Some(&serves),
+            after_joining: Some(&after_joining),
             after_creation: Some(&keep_owners),
             before_removal: Some(&keep),
             contents: Some(&contents),

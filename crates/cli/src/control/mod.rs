@@ -684,6 +684,7 @@ impl Control {
             addresses: None,
             leave: None,
             serves: None,
+            after_joining: None,
             after_creation: None,
             before_removal: None,
             contents: None,

@@ -60,6 +60,8 @@ pub struct ExecuteContext<'a> {
     pub leave: Option<&'a ContainerDrainer>,
     /// Tells whether requests can reach a container.
     pub serves: Option<&'a ServingCheck>,
+    /// Waits until requests go to a container's address on a network that it has just joined.
+    pub after_joining: Option<&'a JoinWaiter>,
     /// Sees each new container of a task before it can start.
     pub after_creation: Option<&'a CreationHook>,
     /// Sees each container before it is removed.
@@ -85,6 +87,9 @@ pub type ContainerDrainer = dyn Fn(&str, Option<i64>) -> BoxFuture<'static, ()> 
 
 /// Whether a new container, given by its service and its id, can take the requests of the one that it replaces.
 type ServingCheck = dyn Fn(&str, &str) -> bool + Send + Sync;
+
+/// Waits until this node's proxy knows that a container, given by id, is on a network.
+type JoinWaiter = dyn Fn(&str, &str) -> BoxFuture<'static, ()> + Send + Sync;
 
 /// Stores what must be known of a new container, given by id. After an error the container is removed again.
 type CreationHook = dyn Fn(&str) -> BoxFuture<'static, Result<(), Error>> + Send + Sync;

@@ -13,7 +13,7 @@ use wharfie_core::stack::transit;
 use super::{Executor, Note};
 use crate::Error;
 
-/// Time for which containers have both addresses. The proxies learn of the new ones, and requests to the old ones end.
+/// Time in which requests to the old addresses end, once the proxy has the new ones.
 const OVERLAP: Duration = Duration::from_secs(3);
 
 impl Executor<'_> {
@@ -105,6 +105,11 @@ impl Executor<'_> {
                 })?;
             }
             leaving.extend(endpoints.contains_key(from).then_some(id));
+        }
+        if let Some(wait) = self.context.after_joining {
+            for id in &leaving {
+                wait(id, to).await;
+            }
         }
         tokio::time::sleep(OVERLAP).await;
         for id in leaving {

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::cluster::presence::Partition;
 use crate::cluster::snapshot::StackEntry;
+use crate::model::assignment::runs_isolated;
 use crate::model::condition::{Code, Condition, Subject};
 use crate::model::crashes::CrashLoop;
-use crate::model::desired::service_of;
+use crate::model::desired::{service_of, task};
 use crate::stack::heal::Trouble;
 use crate::stack::rollout::{Phase, USER_PAUSE};
 use crate::stack::schedule::{self, Decision, Tasks, Verdict, WaitCause, phrase_wait};
@@ -109,6 +111,16 @@ impl StackHealth {
             let fix = cause.fix(redeploy, &snapshot.unconfirmed_nodes());
             health.add_obstacle(Subject::Stack(name.clone()), Code::TaskUnplaced, text, &fix);
         }
+        let stopped = stopped_without_majority(snapshot, entry, running);
+        if !stopped.is_empty() {
+            let text = format!(
+                "{} may run only among a majority of the nodes, and too few answer",
+                stopped.join(" and ")
+            );
+            let fix =
+                "bring a node back, or remove one that is gone for good with `wharfie node rm`";
+            health.add_obstacle(Subject::Stack(name.clone()), Code::TaskUnplaced, text, fix);
+        }
         for (text, Trouble { task, waits, .. }) in short(entry, running, &ended) {
             if *waits {
                 let subject = Subject::Task(name.clone(), task.clone());
@@ -195,6 +207,11 @@ pub fn blockage(stack: &str, why: &str, node: Option<&str>, redeploy: &str) -> C
     )
 }
 
+fn answers(snapshot: &ClusterSnapshot, id: &NodeId) -> bool {
+    let mut nodes = snapshot.nodes.iter();
+    nodes.any(|n| n.id == *id && (n.me || n.reachable))
+}
+
 /// Why tasks of a stack wait for a node, one line for each reason.
 #[must_use]
 pub fn waiting(
@@ -202,13 +219,9 @@ pub fn waiting(
     decisions: &[Decision],
     running: &Tasks,
 ) -> Vec<(WaitCause, String)> {
-    let answers = |id: &NodeId| {
-        let mut nodes = snapshot.nodes.iter();
-        nodes.any(|n| n.id == *id && (n.me || n.reachable))
-    };
     let runs = |d: &Decision, on: &Option<NodeId>| {
         let there = running.get(&d.service).and_then(|of| of.get(&d.slot));
-        on.is_some() && there == on.as_ref() && on.as_ref().is_some_and(answers)
+        on.is_some() && there == on.as_ref() && on.as_ref().is_some_and(|id| answers(snapshot, id))
     };
     let mut waiting: BTreeMap<(String, WaitCause), BTreeMap<String, usize>> = BTreeMap::new();
     for decision in decisions {
@@ -230,6 +243,27 @@ pub fn waiting(
         )
     };
     waiting.into_iter().map(line).collect()
+}
+
+/// The singletons and the services with `when-isolated: stop` that do not run, while this node is in no majority.
+fn stopped_without_majority<'e>(
+    snapshot: &ClusterSnapshot,
+    entry: &'e StackEntry,
+    running: &Tasks,
+) -> Vec<&'e str> {
+    let stack = &entry.stack;
+    if snapshot.is_alone() || snapshot.partition == Partition::Majority {
+        return Vec::new();
+    }
+    let is_stopped = |service: &&str| {
+        !runs_isolated(stack, service)
+            && running
+                .get(*service)
+                .is_none_or(|tasks| !tasks.values().any(|id| answers(snapshot, id)))
+            && (1..=entry.replicas(service)).any(|n| !stack.halted.contains(&task(service, n)))
+    };
+    let services = stack.active.iter().map(String::as_str);
+    services.filter(is_stopped).collect()
 }
 
 /// Services with fewer running tasks than desired, because their restart policy leaves ended tasks as they are. One line

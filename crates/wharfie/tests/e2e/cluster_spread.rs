@@ -302,6 +302,12 @@ fn each_partition_follows_the_policy_of_its_services() {
         ensure!(side(true) == ["keeps-1", "keeps-2", "keeps-3"], "{all:?}");
         Ok(())
     });
+    wait_until(|| {
+        let status = alone.run("status");
+        let stopped = "one and stops may run only among a majority";
+        ensure!(status.to_string().contains(stopped), "{status}");
+        Ok(())
+    });
     alone.host.machine().heal().unwrap();
     cluster.wait_until_all_up();
     wait_until(|| tasks_by_node(&cluster, "policy", &whole));

@@ -2,7 +2,7 @@
 
 use wharfie_api::data::{DataProblem, DataSetInfo, StandbyCopy, Verified};
 use wharfie_core::cluster::snapshot::StackEntry;
-use wharfie_core::data::default_copies::default_sets;
+use wharfie_core::data::default_copies::{conflict, default_sets};
 use wharfie_core::data::distance::Distance;
 use wharfie_core::data::{self, DataSet, Problem};
 use wharfie_core::model::protection::{self, is_path, tie_name};
@@ -103,7 +103,10 @@ pub(crate) fn all(context: &Context, all: bool) -> Vec<DataStatus> {
         // A default copy shows once it has begun. The last node may still have that of a removed one.
         let is_shown = |term: &data::Term| !context.is_alone() || term.node != context.nodes.id();
         let mut by_default = default_sets(&entry.stack);
-        by_default.retain(|set| terms.of(set).is_some_and(is_shown));
+        by_default.retain(|set| match terms.of(set) {
+            Some(term) => is_shown(term),
+            None => !set.protection.is_default_beside_backups() && conflict(set, &terms).is_some(),
+        });
         let mut own = Vec::new();
         for set in data::sets(&entry.stack) {
             if all
@@ -160,7 +163,9 @@ fn status(context: &Context, set: DataSet) -> DataStatus {
     let term = terms.of(&set);
     let backup = set.protection.backup();
     let mut problems = Vec::new();
-    if set.protection.standby() > 0 {
+    if set.protection.is_default() && term.is_none() {
+        problems.extend(conflict(&set, &terms));
+    } else if set.protection.standby() > 0 {
         problems = data::standby_problems(&snapshot, &set, term, now);
     }
     let states = context.cache.objects.of(&BACKUP_STATE);

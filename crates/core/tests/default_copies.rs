@@ -81,3 +81,25 @@ fn a_setting_or_an_earlier_version_means_no_default_copy() {
         [""; 0]
     );
 }
+
+#[test]
+fn data_beside_a_volume_that_another_stack_copies_is_a_problem() {
+    let problem = |mounts: &str| {
+        let set = default_sets(&service(mounts)).remove(0);
+        let term = data::Term {
+            lineage: "one".to_owned(),
+            stack: "other".to_owned(),
+            members: vec![set.members[0].clone()],
+            is_default: true,
+            ..data::Term::default()
+        };
+        data::default_copies::conflict(&set, &data::Terms::new([&term]))
+    };
+    assert_eq!(problem("volumes: [a:/a]"), None);
+    let text = problem("volumes: [a:/a, /srv/shop/files:/f]").unwrap().text;
+    assert!(
+        text.starts_with("there is no standby copy of /srv/shop/files:")
+            && text.contains("stack other"),
+        "{text}"
+    );
+}

@@ -48,8 +48,10 @@ impl DataManager {
                 .iter()
                 .any(|member| terms.with(stack, member).any(|t| t == *term))
         };
-        let own = terms.0.values().filter(|term| self.decides_starts(term));
-        own.filter(is_used).cloned().collect()
+        let used = terms.0.values().filter(is_used);
+        used.filter(|term| self.decides_starts(term))
+            .cloned()
+            .collect()
     }
 
     /// Why a member that does not exist must not be created.

@@ -11,7 +11,8 @@ use wharfie_compose::units::format_duration;
 
 use super::check::is_too_long;
 use super::sets::{DataSet, members_of, sets, sets_with, written_paths};
-use super::{Term, content};
+use super::{Problem, Term, Terms, content};
+use crate::model::condition::Code;
 use crate::model::desired::Stack;
 use crate::model::protection::{DEFAULT_COPIES, has_default_copies, is_path};
 
@@ -140,6 +141,30 @@ pub(super) fn is_obsolete(term: &Term, stack: Option<&Stack>, copied: &[DataSet]
                 || others.any(|set| set.members.iter().any(is_ours))
         }
     }
+}
+
+/// The problem of a set that gets no default copy, because another stack copies one of its volumes without the rest.
+#[must_use]
+pub fn conflict(set: &DataSet, terms: &Terms) -> Option<Problem> {
+    let of_other = |member: &String| {
+        let mut all = terms.with(&set.stack, member);
+        all.find(|term| term.stack != set.stack)
+            .map(|term| term.stack.clone())
+    };
+    let mut members = set.members.iter();
+    let (shared, other) = members.find_map(|member| Some((member, of_other(member)?)))?;
+    let left = set.members.iter().filter(|m| of_other(m).is_none());
+    let left = Vec::from_iter(left.map(String::as_str));
+    (!left.is_empty()).then(|| Problem {
+        code: Code::StandbyIncomplete,
+        text: format!(
+            "there is no standby copy of {}: it is used with {shared}, which stack {other} copies",
+            left.join(" and ")
+        ),
+        fix: format!(
+            "in `x-wharfie`, `standby: 0` for {shared} in stack {other} lets this stack copy both. Here, `backup` protects it instead, and `standby: 0` does without a copy"
+        ),
+    })
 }
 
 /// Whether a member is another directory than at the last copy, or has lost all files.

@@ -111,7 +111,8 @@ impl Protection {
     }
 
     /// Whether they are, and its data has backups.
-    pub(crate) fn is_default_beside_backups(&self) -> bool {
+    #[must_use]
+    pub fn is_default_beside_backups(&self) -> bool {
         *self.get(BY_DEFAULT) == true
     }
 

@@ -31,7 +31,7 @@ fn mirrors(node: &Node) -> usize {
 
 #[test]
 fn a_plain_volume_and_a_directory_of_the_project_survive_their_host() {
-    let mounts = "volumes: [data:/data, ./files:/files], secrets: [key]";
+    let mounts = "volumes: [data:/data, ./files:/files, /srv/media:/media], secrets: [key]";
     let Some(cluster) = Cluster::new(3, "plain", &compose(mounts, "every: 2s")) else {
         return;
     };
@@ -50,6 +50,11 @@ fn a_plain_volume_and_a_directory_of_the_project_survive_their_host() {
     h1.host.power_off().unwrap();
     let lost = wait_for_condition(next, "standby-stale");
     assert!(text(&lost["fix"]).contains("`wharfie volume promote plain_data`"));
+    next.fails(1, "node rm h1")
+        .says(["volume plain_data", "its copy on", "volume promote"]);
+    next.fails(1, "volume promote --yes plain_data")
+        .says(["mkdir -p /srv/media"]);
+    next.host.run("mkdir", ["-p", "/srv/media"]).unwrap();
     next.ok("volume promote --yes plain_data");
     let read = "-p plain exec -T db cat /data/table /files/upload /run/secrets/key";
     assert_eq!(next.ok(read).stdout, "row\npicture\nsecret\n");

@@ -9,10 +9,12 @@ use wharfie_api::routes;
 use wharfie_api::{DrainedTask, Node, NodeState, RemoveNode, TiedVolume};
 use wharfie_client::Client;
 use wharfie_client::failure::Failure;
+use wharfie_core::data::describe_age;
 use wharfie_core::model::desired::service_of;
 use wharfie_core::model::report::AnonymousVolumes;
 use wharfie_core::stack::volumes::TaskName;
 
+use crate::commands::volume_copies::all_sets;
 use crate::context::Context;
 use crate::{output, terminal};
 
@@ -37,9 +39,7 @@ pub(super) struct Rm {
 
 /// The data sets that a drained node hands over to their standbys.
 pub(super) async fn leaving_sets(context: &Context, node: &Node) -> Vec<DataSetInfo> {
-    let mut sets = crate::commands::volume_copies::all_sets(context)
-        .await
-        .unwrap_or_default();
+    let mut sets = all_sets(context).await.unwrap_or_default();
     sets.retain(|set| set.node == node.id && !set.copies.is_empty() && !set.is_standby_default);
     sets
 }
@@ -159,6 +159,7 @@ impl Rm {
         let found = found.collect::<Result<Vec<_>, _>>()?;
         let remaining: Vec<&Node> = nodes.iter().filter(|n| !found.contains(n)).collect();
         let tied: Vec<TiedVolume> = agent.call(routes::VOLUME_LS).await?;
+        let sets = all_sets(context).await.unwrap_or_default();
         let mut has_data = false;
         let mut moves = BTreeMap::<_, Vec<String>>::new();
         // The agent refuses to remove itself.
@@ -171,7 +172,22 @@ impl Rm {
             };
             warn_of_staying_tasks(node, &plan, &leaving);
             let volumes = only_copies(node, &remaining, &tied, &leaving);
-            let mut kept = BTreeSet::from_iter(volumes.iter().map(|name| format!("volume {name}")));
+            let mut kept = BTreeSet::new();
+            for name in &volumes {
+                let mut own = sets.iter().filter(|set| set.node == node.id);
+                let set = own.find(|set| set.members.contains(name));
+                if let Some(copy) = set.and_then(|set| set.copies.first()) {
+                    output::warn(&format!(
+                        "{} has volume {name}, and its copy on {} is {} old",
+                        node.name,
+                        copy.node,
+                        describe_age(copy.age_ms)
+                    ));
+                    has_data = true;
+                } else {
+                    kept.insert(format!("volume {name}"));
+                }
+            }
             for (name, state) in anonymous_volumes(node, &plan) {
                 let planned = drained.iter().find(|task| task.full_name() == name);
                 if planned.is_some_and(|task| task.placement.moves) {

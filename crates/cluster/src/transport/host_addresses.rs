@@ -101,7 +101,10 @@ pub(super) fn stable_addresses() -> Vec<IpAddr> {
 }
 
 /// The local address from which this host sends to a remote one.
-pub(super) fn source_address(to: SocketAddr) -> std::io::Result<IpAddr> {
+///
+/// # Errors
+/// It has no route there.
+pub fn source_address(to: SocketAddr) -> std::io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {

@@ -29,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use crate::id::PeerId;
 pub use carrier::Carrier;
 pub use frame::FRAME_HEADER_BYTES;
-pub use host_addresses::own_addresses;
+pub use host_addresses::{own_addresses, source_address};
 pub use quic::{BindError, Listen, QuicTransport};
 pub use relay::{Neighbour, RelaySocket};
 pub(crate) use tracked::TrackedStream;

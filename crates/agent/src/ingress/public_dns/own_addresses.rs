@@ -1,6 +1,6 @@
 //! Finds this node's public addresses, and stores them for the publisher.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use axum::http::Request;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Empty, Limited};
 use tokio::time::{Instant, timeout};
+use wharfie_cluster::transport::source_address;
 use wharfie_core::ingress::certificates::DnsProvider;
 use wharfie_core::ingress::public_dns::{
     ADDRESS_LABEL, AddressSource, DnsProblem, FoundAddresses, address_in, is_public,
@@ -29,17 +30,6 @@ const OUTSIDE: [IpAddr; 2] = [
     IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)),
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
-
-/// The address from which this host would send to another. No packet is sent.
-fn source_towards(to: IpAddr) -> Option<IpAddr> {
-    let any = match to {
-        IpAddr::V4(_) => IpAddr::from(Ipv4Addr::UNSPECIFIED),
-        IpAddr::V6(_) => IpAddr::from(Ipv6Addr::UNSPECIFIED),
-    };
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect((to, 443)).ok()?;
-    Some(socket.local_addr().ok()?.ip())
-}
 
 /// Asks a server which address it sees.
 async fn look_up(url: &str) -> Result<IpAddr, AnyError> {
@@ -75,7 +65,9 @@ impl IngressManager {
             AddressSource::Fixed(_) | AddressSource::Invalid => return Ok(None),
             AddressSource::Lookup(url) => url.clone(),
             AddressSource::Automatic | AddressSource::Router => {
-                let sources = OUTSIDE.into_iter().filter_map(source_towards);
+                let sources = OUTSIDE
+                    .into_iter()
+                    .filter_map(|to| source_address((to, 443).into()).ok());
                 let mut found = FoundAddresses::of_host(sources.collect());
                 if found.own.is_empty() {
                     found.outer = self.address_seen_by_peers();

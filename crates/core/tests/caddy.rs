@@ -165,6 +165,61 @@ fn snippets_get_their_arguments_and_keep_to_their_owners() {
 }
 
 #[test]
+fn an_import_passes_its_block_to_the_snippet() {
+    let snippets =
+        "(open) {\nhandle /x {\n{block}\n}\n}\n(named) {\n{blocks.login}\n{blocks.other}\n}
+        (word) {\nrespond {blocks.text}\n}\n(twice) {\nimport twice {\n{block}\n{block}\n}\n}";
+    for (labels, expected) in [
+        ("import=open\ncaddy.import.respond=410", "shop/web:80 | 410"),
+        ("import=open", "shop/web:80 | shop/web:80"),
+        (
+            "import=named\ncaddy.import.login.basic_auth.ann=x",
+            "password, shop/web:80 | password, shop/web:80",
+        ),
+        ("import=open\ncaddy.import.authorize=all", "503 | 503"),
+        ("import=word\ncaddy.import.text=hello", "503 | 503"),
+        ("import=twice\ncaddy.import.encode=gzip", "503 | 503"),
+    ] {
+        let site = labelled("shop", &format!("{SITE}caddy.{labels}"));
+        let table = with_old(read(snippets).unwrap(), &[&site]);
+        assert_eq!(ways(&table, "/ /x"), expected, "{labels}");
+    }
+}
+
+#[test]
+fn a_block_cannot_change_the_login_of_another_owner() {
+    let snippet = "caddy=(sso)\ncaddy.forward_auth=web.lib.internal:9091\ncaddy.forward_auth.uri=/\ncaddy.forward_auth.{block}=";
+    let library = labelled("lib", snippet);
+    for (block, users, expected) in [
+        ("", &["shop"][..], "ask lib/web:9091, shop/web:80"),
+        (
+            "caddy.import.copy_headers=A",
+            &[],
+            "ask lib/web:9091, shop/web:80",
+        ),
+        ("caddy.import.copy_headers=A", &["shop"], "503"),
+    ] {
+        let site = labelled("shop", &format!("{SITE}caddy.import=sso\n{block}"));
+        let table = with_users(&[&library, &site], users);
+        assert_eq!(ways(&table, "/"), expected, "{block} {users:?}");
+    }
+}
+
+#[test]
+fn layer4_is_named_and_leaves_the_site_open() {
+    let ssh = "caddy_1.layer4.:22.route.proxy={{upstreams 22}}";
+    let table = table(&[&labelled("shop", &format!("{SITE}{ssh}"))]);
+    assert_eq!(ways(&table, "/"), "shop/web:80");
+    let [note] = &table.ignored[..] else {
+        panic!("{:?}", table.ignored);
+    };
+    assert!(
+        note.to_string().contains("publish that with `ports`"),
+        "{note}"
+    );
+}
+
+#[test]
 fn matchers_see_the_rewritten_path() {
     let login = "caddy.basic_auth=/app/admin*\ncaddy.basic_auth.ann=x\n";
     for (rewrite, paths, expected) in [
@@ -194,6 +249,11 @@ fn limits_and_refusals_of_one_block_apply_to_the_others() {
         ("request_body.max_size=1.5kB", "1500 bytes, api/web:80"),
         ("request_body.max_size=2MiB", "2097152 bytes, api/web:80"),
         ("request_body.max_size=much", "503"),
+        (
+            "error=/api/x \"Not here\" 404\ncaddy.respond=/api/x hello",
+            "404",
+        ),
+        ("error=/api/x broken", "500"),
         ("request_body.read_timeout=1s", "503"),
         ("abort=/api/x\ncaddy.respond=/api/x hello", "403"),
     ] {

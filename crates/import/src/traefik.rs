@@ -315,7 +315,8 @@ impl Translation<'_> {
             labels: &BTreeMap::new(),
         };
         let gaps = &mut self.result.gaps;
-        if default_rule(&setup.default_rule, &any).is_none() {
+        let mut variable = template::noting(&self.traefik.variables, &mut setup.variables);
+        if default_rule(&setup.default_rule, &any, &mut variable).is_none() {
             gaps.push(format!(
                 "defaultRule {}: the template is not supported, so routers need a rule",
                 setup.default_rule

@@ -82,6 +82,21 @@ fn flags_variables_and_files_mean_the_same() {
 }
 
 #[test]
+fn the_variables_of_the_default_rule_are_kept() {
+    let rule = "providers: {docker: {exposedByDefault: false, defaultRule: 'Host(`{{ .Name }}.{{ env \"DOMAIN\" }}`)'}}";
+    let taken = take_over("DOMAIN=a.org TOKEN=secret", &[("/traefik.yml", rule)]).unwrap();
+    assert!(
+        !taken.gaps.concat().contains("defaultRule"),
+        "{:?}",
+        taken.gaps
+    );
+    assert_eq!(
+        taken.setup.variables,
+        [("DOMAIN".to_owned(), "a.org".to_owned())].into()
+    );
+}
+
+#[test]
 fn what_may_protect_a_site_is_a_gap() {
     let rules = ("/rules/a.yml", "http: {middlewares: {a: {compress: {}}}}");
     assert_eq!(take_over(FLAGS, &[rules]).unwrap().gaps, [""; 0]);

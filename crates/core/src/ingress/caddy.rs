@@ -35,6 +35,9 @@ const CADDY_OPTIONS: &str = "acme_ca acme_ca_root acme_dns acme_eab admin auto_h
     dynamic_dns email grace_period http_port https_port key_type local_certs log metrics ocsp_stapling on_demand_tls order \
     persist_config pki servers skip_install_trust storage";
 
+/// The global option of a plug-in that forwards TCP and UDP at ports of its own.
+const LAYER_4: &str = "layer4";
+
 /// A label that closes a site, and the reason.
 type Obstacle<'a> = (&'a str, String);
 
@@ -100,11 +103,15 @@ fn all_blocks<'a>(
     (sources, trees)
 }
 
+fn global_blocks(blocks: &[Line]) -> impl Iterator<Item = &Line> {
+    blocks.iter().filter(|block| block.arguments.is_empty())
+}
+
 /// A directive in a block without an address. It may be meant for any site.
 fn stray(blocks: &[Line]) -> Option<(String, String)> {
-    let mut global = blocks.iter().filter(|block| block.arguments.is_empty());
-    global.find_map(|block| {
-        let directive = block.children.iter().find(|d| !is_global_option(&d.name))?;
+    global_blocks(blocks).find_map(|block| {
+        let mut lines = block.children.iter();
+        let directive = lines.find(|d| !is_global_option(&d.name) && d.name != LAYER_4)?;
         let why = format!("no label {} has the address of its site", block.name);
         Some((directive.label.clone(), why))
     })
@@ -138,6 +145,11 @@ pub(super) fn routes(
     let (mut routes, mut ignored) = (Vec::new(), Vec::new());
     for (source, blocks) in sources.iter().zip(&trees) {
         let name = source.name();
+        let options = global_blocks(blocks).flat_map(|block| &block.children);
+        for option in options.filter(|option| option.name == LAYER_4) {
+            let why = "its port is not forwarded: publish that with `ports`";
+            ignored.push(Ignored::new(&name, &option.label, why));
+        }
         let closing = stray(blocks).or_else(|| {
             let site = blocks.iter().find(|b| addresses(b).next().is_some())?;
             Some((site.label.clone(), unread.clone()?))

@@ -15,10 +15,12 @@ mod router;
 mod service;
 mod setup;
 mod streams;
+mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::setup::{Entry, EntryPort, EntryRedirect, IMPORTED, Setup, default_rule, list};
+pub use self::template::Template;
 use super::old_proxy::OldProxy;
 use super::servers::Servers;
 use super::{Headers, Ignored, LabelKind, RequestView, Route, expression};

@@ -1,35 +1,20 @@
-//! The Go templates that Traefik's file provider runs before it reads a file. Nearly all only insert variables.
+//! Runs the Go templates in the files of Traefik's file provider. Nearly all only insert variables.
 
 use std::collections::BTreeMap;
 
-/// The text in a pair of quotes, and what follows it.
-fn quoted(text: &str) -> Option<(&str, &str)> {
-    let text = text.trim_start();
-    ['"', '`']
-        .into_iter()
-        .find_map(|quote| text.strip_prefix(quote)?.split_once(quote))
-}
+use wharfie_core::ingress::traefik::Template;
 
-/// The value of an action such as `env "DOMAIN" | default "example.org"`.
-fn evaluate(action: &str, variable: &mut impl FnMut(&str) -> String) -> Option<String> {
-    if action.starts_with("/*") && action.ends_with("*/") {
-        return Some(String::new());
+/// Returns a function that looks up a variable, and adds it to `used`.
+pub(super) fn noting(
+    variables: &BTreeMap<String, String>,
+    used: &mut BTreeMap<String, String>,
+) -> impl FnMut(&str) -> String {
+    move |name| {
+        let value = variables.get(name).or(used.get(name));
+        let value = value.cloned().unwrap_or_default();
+        used.insert(name.to_owned(), value.clone());
+        value
     }
-    let (name, mut rest) = quoted(action.strip_prefix("env")?)?;
-    let mut value = variable(name);
-    while !rest.trim().is_empty() {
-        let step = rest.trim_start().strip_prefix('|')?.trim_start();
-        if let Some((fallback, after)) = step.strip_prefix("default").and_then(quoted) {
-            if value.is_empty() {
-                fallback.clone_into(&mut value);
-            }
-            rest = after;
-        } else {
-            rest = step.strip_prefix("quote")?;
-            value = serde_json::Value::from(value).to_string();
-        }
-    }
-    Some(value)
 }
 
 /// Runs the actions in a text, and adds the variables that they read to `used`. Comment lines stay as they are.
@@ -38,33 +23,22 @@ pub(super) fn render(
     variables: &BTreeMap<String, String>,
     used: &mut BTreeMap<String, String>,
 ) -> Result<String, String> {
-    let mut variable = |name: &str| {
-        let value = variables
-            .get(name)
-            .or(used.get(name))
-            .cloned()
-            .unwrap_or_default();
-        used.insert(name.to_owned(), value.clone());
-        value
+    let mut template = Template {
+        service: None,
+        variable: &mut noting(variables, used),
     };
     let mut rendered = String::with_capacity(text.len());
-    for (index, mut line) in text.split_inclusive('\n').enumerate() {
-        let is_comment = line.trim_start().starts_with('#');
-        while let Some((before, after)) = line.split_once("{{")
-            && !is_comment
-        {
-            let unsupported = || {
-                format!(
-                    "line {}: only templates such as {{{{ env \"NAME\" }}}} are supported",
-                    index + 1
-                )
-            };
-            let (action, after) = after.split_once("}}").ok_or_else(unsupported)?;
-            rendered.push_str(before);
-            rendered += &evaluate(action.trim(), &mut variable).ok_or_else(unsupported)?;
-            line = after;
+    for (index, line) in text.split_inclusive('\n').enumerate() {
+        if line.trim_start().starts_with('#') {
+            rendered.push_str(line);
+            continue;
         }
-        rendered.push_str(line);
+        rendered += &template.render(line).ok_or_else(|| {
+            format!(
+                "line {}: only templates such as {{{{ env \"NAME\" }}}} are supported",
+                index + 1
+            )
+        })?;
     }
     Ok(rendered)
 }

@@ -161,12 +161,17 @@ impl Import {
         print_section("Cannot take over", &takeover.gaps)?;
         control.agent().send(routes::INGRESS_INIT, &request).await?;
         if !takeover.gaps.is_empty() && !self.accept_gaps {
-            return Err(Failure::failed(
-                "nothing was changed, because sites may stop working or lose a protection",
-            )
-            .help(
-                "fix what is listed under \"Cannot take over\", or do without it: `--accept-gaps`",
-            ));
+            let mut help =
+                "fix what is listed under \"Cannot take over\", or do without it: `--accept-gaps`"
+                    .to_owned();
+            if let Some(traefik) = source.container().filter(|c| !c.project().is_empty()) {
+                help += &format!(
+                    ". Or keep Traefik, and run it as a stack: `wharfie import {}`",
+                    traefik.project()
+                );
+            }
+            let what = "nothing was changed, because sites may stop working or lose a protection";
+            return Err(Failure::failed(what).help(help));
         }
         if context.dry_run() {
             return output::line("dry run, nothing was changed");

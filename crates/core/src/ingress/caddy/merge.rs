@@ -44,9 +44,35 @@ fn range_of<'a>(word: &str, arguments: &'a [String]) -> Option<&'a [String]> {
     arguments.get(index(from, 0)?..index(to, arguments.len())?)
 }
 
+fn size_of_lines(lines: &[Line]) -> usize {
+    let size = |line: &Line| {
+        let words = line.arguments.iter().chain([&line.name, &line.label]);
+        LINE_BYTES + words.map(String::len).sum::<usize>() + size_of_lines(&line.children)
+    };
+    lines.iter().map(size).sum()
+}
+
+/// The lines of an import that a line `{block}` or `{blocks.NAME}` stands for.
+fn passed<'i>(line: &Line, import: &'i Line) -> Option<&'i [Line]> {
+    if !line.arguments.is_empty() || !line.children.is_empty() {
+        return None;
+    }
+    if line.name == "{block}" {
+        return Some(&import.children);
+    }
+    let name = line.name.strip_prefix("{blocks.")?.strip_suffix('}')?;
+    match import.children.iter().rfind(|child| child.name == name) {
+        Some(child) => child.arguments.is_empty().then_some(&child.children),
+        None => Some(&[]),
+    }
+}
+
 /// Replaces `{args[0]}` and the older `{args.0}` in a word.
 fn fill_word(word: &str, arguments: &[String], budget: &mut usize) -> Result<String, String> {
     spend(budget, word.len() + 1)?;
+    if word.starts_with("{block") {
+        return Err(format!("{word} is supported only for whole lines"));
+    }
     let mut parts = word.split("{args");
     let mut filled = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -127,22 +153,42 @@ impl Library<'_> {
         }
         let name = words.first().cloned().unwrap_or_default();
         let arguments = words.get(1..).unwrap_or_default();
-        let is_filled = name != line.name || arguments != line.arguments;
+        let gets_lines = |child: &Line| passed(child, import).is_some_and(|all| !all.is_empty());
+        let is_filled = name != line.name
+            || arguments != line.arguments
+            || line.children.iter().any(gets_lines);
         // An admin's snippet shares its login server with other owners, and no other server.
         if is_filled || !self.has_same_owner(line, import) && name != "forward_auth" {
             line.source = import.source;
         }
         (line.name, line.arguments, line.is_own) = (name, arguments.to_vec(), import.is_own);
-        let mut children = line.children.iter_mut();
-        children.try_for_each(|child| self.adopt(child, import, budget))
+        line.children = self.adopt_all(std::mem::take(&mut line.children), import, budget)?;
+        Ok(())
+    }
+
+    /// The same for a block of a snippet, whose placeholders give way to the lines that the import passes.
+    fn adopt_all(
+        &self,
+        lines: Vec<Line>,
+        import: &Line,
+        budget: &mut usize,
+    ) -> Result<Vec<Line>, String> {
+        let mut adopted = Vec::new();
+        for mut line in lines {
+            if let Some(passed) = passed(&line, import) {
+                spend(budget, LINE_BYTES + size_of_lines(passed))?;
+                adopted.extend_from_slice(passed);
+            } else {
+                self.adopt(&mut line, import, budget)?;
+                adopted.push(line);
+            }
+        }
+        Ok(adopted)
     }
 
     /// The lines that an `import` stands for.
     fn imported(&self, import: &Line, budget: &mut usize) -> Result<Vec<Line>, String> {
         let name = import.arguments.first().ok_or("it names no snippet")?;
-        if !import.children.is_empty() {
-            return Err("an import with a block is not supported".to_owned());
-        }
         let all = self.snippets.get(name.as_str()).into_iter().flatten();
         let blocks = Vec::from_iter(all.copied().filter(|block| self.applies(block, import)));
         if blocks.is_empty() {
@@ -150,11 +196,7 @@ impl Library<'_> {
                 "no label and no base Caddyfile defines snippet {name}, and files are not imported"
             ));
         }
-        let mut lines = self.merged(&blocks, import);
-        for line in &mut lines {
-            self.adopt(line, import, budget)?;
-        }
-        Ok(lines)
+        self.adopt_all(self.merged(&blocks, import), import, budget)
     }
 
     fn expand(

@@ -14,7 +14,7 @@ use crate::ingress::{Filter, Rule, Target};
 
 /// The supported directives, in the order in which Caddy runs them.
 const ORDER: &str = "tls log header request_body redir rewrite basicauth basic_auth forward_auth request_header encode handle \
-    handle_path route abort respond reverse_proxy";
+    handle_path route abort error respond reverse_proxy";
 /// The ranges that Caddy calls `private_ranges`.
 const PRIVATE_RANGES: &str = "192.168.0.0/16 172.16.0.0/12 10.0.0.0/8 127.0.0.0/8 fd00::/8 ::1";
 /// Most directives that are visited for one site, on all its ways together.
@@ -323,6 +323,7 @@ impl<'s, 'a> Site<'s, 'a> {
                 return Ok(false);
             }
             ("respond", _) => respond(arguments).ok_or_else(unsupported)?,
+            ("error", _) => error(arguments).ok_or_else(unsupported)?,
             ("abort", []) => Filter::Text {
                 status: 403,
                 text: String::new(),
@@ -478,6 +479,19 @@ fn respond(arguments: &[&str]) -> Option<Filter> {
         _ => return None,
     };
     let text = text.to_owned();
+    Some(Filter::Text { status, text })
+}
+
+/// Caddy sends only the status. The message is for `handle_errors`, which closes a site.
+fn error(arguments: &[&str]) -> Option<Filter> {
+    let number = |text: &str| text.parse().ok().filter(|n| (200..600).contains(n));
+    let status = match arguments {
+        [] => 500,
+        [only] => number(only).unwrap_or(500),
+        [_, status] => number(status)?,
+        _ => return None,
+    };
+    let text = String::new();
     Some(Filter::Text { status, text })
 }
 

@@ -142,11 +142,16 @@ impl<'a> Labels<'a> {
         settings: &Settings<'a>,
         may_refuse: bool,
     ) -> Option<(Rule, usize, Option<Obstacle>)> {
-        let template = self.context.setup.map_or("", |setup| &setup.default_rule);
+        let setup = self.context.setup;
+        let template = setup.map_or("", |setup| &setup.default_rule);
+        let mut variable = |name: &str| {
+            let value = setup.and_then(|setup| setup.variables.get(name));
+            value.cloned().unwrap_or_default()
+        };
         let (text, label) = match settings.get("rule") {
             Some(set) => (set.value.to_owned(), set.label),
             None => (
-                default_rule(template, self.services.get(owner)?)?,
+                default_rule(template, self.services.get(owner)?, &mut variable)?,
                 "traefik.enable",
             ),
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Labelled;
+use super::{Labelled, Template};
 use crate::ingress::{ServerTls, Target};
 
 /// Name of the object with the [`Setup`] of the cluster.
@@ -34,7 +34,7 @@ pub struct Setup {
     pub hosts: BTreeMap<String, String>,
     /// The names in its default certificate.
     pub certified: Vec<String>,
-    /// The variables that the templates in its files use.
+    /// The variables that its templates use.
     pub variables: BTreeMap<String, String>,
     /// Paths on its host, by those in its container.
     pub mounts: BTreeMap<std::path::PathBuf, std::path::PathBuf>,
@@ -115,40 +115,15 @@ pub fn list(text: &str) -> impl Iterator<Item = &str> {
 
 /// The rule of a service's routers that have none. `None` if the template has an unsupported action.
 #[must_use]
-pub fn default_rule(template: &str, service: &Labelled<'_>) -> Option<String> {
-    let name = format!("{}-{}", service.service, service.stack);
-    let normalize = |text: &str| {
-        let words = text.split(|c: char| !c.is_alphanumeric());
-        Vec::from_iter(words.filter(|word| !word.is_empty())).join("-")
+pub fn default_rule(
+    template: &str,
+    service: &Labelled<'_>,
+    variable: &mut dyn FnMut(&str) -> String,
+) -> Option<String> {
+    let text = match template {
+        "" => "Host(`{{ normalize .Name }}`)",
+        text => text,
     };
-    let mut rest = if template.is_empty() {
-        "Host(`{{ normalize .Name }}`)"
-    } else {
-        template
-    };
-    let mut rule = String::new();
-    while let Some((before, after)) = rest.split_once("{{") {
-        let (action, after) = after.split_once("}}")?;
-        let words = action
-            .split([' ', '(', ')'])
-            .filter(|word| !word.is_empty());
-        let words: Vec<&str> = words.collect();
-        let (normalizes, words) = match &words[..] {
-            ["normalize", rest @ ..] | [rest @ .., "|", "normalize"] => (true, rest),
-            words => (false, words),
-        };
-        let value = match words {
-            [".Name"] => normalize(&name),
-            ["index", ".Labels", label] => match label.trim_matches(['"', '`']) {
-                "com.docker.compose.service" => service.service.to_owned(),
-                "com.docker.compose.project" => service.stack.to_owned(),
-                label => service.labels.get(label).cloned().unwrap_or_default(),
-            },
-            _ => return None,
-        };
-        rule.push_str(before);
-        rule.push_str(&if normalizes { normalize(&value) } else { value });
-        rest = after;
-    }
-    Some(rule + rest)
+    let service = Some(service);
+    Template { service, variable }.render(text)
 }
